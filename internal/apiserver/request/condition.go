@@ -10,14 +10,14 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Documentation of conditional writes and of what they compare with.
+// OpenAPI descriptions of the headers for conditional writes.
 const (
 	ifMatchDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only if the object has not changed since " +
 		"(otherwise 412, code stale: read it again). A list of ETags, or * for any existing object (RFC 9110 section 13.1.1)."
 	ifNoneMatchDoc = "*: the request is carried out only if the object does not exist yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
 )
 
-// ETag is a tag as a header has it; empty for none.
+// FormatETag returns t as the value of an ETag header, or "" if t is zero.
 func FormatETag(t apply.ETag) string {
 	if t == 0 {
 		return ""
@@ -25,7 +25,7 @@ func FormatETag(t apply.ETag) string {
 	return `"` + t.String() + `"`
 }
 
-// documentConditions adds the headers to an operation that honours them.
+// documentPreconditions adds the If-Match and If-None-Match headers to the documentation of op.
 func documentPreconditions(op *huma.Operation) {
 	addHeader := func(name, doc string) {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header", Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
@@ -36,13 +36,13 @@ func documentPreconditions(op *huma.Operation) {
 	}
 }
 
-// adds says whether an operation adds its object if that is not there.
+// isUpsert reports whether op creates its object if the object does not exist.
 func isUpsert(op *huma.Operation) bool {
 	return op.Method == http.MethodPut || op.OperationID == "patch-pool"
 }
 
-// condition reads the conditions of a request. If-None-Match of a GET is ignored here:
-// nothing here may be cached, so the whole reply is always right.
+// parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on
+// reads: no response may be cached, so a full response is always correct.
 func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) {
 	ifMatch, ifNoneMatch := r.Header.Values(state.IfMatchField), r.Header.Values(state.IfNoneMatchField)
 	if !IsWrite(r.Method) {
@@ -74,8 +74,8 @@ func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) 
 	return c, p
 }
 
-// readTags reads a list of entity tags (RFC 9110 section 8.8.3). One that is weak, or
-// was not made here, becomes 0, which matches nothing (section 13.1.1).
+// parseETags parses a list of entity tags (RFC 9110, section 8.8.3). A tag that is weak, or that
+// authd did not issue, becomes 0, which matches nothing (section 13.1.1).
 func parseETags(text string) (tags []apply.ETag, p *Error) {
 	for rest := text; ; {
 		rest = strings.TrimLeft(rest, " \t,")

@@ -1,17 +1,18 @@
-// Package request has what every request of the API shares: who asks, the input, limits, writes and refusals.
+// Package request holds the code that all API operations share: authentication, input parsing,
+// limits, replicated writes and error responses. It defines no operations of its own; those are in
+// the other packages below [authd/internal/apiserver].
 //
-// A subject adds its operations to [Routes] with [Add]. Their functions get the [Request] with [From], change the cluster's data with a
-// [Writer], and return a [Failure] if they refuse something. An [Identity] says whose things the sender may see and change: functions ask
-// nobody else.
+// Each of those packages adds its operations to [Routes] with [Register]. A handler gets the
+// [Request] from [FromContext], changes the replicated state with a [Writer], and returns an
+// [*Error] to reject the request. The caller's [Identity] is the only authority on which objects
+// the handler may show or change.
 //
-// # Where things are
+// # Path of a request
 //
-//   - routes.go has the operations, and describes them for openapi.json. serve.go has the way of a request to its operation.
-//   - identity.go says who asks, and whose.go whose things a token may see and change.
-//   - rooms.go and limits.go limit how much one client may ask for.
-//   - strict.go, condition.go, idempotency.go, name.go and page.go read the input. find_domain.go finds the domain that is meant.
-//   - write.go changes the cluster's data. many.go asks first if a change concerns many domains. undo.go finds the request that undoes it.
-//   - problem.go has refusals, and view.go what all subjects show alike.
-//
-// The package knows no subject. Read internal/apiserver next.
+//   - [Authenticate] maps the token to an [Identity].
+//   - [Routes.Serve] checks the route's [Access], the [RateLimiter] and [AdmissionControl], reads
+//     the preconditions and the idempotency key, and calls the handler.
+//   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].
+//   - [Writer.Write] requires confirmation if the change affects many domains, derives the request
+//     that undoes it, and proposes it to the cluster.
 package request

@@ -12,24 +12,25 @@ import (
 	"authd/zone"
 )
 
-// DomainPath is the part of a path that names a domain.
+// DomainPath is embedded in the input of operations whose path contains {domain}.
 type DomainPath struct {
 	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain, its ID, or what the customer typed when it was added: customer.example finds send.customer.example too."`
 }
 
-// Domain finds the domain that the maker of a request means.
+// FindDomain calls [FindDomain] with the request's state and caller.
 func (r *Request) FindDomain(text string) (*state.Domain, error) {
 	return FindDomain(r.State, r.Caller, text)
 }
 
-// maxMeant is how many domains a refusal names if any of them may be meant.
+// maxAmbiguousDomains limits the candidates that are listed in the error for an ambiguous name.
 const maxAmbiguousDomains = 20
 
-// FindDomain finds a domain by its ID, by its name, or by what its customer typed when it was added. Domains of others do not
-// exist for a tenant.
+// FindDomain finds a domain by its ID, by its name, or by the name that its customer typed when it
+// was added. It considers only domains that the caller may access.
 //
-// Each tenant's closest domain counts. If several tenants have one, only an ID says which is meant: otherwise a stranger who
-// claims a customer's name would take the customer's place.
+// The closest match of each tenant is a candidate. If there are several, FindDomain returns an
+// error that asks for the ID. Otherwise an attacker could take a customer's place by claiming the
+// same name.
 func FindDomain(st state.State, caller Identity, text string) (*state.Domain, error) {
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
 		if d, ok := st.Domain(id); ok && caller.CanAccessTenant(d.Tenant) {
@@ -66,8 +67,8 @@ func FindDomain(st state.State, caller Identity, text string) (*state.Domain, er
 	return nil, p
 }
 
-// NamesFor lists the names that a customer's domain can have if the customer typed a name, the closest first. Whoever looks
-// for the domain may type the same.
+// CandidateNames returns the names that a domain may have been given if its customer typed n, with
+// the closest match first.
 func CandidateNames(n zone.Name) []zone.Name {
 	names := []zone.Name{n}
 	if RegisteredDomain(n) != n && n.FirstLabel() == "www" {

@@ -16,31 +16,31 @@ import (
 	"authd/zone"
 )
 
-// maxIdempotencyKey is the longest Idempotency-Key.
 const maxIdempotencyKeyLen = 255
 
-// headReplayed marks a reply that says what an earlier request with the same
-// Idempotency-Key did.
+// replayedHeader marks a response that repeats the result of an earlier request with the same
+// Idempotency-Key.
 const replayedHeader = "Idempotent-Replayed"
 
-// idempotencyDoc documents the header with every write.
+// idempotencyDoc is the OpenAPI description of the Idempotency-Key header.
 const idempotencyDoc = "Makes retries safe. For an hour, the same request with the same key changes nothing more and gets " +
 	"the first reply again, as far as it can be rebuilt. A different request with the key gets 422. A refused request is evaluated again."
 
-// IsWrite says whether a method changes things.
+// IsWrite reports whether an HTTP method can change data.
 func IsWrite(method string) bool { return method != http.MethodGet && method != http.MethodHead }
 
-// withoutIdempotency are writes that do not go through the log one by one. Membership
-// names its nodes, an import its domains, a mail server its keys: repeating them changes nothing anyway. A report is only read, and a
-// signature only made.
+// rejectsIdempotencyKey reports whether the route with the given pattern does not accept an
+// Idempotency-Key. These routes are not single replicated commands, and are safe to repeat:
+// membership changes, key usage reports, DMARC reports and signatures.
 func rejectsIdempotencyKey(pattern string) bool {
 	_, path, _ := strings.Cut(pattern, " ")
 	return strings.HasPrefix(path, "/v1/cluster/") && path != "/v1/cluster/settings" || strings.HasSuffix(path, "/in-use") || path == "/v1/reports" || path == "/v1/signatures"
 }
 
-// readKey reads the Idempotency-Key of a write, and with it the body, and looks
-// whether the request was made before. Whether it happens is decided by the
-// machine in any case: this only spares keys and refusals of what was done.
+// readIdempotencyKey sets req.Idempotency from the header and the body of a write, and looks up the
+// result of an earlier identical request. The state machine detects repetitions in any case. This
+// lookup only avoids generating keys again, and rejecting a request because it has already
+// succeeded.
 func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, pattern string, rt route) *Error {
 	values := r.Header.Values(state.IdempotencyField)
 	if len(values) == 0 || !IsWrite(r.Method) {
@@ -54,7 +54,7 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 		return NotImplemented(state.IdempotencyField, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
 	}
 	if rt.bulk {
-		return nil // an import finds what it added before by tenant, name and mode
+		return nil // an import recognizes existing domains by tenant, name and mode
 	}
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, rt.maxBodySize))
 	if err != nil {
@@ -65,7 +65,7 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	query := r.URL.Query()
-	query.Del("wait") // which does not change what is done
+	query.Del("wait") // waiting does not affect the change
 	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
 	previous, ok := req.State.PreviousResult(req.Idempotency)
 	switch {
@@ -79,7 +79,9 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 
 const printableASCII = " !\"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~"
 
-// NewID is an ID for what a request makes. If the request has an Idempotency-Key, the ID follows from the request. So a repetition has the same one.
+// NewID returns an ID for an object that the request creates. If the request has an
+// Idempotency-Key, the ID is derived from the request, so that a retry gets the same one. Otherwise
+// it is random.
 func (req *Request) NewID() string {
 	var id [8]byte
 	if req.Idempotency == (state.Idempotency{}) {
@@ -91,8 +93,9 @@ func (req *Request) NewID() string {
 	return hex.EncodeToString(id[:])
 }
 
-// Again is what the same request did before; false where it is the first. Calls
-// whose checks would not pass a second time ask it.
+// PreviousResult returns the result of an earlier request with the same Idempotency-Key, and
+// reports whether there was one. If so, it calls [Writer.MarkReplayed]. Handlers whose validation
+// would fail on a retry call it first.
 func (wr *Writer) PreviousResult(ctx context.Context, w WaitParam) (state.Result, bool, error) {
 	previous := FromContext(ctx).Previous
 	if previous == nil {
@@ -101,7 +104,8 @@ func (wr *Writer) PreviousResult(ctx context.Context, w WaitParam) (state.Result
 	return *previous, true, wr.MarkReplayed(ctx, w, *previous)
 }
 
-// MarkRepeated marks the reply to a request that was done before, and waits where the caller asked for it.
+// MarkReplayed marks the response as a replay of an earlier result, and waits for propagation if
+// the caller requested that.
 func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.Result) error {
 	req := FromContext(ctx)
 	req.setReplayedHeader(previous)
@@ -112,8 +116,9 @@ func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.
 	return wr.WaitIfRequested(ctx, w, previous.OriginalIndex, questions...)
 }
 
-// AgainEach is again for a request of several commands: where only some were
-// done it goes on, and the machine does the others.
+// AlreadyApplied is like [Writer.PreviousResult] for a request that consists of several commands.
+// It reports true only if all of them have been applied. Otherwise the handler proposes them again,
+// and the state machine applies the missing ones.
 func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, numCommands int) (bool, error) {
 	req := FromContext(ctx)
 	for i := range numCommands {
@@ -125,7 +130,7 @@ func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, numCommands i
 	return done, err
 }
 
-// repeated marks the reply to a request that was done before.
+// setReplayedHeader marks the response as a replay if result came from an earlier request.
 func (r *Request) setReplayedHeader(result state.Result) {
 	if result.OriginalIndex != 0 {
 		r.writer.Header().Set(replayedHeader, "true")

@@ -15,34 +15,38 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// Access is the set of scopes that may enter a route. Admin may enter all.
+// Access is the set of token scopes that may use a route. Admin tokens may use every route except
+// those for setup links.
 type Access uint16
 
+// Values of [Access], which may be combined.
 const (
-	AccessAdmin           Access = 0         // scope admin alone
+	AccessAdmin           Access = 0         // scope admin only
 	AccessRead            Access = 1 << iota // scopes read and support
 	AccessSupport                            // scope support
-	AccessOwnTenant                          // scope tenant:<id>; handlers check whose things
+	AccessOwnTenant                          // scope tenant:<id>; the handler checks ownership
 	AccessSigner                             // scope signer
 	AccessBackup                             // scope backup
 	AccessEdge                               // scope edge
 	AccessMetrics                            // scope metrics
-	AccessPublic                             // no token asked for; an operator's may get more
-	AccessSetupLink                          // whoever has a link to a domain's set-up page, and nobody else
-	SupportsPreconditions                    // If-Match and If-None-Match are honoured; no scope
+	AccessPublic                             // no token needed; an operator's token may reveal more
+	AccessSetupLink                          // only the secret of a setup link
+	SupportsPreconditions                    // not a scope: the route honors If-Match and If-None-Match
 	AccessApp                                // scope app
 	AccessVendor                             // scope vendor:<vendor>
 )
 
-// Tenant is what a tenant does for itself, and the platform's application for all tenants.
+// AccessTenantOrApp admits a tenant's own token, and the platform's application, which acts for all
+// tenants.
 const AccessTenantOrApp = AccessOwnTenant | AccessApp
 
-// Allows says whether somebody may enter a route.
+// Allows reports whether caller may use a route with access a.
 func (a Access) Allows(caller Identity) bool {
 	switch {
 	case a&AccessPublic != 0:
 		return true
-	case a&AccessSetupLink != 0, caller.SetupLink != nil: // also an admin's token says of no domain which one is meant
+	case a&AccessSetupLink != 0, caller.SetupLink != nil:
+		// Setup routes need a link even from an admin, because only the link identifies the domain.
 		return a&AccessSetupLink != 0 && caller.SetupLink != nil
 	case caller.IsAdmin():
 		return true
@@ -68,43 +72,48 @@ func (a Access) Allows(caller Identity) bool {
 	return false
 }
 
-// Link is what the secret of a link to a set-up page says.
+// A SetupLink holds the authenticated contents of a setup link's secret.
 type SetupLink struct {
 	Domain    state.ID
-	ExpiresAt int64 // seconds since 1970
+	ExpiresAt int64 // in Unix seconds
 }
 
-// LocalID is who asks through the local socket without a token, in the audit.
+// LocalActorID is the actor in the audit log for requests that arrive on the local socket without a
+// token.
 const LocalActorID = "local"
 
-// LinkActor begins the name by which events call whoever had a link to a domain.
+// SetupLinkActorPrefix, followed by a domain ID, is the actor in the audit log for the holder of a
+// setup link.
 const SetupLinkActorPrefix = "link:"
 
-// Identity is who makes a request, as its token says.
+// An Identity is the authenticated caller of a request.
 type Identity struct {
 	ID        string
 	Scope     accounts.Scope
-	Tenant    string       // of scope tenant:<id>
-	ActsFor   state.Sender // the domains for which it acts
+	Tenant    string       // set for scope tenant:<id>
+	ActsFor   state.Sender // the domains that the caller may act for
 	Source    string       // client address
 	Signer    keyusage.Signer
-	Token     *accounts.AccessToken // nil: the local socket, or a link
-	SetupLink *SetupLink            // to a set-up page; nil: no link
-	Bucket    string                // Tenant.Share of the tenant
+	Token     *accounts.AccessToken // nil for the local socket and for setup links
+	SetupLink *SetupLink            // nil unless the caller holds a setup link
+	Bucket    string                // the tenant's quota bucket; see TenantBucket
 }
 
-// IsAdmin says whether this may do everything.
+// IsAdmin reports whether the caller has the admin scope.
 func (i Identity) IsAdmin() bool { return i.Scope == accounts.ScopeAdmin }
 
-// WithoutKeys says whether private keys stay on the nodes, which sign for this mail server.
+// SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
+// instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
 
-// IsStaff says whether this is the platform's own staff, who may know its network.
+// IsStaff reports whether the caller belongs to the platform's staff, who may see details of its
+// network.
 func (i Identity) IsStaff() bool {
 	return i.IsAdmin() || i.Scope == accounts.ScopeRead || i.Scope == accounts.ScopeSupport
 }
 
-// Reason is why a node does not answer. Tenants do not read that: it has addresses of the platform's own network.
+// RedactDetail returns text, or "" if the caller is a tenant. Use it for errors that may contain
+// addresses in the platform's network.
 func (i Identity) RedactDetail(text string) string {
 	if i.Tenant != "" {
 		return ""
@@ -112,7 +121,7 @@ func (i Identity) RedactDetail(text string) string {
 	return text
 }
 
-// Nodes are the names of nodes, as far as this identity may know them.
+// RedactNodes returns the node names, or a generic description if the caller is a tenant.
 func (i Identity) RedactNodes(names []string) []string {
 	if i.Tenant != "" && len(names) > 0 {
 		return []string{"a node of the platform"}
@@ -120,16 +129,18 @@ func (i Identity) RedactNodes(names []string) []string {
 	return names
 }
 
-// TenantScope begins the scope of a tenant's own token.
+// TenantScopePrefix, followed by a tenant ID, is the scope of a tenant's own token.
 const TenantScopePrefix = "tenant:"
 
-// maxSecret is longer than any token we make; longer ones are not hashed.
+// maxTokenLen exceeds the length of any token that authd issues. Longer input is not hashed.
 const maxTokenLen = 256
 
-// Identify says who makes a request with a token, or refuses it with a 401. The hash of
-// 256 random bits can be looked up: how long that takes says nothing about the
-// bits. An expired token, one used from elsewhere and an unknown one look alike.
-// A node that has no state yet cannot tell, and says that instead.
+// Authenticate returns the identity for the token in r, or an error with status 401. The error is
+// the same for tokens that are unknown, expired, or used from a forbidden address. A node that has
+// no state yet returns status 503 instead.
+//
+// Looking the token up by its hash is safe from timing attacks, because the token has 256 random
+// bits.
 func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Error) {
 	address := ClientAddress(r)
 	source := address.String()
@@ -139,7 +150,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	hash := sha256.Sum256([]byte(BearerToken(r)))
 	token, ok := st.Accounts().TokenByHash(hash)
 	if !ok {
-		token = &accounts.AccessToken{} // compared all the same
+		token = &accounts.AccessToken{} // keep the comparison below for unknown tokens too
 	}
 	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
 	if IsLocal(r) && BearerToken(r) == "" {
@@ -169,8 +180,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	return caller, nil
 }
 
-// Renew has a request go by the newest data, if its token is still valid. The request may have begun long ago, because its sender can hold back the
-// body.
+// Reauthenticate replaces the request's state with st, and returns an error if the token is no
+// longer valid in it. A client can delay its request body, so the first authentication may be old.
 func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 	r.State = st
 	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.Source, now) {
@@ -179,7 +190,7 @@ func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 	return nil
 }
 
-// Unauthorized is the one reply to all tokens and links that are not valid.
+// Unauthorized returns the error for every invalid token or setup link.
 func Unauthorized() *Error {
 	return unauthorizedError("this token or set-up link is not valid: it is unknown, expired or revoked, or may not be used from your address. Ask the operator for a new one")
 }
@@ -188,8 +199,8 @@ func unauthorizedError(detail string) *Error {
 	return Errorf(http.StatusUnauthorized, api.CodeUnauthorized, "Authorization", "%s", detail).WithHeader("WWW-Authenticate", `Bearer realm="authd"`)
 }
 
-// Secret is the token of a request, from Authorization or, as Vault's clients
-// send it, X-Vault-Token; empty where there is none or it cannot be one.
+// BearerToken returns the token in the Authorization header or, for Vault clients, in
+// X-Vault-Token. It returns "" if the token is missing or malformed.
 func BearerToken(r *http.Request) string {
 	text := r.Header.Get("X-Vault-Token")
 	if auth := r.Header.Get("Authorization"); auth != "" {
@@ -205,7 +216,8 @@ func BearerToken(r *http.Request) string {
 	return text
 }
 
-// usable says whether a token is valid at a time and from an address. The node's local socket has none, and is as good as any.
+// isTokenUsable reports whether t is unexpired and may be used from the source address. The local
+// socket satisfies any address restriction.
 func isTokenUsable(t *accounts.AccessToken, source string, now time.Time) bool {
 	if t.ExpiresAt != 0 && now.Unix() >= t.ExpiresAt {
 		return false
@@ -219,8 +231,8 @@ func isTokenUsable(t *accounts.AccessToken, source string, now time.Time) bool {
 	return len(t.Subnets) == 0 || source == LocalActorID
 }
 
-// ClientAddress is the address of the connection. Forwarding headers can be
-// written by anybody and are not read.
+// ClientAddress returns the remote address of the connection. It ignores forwarding headers, which
+// any client can forge.
 func ClientAddress(r *http.Request) netip.Addr {
 	ap, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {
@@ -229,13 +241,14 @@ func ClientAddress(r *http.Request) netip.Addr {
 	return ap.Addr().Unmap().WithZone("")
 }
 
-// IsLocal says whether a request came through the local socket.
+// IsLocal reports whether r arrived on the node's Unix socket.
 func IsLocal(r *http.Request) bool {
 	address, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return ok && address.Network() == "unix"
 }
 
-// signerOf is the mail server that makes a request: by its name if it says one, otherwise by its address.
+// identifySigner returns the mail server that sent r. It is identified by the name in
+// [api.SignerHeader] if there is one, and otherwise by its address.
 func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer, *Error) {
 	names := r.Header.Values(api.SignerHeader)
 	if len(names) == 0 {
@@ -249,10 +262,9 @@ func identifySigner(r *http.Request, byAddress keyusage.Signer) (keyusage.Signer
 	return keyusage.Signer{Token: byAddress.Token, Name: name, Tenant: byAddress.Tenant}, CheckSignerName(api.SignerHeader, name)
 }
 
-// maxSignerName bounds what a mail server calls itself.
 const maxSignerNameLen = 64
 
-// CheckSignerName refuses what cannot be the name of a mail server.
+// CheckSignerName returns an error for field if name is not a valid name for a mail server.
 func CheckSignerName(field, name string) *Error {
 	if name != "" && len(name) <= maxSignerNameLen && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
 		return nil
@@ -260,7 +272,8 @@ func CheckSignerName(field, name string) *Error {
 	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Truncate(name), maxSignerNameLen)
 }
 
-// ViewSigner shows a mail server. A tenant doesn't see where the platform's own are.
+// ViewSigner converts s to its API form. For a tenant, it hides the identity of mail servers that
+// are not the tenant's own.
 func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
 	if i.Tenant != "" && s.Tenant != i.Tenant {
 		return api.Signer{Name: "a mail server of the platform"}

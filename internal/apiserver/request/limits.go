@@ -8,57 +8,60 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// What the tokens of one tenant change is bounded, because every change is kept: in the
-// log, in the audit files of all nodes, and in the window of changes that all tenants
-// share. It is counted here, before a body is read or a key is made, so a refused request
-// costs next to nothing. Each node counts by itself: through three nodes a tenant makes
-// three times as many changes.
+// Changes by a tenant's tokens are rate limited, because each is stored in the Raft log, in every
+// node's audit files, and in the window of recent events that all tenants share. Without a limit,
+// one token could push the whole history out of that window in 100 seconds.
 //
-// The leader could count for all nodes, but it learns of a new domain only after its keys were
-// made. Without this bound, one token pushed the whole history out of the window of changes in
-// 100 seconds.
+// The limit is checked before the body is read or a key is generated, so a rejected request is
+// cheap. Each node counts separately, so a tenant that uses three nodes gets three times the rate.
+// The leader could count for all nodes, but it learns of a new domain only after the keys have been
+// generated.
 const (
-	// savedSeconds is for how long a tenant that changes nothing saves its changes up:
-	// three hours, enough to move in with all the domains that it may have.
+	// sustainedCapacitySeconds is how much unused allowance a tenant can accumulate. Three hours'
+	// worth is enough to add all the domains that it may have.
 	sustainedCapacitySeconds = 3 * 3600
-	// quickChanges is how many changes a tenant makes in a second at most, so that others'
-	// writes find the leader idle; a large tenant makes quickShare of its hour.
+	// A tenant's peak rate is minPeakRate changes per second, or peakRateFraction of its hourly
+	// limit per second if that is more. It keeps the leader available for other tenants' writes.
 	minPeakRate      = 20
 	peakRateFraction = 0.001
-	// quickSeconds is how many seconds' changes may come at once.
+	// peakCapacitySeconds is the size of a burst, in seconds at the peak rate.
 	peakCapacitySeconds = 5
-	// emergencySeconds is the part of them that is kept for keys that must go: whoever stole a
-	// token could otherwise keep the tenant from revoking them.
+	// emergencyReserveSeconds is the part of the allowance that is reserved for rotating and
+	// revoking keys. Otherwise a thief could use a stolen token to keep the tenant from revoking
+	// them.
 	emergencyReserveSeconds = sustainedCapacitySeconds / 10
-	// changeSize is how large the body of one change is, and querySize its query, whose
-	// reason the window keeps; a request with more counts for several changes.
+	// A request counts as one more change for each bodyBytesPerChange of its body, and for each
+	// queryBytesPerChange of its query, whose reason is stored with the event.
 	bodyBytesPerChange  = 4 << 10
 	queryBytesPerChange = 256
-	// fewLimiters is how many tenants are remembered before those are forgotten who have
-	// saved all they can.
+	// minPruneThreshold is the number of token buckets below which idle ones are not removed.
 	minPruneThreshold = 1024
 )
 
-// Limits are those of the tenants that made changes of late.
+// A RateLimiter limits the rate of each tenant's changes on one node. It is safe for concurrent
+// use.
 type RateLimiter struct {
-	mu             sync.Mutex // guards what follows
+	mu             sync.Mutex // guards the fields below
 	buckets        map[string]*tokenBucket
-	pruneThreshold int // how many there are when some are forgotten
+	pruneThreshold int // number of buckets at which prune next runs
 }
 
-// limiter is for how long a tenant has saved its changes up, in seconds. A change takes
-// as much as it took to earn, so another bound of the tenant counts from the next one on.
+// A tokenBucket holds one key's allowance under the peak and the sustained rate. The allowance is
+// measured in seconds, and a change costs the time needed to earn it, so a new hourly limit takes
+// effect with the next change.
 type tokenBucket struct {
 	updatedAt       time.Time
 	peak, sustained float64
 }
 
-// NewLimits has none yet.
+// NewRateLimiter returns a limiter in which every tenant has its full allowance.
 func NewRateLimiter() *RateLimiter {
 	return &RateLimiter{buckets: map[string]*tokenBucket{}, pruneThreshold: minPruneThreshold}
 }
 
-// Spend takes changes from what a tenant has saved up, or says how long there will be none.
+// Spend deducts cost changes from the allowance of key and returns zero. If the allowance is
+// exhausted, it deducts nothing and returns how long to wait. An emergency may use the reserved
+// part of the allowance.
 func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency bool, now time.Time) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +71,7 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency
 		b = &tokenBucket{updatedAt: now, peak: peakCapacitySeconds, sustained: sustainedCapacitySeconds}
 		l.buckets[key] = b
 	}
-	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // a clock may have been set back
+	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // the clock may have been set back
 	b.updatedAt, b.peak, b.sustained = now, min(peakCapacitySeconds, b.peak+elapsed), min(sustainedCapacitySeconds, b.sustained+elapsed)
 
 	peakCost, sustainedCost := secondsPerChange(hourlyLimit)
@@ -79,22 +82,24 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency
 	if deficit := max(peakCost-b.peak, required-b.sustained); deficit > 0 {
 		return time.Duration(math.Ceil(deficit)) * time.Second
 	}
-	b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost // below 0 for a large one
+	b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost // a large request can make them negative
 	return 0
 }
 
-// No tenant has an ID with spaces.
+// Prefixes of limiter keys. They contain spaces, so they cannot collide with tenant IDs.
 const (
 	sharedKeyPrefix  = "share of "
 	starterKeyPrefix = "first of "
-	// firstChanges is how many changes an hour a new tenant makes without the others: enough to bring a few domains.
+	// starterChangesPerHour is how many changes a new tenant can make without using the shared
+	// allowance. It is enough to add a few domains.
 	starterChangesPerHour = 10
 )
 
-// Pay takes something of a kind from what a tenant may cause, or says how long there will be none. each is how much of it
-// there is for each change that the tenant may make.
+// SpendTenant is like [RateLimiter.Spend] for tenant t's allowance of the given kind of resource.
+// The tenant gets unitsPerChange units for each change in its hourly limit.
 //
-// Anybody may have hundreds of accounts. So new tenants with the same share make no more changes together than one, besides a few for each.
+// An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
+// one allowance, apart from a few changes each.
 func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64, emergency bool, now time.Time) (wait time.Duration) {
 	wait = l.Spend(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost, emergency, now)
 	if wait > 0 || !t.IsNew() || l.Spend(kind+starterKeyPrefix+t.ID, unitsPerChange*starterChangesPerHour, cost, emergency, now) == 0 {
@@ -103,7 +108,9 @@ func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.T
 	return l.Spend(kind+sharedKeyPrefix+t.QuotaBucket(), unitsPerChange*sharedHourlyLimit(t), cost, emergency, now)
 }
 
-// shareLimit is how many changes an hour all new tenants with the same share make together. Those who never proved a domain are many.
+// sharedHourlyLimit returns the hourly limit that t shares with the other new tenants in its quota
+// bucket. The bucket of tenants that never verified a domain gets the full default, because it has
+// many members.
 func sharedHourlyLimit(t *accounts.Tenant) int {
 	if t.QuotaBucket() == "" {
 		return accounts.DefaultTenantChanges
@@ -111,7 +118,8 @@ func sharedHourlyLimit(t *accounts.Tenant) int {
 	return t.ChangeLimit()
 }
 
-// Owe takes more for what was let in, and turned out to be larger.
+// ChargeTenant deducts an additional cost for a request that was admitted and turned out to be
+// larger.
 func (l *RateLimiter) ChargeTenant(kind string, unitsPerChange int, t *accounts.Tenant, cost float64) {
 	l.charge(kind+t.ID, unitsPerChange*t.ChangeLimit(), cost)
 	if t.IsNew() {
@@ -119,7 +127,7 @@ func (l *RateLimiter) ChargeTenant(kind string, unitsPerChange int, t *accounts.
 	}
 }
 
-// charge takes more for a change that was let in, and turned out to be larger.
+// charge deducts cost changes from the allowance of key, even if that makes it negative.
 func (l *RateLimiter) charge(key string, hourlyLimit int, cost float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -129,19 +137,21 @@ func (l *RateLimiter) charge(key string, hourlyLimit int, cost float64) {
 	}
 }
 
-// earned is in how many seconds a tenant earns a change, of those at once and of all.
+// secondsPerChange returns the time needed to earn one change at the peak rate and at the sustained
+// rate.
 func secondsPerChange(hourlyLimit int) (peakCost, sustainedCost float64) {
 	return 1 / max(minPeakRate, peakRateFraction*float64(hourlyLimit)), 3600 / float64(hourlyLimit)
 }
 
-// Remembered is how many have a limit now.
+// Len returns the number of token buckets in memory.
 func (l *RateLimiter) Len() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.buckets)
 }
 
-// tidy forgets who made no change for so long that all is saved up again.
+// prune removes the buckets that have been idle long enough to be full again. The caller must hold
+// l.mu.
 func (l *RateLimiter) prune(now time.Time) {
 	if len(l.buckets) < l.pruneThreshold {
 		return

@@ -8,7 +8,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// changes has a tenant make changes in each second, and counts those that it was let.
+// spendChanges attempts up to perSecond changes in each of the given seconds, and returns how many
+// were allowed.
 func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecond int) (allowed int) {
 	for s := range seconds {
 		for range perSecond {
@@ -34,7 +35,7 @@ func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	if limit := day + sustainedCapacitySeconds; n > limit || n < limit-sustainedCapacitySeconds/5 {
 		t.Errorf("%d in a day, at most %d", n, limit)
 	}
-	// By then it has one a second, and is told when.
+	// The accumulated allowance is gone now, so the tenant gets one change per second.
 	now = now.Add(time.Minute + time.Duration(day)*time.Second)
 	if n := spendChanges(l, 3600, now, 100, 100); n < 99 || n > 101 {
 		t.Errorf("%d in a hundred seconds", n)
@@ -56,9 +57,9 @@ func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	}
 }
 
-// Somebody has 200 accounts, each of which changes all that it may for a day. What they change is kept with everybody's changes,
-// so they must not change more than a few tenants do. A new customer's first changes do not wait for them, nor does an agency
-// for which an admin has set a bound.
+// An attacker's 200 accounts each make as many changes as they can for a day. All tenants share the
+// window of events, so together these accounts must not get more than a few tenants do. They must
+// not delay a new tenant's first changes, or a tenant whose limit an admin has set.
 func TestNewTenantsShareOneAllowance(t *testing.T) {
 	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	spendUpTo := func(tenant *accounts.Tenant, limit int) (allowed int) {
@@ -88,7 +89,8 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 	}
 }
 
-// Whoever took a token may use up its changes; keys can be replaced all the same.
+// A thief can use up a tenant's allowance with a stolen token, but the tenant must still be able to
+// replace its keys.
 func TestEmergencyRoutesHaveReservedAllowance(t *testing.T) {
 	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 3600, 100)

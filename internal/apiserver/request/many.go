@@ -14,18 +14,20 @@ import (
 	"authd/cluster/state"
 )
 
-// One change may reach many customers, whatever it is called. So a client can ask to hear first how many (api.AskHeader). Then authd tries the
-// change on a copy of its data, and compares what the domains' mail and DNS answers are like before and after: state.Machine.Touched.
+// Many kinds of change can affect a large number of domains, so a client can ask for confirmation
+// with [api.ConfirmThresholdHeader]. authd then applies the change to a copy of the state, and
+// counts the domains whose mail or DNS answers differ; see [state.State.AffectedDomains].
 
-// askDoc documents the header with every write of an admin.
+// confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
 const confirmThresholdDoc = "A number of domains. If the change affects at least this many, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
 	"Without the header, every change is made at once. With it, the header " + api.WarningHeader + " of the answer says what a change broke."
 
-// maxDescribed is how many events of a change the question has.
+// maxPreviewEvents limits the events that are described in a request for confirmation.
 const maxPreviewEvents = 10
 
-// parseAskFrom returns the number in [api.AskHeader], or nil if the request has no such header.
-// Ignoring a malformed value would make the change that the caller wanted to confirm first.
+// parseConfirmThreshold returns the number in [api.ConfirmThresholdHeader], or nil if the request
+// has no such header. Ignoring a malformed value would make the change that the caller wanted to
+// confirm first.
 func parseConfirmThreshold(h http.Header) (*int, *Error) {
 	values := h.Values(api.ConfirmThresholdHeader)
 	if len(values) == 0 {
@@ -40,8 +42,9 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 	return new(int(n)), nil
 }
 
-// askFirst refuses a change that concerns as many domains as the caller wants to be asked about. undo is the request that would undo it. broke is
-// what the change breaks, apart from what is in the reply.
+// requireConfirmation returns an error that describes the change if commands affect at least as
+// many domains as the caller's threshold. Otherwise it returns warnings about anything that the
+// change breaks. undo, if not nil, supplies the old values for the description.
 func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, undo *api.UndoRequest) (warnings []string, _ *Error) {
 	if req.confirmThreshold == nil || req.Caller.Tenant != "" || req.hasCommitted {
 		return nil, nil
@@ -79,7 +82,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines, "\n  "))
 }
 
-// plain writes a value of JSON for people.
+// formatJSONValue formats a decoded JSON value for people.
 func formatJSONValue(v any) string {
 	var parts []string
 	switch v := v.(type) {

@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-// Host reads a name that somebody claims or points at.
+// ParseHost parses a host name from a request. An error refers to field.
 func ParseHost(field, text string) (zone.Name, error) {
 	if text == "" {
 		return "", Invalid(field, "a name is missing")
@@ -24,7 +24,7 @@ func ParseHost(field, text string) (zone.Name, error) {
 	return n, nil
 }
 
-// MailDomain reads a name from which mail is to be sent.
+// ParseMailDomain is like [ParseHost], but also checks that mail can be sent from the name.
 func ParseMailDomain(field, text string) (zone.Name, error) {
 	n, err := ParseHost(field, text)
 	if err != nil {
@@ -36,7 +36,7 @@ func ParseMailDomain(field, text string) (zone.Name, error) {
 	return n, nil
 }
 
-// CheckPolicy refuses a DMARC policy that receivers would not read; empty is none.
+// CheckDMARCPolicy returns an error if text is neither empty nor a valid DMARC policy.
 func CheckDMARCPolicy(text string) error {
 	if text == "" {
 		return nil
@@ -47,7 +47,7 @@ func CheckDMARCPolicy(text string) error {
 	return nil
 }
 
-// Hosts reads several.
+// ParseHosts calls [ParseHost] for each element of a list.
 func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	var names []zone.Name
 	for i, text := range texts {
@@ -60,7 +60,7 @@ func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	return names, nil
 }
 
-// Owner reads the name of a record within a zone.
+// ParseOwner parses the owner name of a record in the zone at apex.
 func ParseOwner(field, text string, apex zone.Name) (zone.Name, error) {
 	n, err := zone.ParseOwner(text, apex)
 	if err != nil {
@@ -69,7 +69,8 @@ func ParseOwner(field, text string, apex zone.Name) (zone.Name, error) {
 	return n, nil
 }
 
-// Relative is Owner's opposite, for replies.
+// RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
+// [ParseOwner].
 func RelativeName(n, apex zone.Name) string {
 	if n == apex {
 		return "@"
@@ -77,7 +78,7 @@ func RelativeName(n, apex zone.Name) string {
 	return strings.TrimSuffix(n.String(), "."+apex.String())
 }
 
-// Addresses reads several IP addresses.
+// ParseAddresses parses a list of IP addresses. It rejects scoped and IPv4-mapped IPv6 addresses.
 func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
 	var addrs []netip.Addr
 	for i, text := range texts {
@@ -90,8 +91,9 @@ func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
 	return addrs, nil
 }
 
-// Registrable is what this binary's public suffix list knows of a name. It
-// travels in the command, because nodes of two releases have two lists.
+// LookupRegistrableDomain returns the registrable domain of n according to this binary's public
+// suffix list. If n is itself a public suffix, it returns n and true. The result must travel in the
+// command, because nodes of different releases have different lists.
 func LookupRegistrableDomain(n zone.Name) (registrable zone.Name, isSuffix bool) {
 	text := n.Host()
 	if publicSuffix, _ := publicsuffix.PublicSuffix(text); publicSuffix == text {
@@ -108,7 +110,7 @@ func LookupRegistrableDomain(n zone.Name) (registrable zone.Name, isSuffix bool)
 	return registrable, false
 }
 
-// Registered is the registrable domain that a name is in; empty: the name is a public suffix.
+// RegisteredDomain returns the registrable domain of n, or "" if n is a public suffix.
 func RegisteredDomain(n zone.Name) zone.Name {
 	registrable, isSuffix := LookupRegistrableDomain(n)
 	if isSuffix {
@@ -117,8 +119,9 @@ func RegisteredDomain(n zone.Name) zone.Name {
 	return registrable
 }
 
-// Paid is the domain that a name is in and for which somebody pays a registry. Below the suffixes of private companies,
-// such as free DNS hosts, it is theirs.
+// RegistryDomain returns the domain that contains n and was bought from a registry. Unlike
+// [RegisteredDomain], it ignores private suffixes, such as those of free DNS providers: for a name
+// below one, it returns the provider's domain.
 func RegistryDomain(n zone.Name) zone.Name {
 	for parent := n.Parent(); parent != zone.Root; parent = parent.Parent() {
 		publicSuffix, icann := publicsuffix.PublicSuffix(parent.Host())
@@ -130,17 +133,18 @@ func RegistryDomain(n zone.Name) zone.Name {
 	return n
 }
 
-// Indexed names an element of a list: mx[0].
+// IndexedField returns the name of element i of a list field, such as "mx[0]".
 func IndexedField(field string, i int) string { return field + "[" + strconv.Itoa(i) + "]" }
 
-// IsOrigin says whether a text is a scheme, a host and perhaps a port, in the form in which browsers compare
-// them.
+// IsOrigin reports whether text is a web origin in the form that browsers compare: a lowercase
+// scheme and host, and an optional port.
 func IsOrigin(text string) bool {
 	u := ParseWebURL(text)
 	return u != nil && u.Scheme+"://"+u.Host == text && strings.ToLower(text) == text && !strings.HasSuffix(u.Host, ":")
 }
 
-// Language finds the name of a language as the pages have it. Empty: nobody chose one.
+// ParseLanguage returns the catalog's tag for the requested language. It returns "" if tag is
+// empty, and an error if there is no such translation.
 func ParseLanguage(catalog *i18n.Catalog, tag string) (string, error) {
 	if tag == "" {
 		return "", nil
@@ -152,8 +156,8 @@ func ParseLanguage(catalog *i18n.Catalog, tag string) (string, error) {
 	return l.Tag, nil
 }
 
-// WebAddress reads the address of a page that a link may point to; nil: it is none. Plain http is for
-// loopback, where people try authd.
+// ParseWebURL parses a URL that pages may link to, and returns nil if it is not acceptable. The
+// scheme must be https, except that http is allowed on loopback for trying authd out.
 func ParseWebURL(text string) *url.URL {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.User != nil || u.Opaque != "" || strings.ContainsAny(text, " \"'<>\\") {

@@ -10,7 +10,7 @@ func TestRegistryDomain(t *testing.T) {
 	for name, want := range map[string]string{
 		"customer.example":         "customer.example",
 		"mail.send.customer.co.uk": "customer.co.uk",
-		"customer.duckdns.org":     "duckdns.org", // they give names away
+		"customer.duckdns.org":     "duckdns.org", // a private suffix with free subdomains
 		"a.customer.github.io":     "github.io",
 		"co.uk":                    "co.uk",
 	} {

@@ -6,25 +6,25 @@ import (
 	"strings"
 )
 
-// Page is the query of a list: how many, and from where on.
+// PageParams holds the query parameters of a paginated list.
 type PageParams struct {
 	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
 	Cursor string `query:"cursor" maxLength:"400" doc:"The value of next from the previous page; opaque."`
 }
 
-// MaxWalk bounds how many objects one page goes through, so that a filter that
-// matches little cannot hold a core: the page is then short and has a next.
+// MaxScanPerPage limits the objects that are examined for one page, so that a filter with few
+// matches cannot occupy a CPU. A page that reaches the limit is short, and has a cursor.
 const MaxScanPerPage = 20_000
 
-// cursorPrefix makes a cursor recognisable, and one of another format refusable.
+// cursorPrefix identifies the format of a cursor, so that other formats can be rejected.
 const cursorPrefix = "1:"
 
-// CursorAfter is the cursor of the page after an item.
+// CursorAfter returns the cursor for the page that follows the item with the given ID.
 func CursorAfter(id string) string {
 	return base64.RawURLEncoding.EncodeToString([]byte(cursorPrefix + id))
 }
 
-// After is the id that the page before ended with; empty on the first page.
+// After returns the ID of the last item on the previous page, or "" for the first page.
 func (p PageParams) After() (string, error) {
 	if p.Cursor == "" {
 		return "", nil
@@ -37,8 +37,8 @@ func (p PageParams) After() (string, error) {
 	return id, nil
 }
 
-// Paged takes one page of a walk. key gives each object's place: the walk is in
-// order of keys.
+// Paginate returns page p of seq, with each item converted by view, and the cursor for the next
+// page. seq must be sorted by key.
 func Paginate[S, T any](p PageParams, seq iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
 	after, err := p.After()
 	if err != nil {

@@ -19,17 +19,17 @@ import (
 	"authd/keys"
 )
 
-// Failure is an error that answers a request: a Problem and the headers that go with it.
+// An Error is an HTTP error response: an [api.Problem] and its headers.
 type Error struct {
 	api.Problem
 	headers   http.Header
 	rejection *apply.Rejection
 }
 
-// Refusal returns the state machine's refusal that caused p, or nil if p has another cause.
+// Rejection returns the state machine's rejection that caused e, or nil if e has another cause.
 func (e *Error) Rejection() *apply.Rejection { return e.rejection }
 
-// Error is the detail.
+// Error returns the problem's detail.
 func (e *Error) Error() string { return e.Detail }
 
 // GetStatus implements huma.StatusError.
@@ -41,7 +41,8 @@ func (e *Error) GetHeaders() http.Header { return e.headers }
 // ContentType implements huma.ContentTypeFilter.
 func (e *Error) ContentType(string) string { return "application/problem+json" }
 
-// Problem makes a failure. field is what of the request it is about; empty: all of it.
+// Errorf returns an [Error] with the given status, code and formatted detail. field names the
+// offending part of the request, or is empty for the whole request.
 func Errorf(status int, code, field, format string, args ...any) *Error {
 	return &Error{Problem: api.Problem{
 		Type: "about:blank", Title: http.StatusText(status), Status: status,
@@ -49,32 +50,32 @@ func Errorf(status int, code, field, format string, args ...any) *Error {
 	}}
 }
 
-// Invalid refuses what a field says.
+// Invalid returns a 422 error for a field with an invalid value.
 func Invalid(field, format string, args ...any) *Error {
 	return Errorf(http.StatusUnprocessableEntity, api.CodeInvalid, field, format, args...)
 }
 
-// NotFound says that there is nothing of that name.
+// NotFound returns a 404 error for an object that does not exist.
 func NotFound(field, format string, args ...any) *Error {
 	return Errorf(http.StatusNotFound, api.CodeNotFound, field, format, args...)
 }
 
-// NoTenant says that there is no such tenant.
+// TenantNotFound returns a 404 error for an unknown tenant.
 func TenantNotFound(id string) *Error {
 	return NotFound("tenant", "there is no tenant %q", Truncate(id))
 }
 
-// Forbidden refuses what the sender may not do.
+// Forbidden returns a 403 error for an action that the caller may not take.
 func Forbidden(field, format string, args ...any) *Error {
 	return Errorf(http.StatusForbidden, api.CodeForbidden, field, format, args...)
 }
 
-// NotYet refuses what this node cannot do.
+// NotImplemented returns a 501 error for a feature that this node does not support.
 func NotImplemented(field, detail string) *Error {
 	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", detail)
 }
 
-// With adds a header to the reply that carries the problem.
+// WithHeader sets a header of the error response and returns e.
 func (e *Error) WithHeader(name, value string) *Error {
 	if e.headers == nil {
 		e.headers = http.Header{}
@@ -83,18 +84,18 @@ func (e *Error) WithHeader(name, value string) *Error {
 	return e
 }
 
-// Write sends the problem outside huma.
+// Write sends e as the response, for handlers that do not use huma.
 func (e *Error) Write(w http.ResponseWriter) {
 	for name, values := range e.headers {
 		w.Header()[name] = values
 	}
 	w.Header().Set("Content-Type", e.ContentType(""))
 	w.WriteHeader(e.Status)
-	// The client may be gone; there is nobody else to tell.
+	// An error means that the client has disconnected.
 	_ = json.NewEncoder(w).Encode(e)
 }
 
-// Refused turns a refusal of the machine into a problem.
+// FromRejection converts a rejection by the state machine to an [Error].
 func FromRejection(r *apply.Rejection) *Error {
 	kinds := map[apply.RejectionKind]struct {
 		status int
@@ -120,12 +121,12 @@ func FromRejection(r *apply.Rejection) *Error {
 	return p
 }
 
-// Unwritten turns what Propose returned into a problem. "Not committed" and
-// "unknown" stay apart: only the first may be tried again blindly. The texts speak of this
-// attempt: an earlier one with the same Idempotency-Key may have been carried out.
+// FromProposeError converts an error from proposing a command to an [Error]. It distinguishes "not
+// committed" from "outcome unknown", because only the former is always safe to retry. The details
+// refer to this attempt only: an earlier one with the same Idempotency-Key may have been applied.
 func FromProposeError(err error) *Error {
 	switch {
-	case errors.Is(err, cluster.ErrOutcomeUnknown): // whatever else it is: a part may have happened
+	case errors.Is(err, cluster.ErrOutcomeUnknown): // takes precedence, because part of the write may have been applied
 	case errors.Is(err, cluster.ErrNoLeader):
 		return Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
 			"there is no leader to take the write; this attempt changed nothing; try again").WithHeader("Retry-After", "1")
@@ -143,8 +144,8 @@ func FromProposeError(err error) *Error {
 		"it is not known whether the change happened: if this request had an Idempotency-Key, send it again with the same key, and the change happens only once; if not, read the object before you send the request again")
 }
 
-// AsFailure is the problem for any error a handler returned; nil where the error
-// is a fault of ours, which belongs into the log and not into a reply.
+// AsError converts an error from a handler to an [Error]. It returns nil for an internal error,
+// which must be logged and not shown to the caller.
 func AsError(err error) *Error {
 	var p *Error
 	if errors.As(err, &p) {
@@ -169,12 +170,11 @@ func AsError(err error) *Error {
 	return nil
 }
 
-// schemas are those of all requests, by their names.
+// A schemaRegistry looks up the JSON schemas of request bodies, to improve validation errors.
 type schemaRegistry struct{ huma.Registry }
 
-// fromHuma is a huma transformer: what huma itself found wrong with a request
-// becomes a Problem. The values that huma echoes are left out, because a body
-// may hold private keys.
+// convertHumaError is a huma transformer that converts huma's validation errors to an [Error]. It
+// drops the input values that huma echoes, because a body may contain private keys.
 func (s schemaRegistry) convertHumaError(ctx huma.Context, _ string, v any) (any, error) {
 	m, ok := v.(*huma.ErrorModel)
 	if !ok {
@@ -212,13 +212,14 @@ func (s schemaRegistry) convertHumaError(ctx huma.Context, _ string, v any) (any
 	return p, nil
 }
 
-// isMissing ends what is said of a field that a request lacks.
+// missingFieldSuffix ends the detail of the error for a missing field.
 const missingFieldSuffix = " is missing"
 
-// unexpected is what huma says of a field that a request does not have.
+// humaUnknownFieldMessage is huma's message for a field that is not in the schema.
 const humaUnknownFieldMessage = "unexpected property"
 
-// choices are the values that a field of a request's body can have; empty: any.
+// allowedValuesHint returns a suffix for an error message that lists the values allowed in a body
+// field. It returns "" if the schema does not restrict them.
 func (s schemaRegistry) allowedValuesHint(op *huma.Operation, field string) string {
 	schema := s.fieldSchema(op, field)
 	switch {
@@ -230,7 +231,8 @@ func (s schemaRegistry) allowedValuesHint(op *huma.Operation, field string) stri
 	return ": give one of " + strings.ReplaceAll(strings.Trim(fmt.Sprint(schema.Enum), "[]"), " ", ", ")
 }
 
-// siblings are the fields that a request can have in place of an unknown one.
+// knownFieldsHint returns a suffix for an error message that lists the valid fields of the object
+// that contains an unknown field.
 func (s schemaRegistry) knownFieldsHint(op *huma.Operation, field string) string {
 	parent := ""
 	if i := strings.LastIndexByte(field, '.'); i >= 0 {
@@ -243,7 +245,8 @@ func (s schemaRegistry) knownFieldsHint(op *huma.Operation, field string) string
 	return ": there are " + strings.Join(names, ", ")
 }
 
-// at is the schema of a field of a request's body; with an empty field, that of the body.
+// fieldSchema returns the schema of a field in op's request body, or of the whole body if field is
+// empty.
 func (s schemaRegistry) fieldSchema(op *huma.Operation, field string) *huma.Schema {
 	if op.RequestBody == nil || op.RequestBody.Content["application/json"] == nil {
 		return &huma.Schema{}
@@ -261,7 +264,7 @@ func (s schemaRegistry) fieldSchema(op *huma.Operation, field string) *huma.Sche
 	return schema
 }
 
-// resolve is the schema itself where there is a reference to it.
+// resolve follows a schema reference. It returns an empty schema for nil.
 func (s schemaRegistry) resolve(schema *huma.Schema) *huma.Schema {
 	switch {
 	case schema == nil:
@@ -272,8 +275,8 @@ func (s schemaRegistry) resolve(schema *huma.Schema) *huma.Schema {
 	return schema
 }
 
-// fieldError names a field as the caller wrote it: "body.mx[0].host" is
-// "mx[0].host". A missing or unknown member is named itself, not its parent.
+// toFieldError converts a huma error, and names the field as the caller wrote it: "body.mx[0].host"
+// becomes "mx[0].host". For a missing or unknown member, it names the member instead of its parent.
 func toFieldError(e *huma.ErrorDetail) api.FieldError {
 	field := e.Location
 	for _, location := range []string{"body", "query", "path", "header"} {
@@ -305,10 +308,10 @@ func toFieldError(e *huma.ErrorDetail) api.FieldError {
 	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", Truncate(field), Truncate(e.Message))}
 }
 
-// maxQuoted bounds what is quoted of an input.
+// maxQuotedLen limits the bytes of input that an error message repeats.
 const maxQuotedLen = 256
 
-// Bounded is as much of a text as a message quotes.
+// Truncate shortens client input so that it can be quoted in an error message.
 func Truncate(text string) string {
 	if len(text) <= maxQuotedLen {
 		return text
@@ -316,7 +319,7 @@ func Truncate(text string) string {
 	return strings.ToValidUTF8(text[:maxQuotedLen], "") + "…"
 }
 
-// Internal is the reply after a fault of ours, which is in the log.
+// InternalServerError returns the 500 error for a bug. The caller must log the cause.
 func InternalServerError() *Error {
 	return Errorf(http.StatusInternalServerError, api.CodeInternal, "", "a bug in authd; the node's log says more")
 }

@@ -11,66 +11,70 @@ import (
 	"authd/cluster/state"
 )
 
-// Request is what travels with a request's context.
+// A Request holds the data that handlers need about an API request. It is stored in the request's
+// context.
 type Request struct {
 	Caller         Identity
-	State          state.State // as it was when the request came
+	State          state.State // the state when the request arrived
 	writer         http.ResponseWriter
-	AcceptLanguage string            // Accept-Language
-	Idempotency    state.Idempotency // of a write with an Idempotency-Key
-	Previous       *state.Result     // what the same request did before; nil: it is the first
-	// Condition of a write, for the object that it changes.
+	AcceptLanguage string
+	Idempotency    state.Idempotency // zero unless the request is a write with an Idempotency-Key
+	Previous       *state.Result     // result of an earlier identical request, or nil
+	// Precondition holds the If-Match and If-None-Match conditions of a write.
 	Precondition     state.Condition
-	confirmThreshold *int // the value of api.AskHeader, or nil
+	confirmThreshold *int // the value of api.ConfirmThresholdHeader, or nil
 	// undoable is set on routes that only an admin may use. An admin replays an undo with full
 	// rights, so it must contain nothing that another scope could have written.
 	undoable bool
-	// findUndo finds the request that undoes a change of the machine; nil: there is none.
+	// findUndo, if not nil, derives the request that undoes the change between two states.
 	findUndo func(before, after state.State) *api.UndoRequest
-	// Undo is that request, where GET doesn't say it. It is ignored unless the route is undoable.
+	// Undo lets a handler supply the undo request if it cannot be derived from GET responses. It is
+	// ignored unless the route is undoable.
 	Undo *api.UndoRequest
-	// ForHistory is set if only the replicated data count, and nothing else is asked: see undo.go.
+	// StateOnly is set on the internal GET requests from which an undo request is derived. The
+	// handler must then use only State, and not query DNS or other nodes.
 	StateOnly    bool
-	hasCommitted bool // a part of what it asks for is in the log
+	hasCommitted bool // part of the request is already in the log
 }
 
 type requestKey struct{}
 
-// From is the request that a context is of.
+// FromContext returns the [Request] in ctx. It panics if there is none.
 func FromContext(ctx context.Context) *Request { return ctx.Value(requestKey{}).(*Request) }
 
 func (r *Request) attachTo(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestKey{}, r)
 }
 
-// AsNode lets this node do something by itself, as if somebody had asked for it.
+// NewNodeContext returns a context with a [Request] whose caller is the node itself, so that
+// background work can use a [Writer].
 func NewNodeContext(ctx context.Context, st state.State) context.Context {
 	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AnySender(), Source: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
 }
 
-// SetIndex puts the index of a write on the reply.
+// SetIndex sets the X-Authd-Index response header to the log index of a write.
 func (r *Request) SetIndex(index uint64) {
 	r.writer.Header().Set("X-Authd-Index", strconv.FormatUint(index, 10))
 }
 
-// Warn adds a warning to the reply, beside what the request did.
+// Warn adds a warning header to the response.
 func (r *Request) Warn(text string) { r.writer.Header().Add(api.WarningHeader, text) }
 
-// Reply remembers the status that was sent.
+// A StatusWriter is an [http.ResponseWriter] that records the status code.
 type StatusWriter struct {
 	http.ResponseWriter
 	Status int
-	// shared is set for HTTP/2, whose connection has other requests too: to net/http
-	// "Connection: close" there means that it takes no new ones.
+	// isHTTP2 causes "Connection: close" to be dropped. On HTTP/2, net/http would stop accepting
+	// requests on the connection, which other requests share.
 	isHTTP2 bool
 }
 
-// NewReply sends a reply to a request.
+// NewStatusWriter returns a [StatusWriter] that writes the response to r to w.
 func NewStatusWriter(w http.ResponseWriter, r *http.Request) *StatusWriter {
 	return &StatusWriter{ResponseWriter: w, isHTTP2: r.ProtoMajor == 2}
 }
 
-// Unwrap lets http.ResponseController reach the connection.
+// Unwrap returns the underlying writer, for [http.ResponseController].
 func (w *StatusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteHeader implements http.ResponseWriter.
@@ -92,7 +96,7 @@ func (w *StatusWriter) Write(b []byte) (int, error) {
 	return w.ResponseWriter.Write(b)
 }
 
-// Recorder keeps a reply.
+// A Recorder is an [http.ResponseWriter] that keeps the response in memory.
 type Recorder struct {
 	header      http.Header
 	Status      int
@@ -100,7 +104,7 @@ type Recorder struct {
 	Body        bytes.Buffer
 }
 
-// NewRecorder has no reply yet.
+// NewRecorder returns an empty [Recorder].
 func NewRecorder() *Recorder { return &Recorder{header: http.Header{}, Status: http.StatusOK} }
 
 // Header implements http.ResponseWriter.
@@ -119,8 +123,9 @@ func (w *Recorder) Write(b []byte) (int, error) {
 	return w.Body.Write(b)
 }
 
-// WriteJSON sends a document outside huma, in one piece: net/http would send a longer one
-// in chunks, each with a record of TLS and a system call of its own.
+// WriteJSON sends v as a JSON response, for handlers that do not use huma. It sets Content-Length,
+// because net/http would otherwise send a long body in chunks, each with its own TLS record and
+// system call.
 func WriteJSON(w http.ResponseWriter, status int, v any) { writeBody(w, status, EncodeJSON(v)) }
 
 func writeBody(w http.ResponseWriter, status int, parts ...[]byte) {
@@ -132,11 +137,11 @@ func writeBody(w http.ResponseWriter, status int, parts ...[]byte) {
 	w.Header().Set("Content-Length", strconv.Itoa(length))
 	w.WriteHeader(status)
 	for _, p := range parts {
-		_, _ = w.Write(p) // the client may be gone; there is nobody else to tell
+		_, _ = w.Write(p) // an error means that the client has disconnected
 	}
 }
 
-// Encode gives a document as JSON with a line end.
+// EncodeJSON returns v as JSON, followed by a newline. It panics if v cannot be encoded.
 func EncodeJSON(v any) []byte {
 	var body bytes.Buffer
 	e := json.NewEncoder(&body)

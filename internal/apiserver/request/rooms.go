@@ -10,25 +10,27 @@ import (
 	"authd/cluster/state"
 )
 
-// Bounds of what the requests of all clients may hold at once. Each write waits in
-// the leader's queue once, so that queue is never longer than maxRequests.
+// Limits on the requests that are in progress on a node. Each write occupies one place in the
+// leader's queue, so a node adds at most maxRequestsInFlight writes to that queue.
 const (
 	maxRequestsInFlight  = 4096
-	maxBodyBytesInFlight = 512 << 20 // bytes that bodies may have in memory
+	maxBodyBytesInFlight = 512 << 20 // total size of the request bodies in memory
 )
 
-// Rooms let requests in while there is room for others behind them.
+// AdmissionControl limits the requests in progress, so that no caller can use up the capacity that
+// others need.
 type AdmissionControl struct {
 	Requests *fairqueue.Semaphore
-	Bodies   *fairqueue.Semaphore // in bytes
-	Decoding chan struct{}        // large bodies that are being decoded, one a processor
+	Bodies   *fairqueue.Semaphore // measured in bytes
+	Decoding chan struct{}        // one slot per processor, for decoding large bodies
 }
 
 func newAdmission(processors int) *AdmissionControl {
 	return &AdmissionControl{fairqueue.NewSemaphore(maxRequestsInFlight), fairqueue.NewSemaphore(maxBodyBytesInFlight), make(chan struct{}, processors)}
 }
 
-// enter lets a request in, or says which room is full.
+// tryAcquire admits a request with a body of the given size, and returns a function that releases
+// its capacity. If it cannot, it returns the name of the exhausted resource instead.
 func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func(), exhausted string) {
 	bucket, reservedQuarters := caller.Quota()
 	if !a.Requests.TryAcquireReserving(reservedQuarters*a.Requests.Limit()/4, bucket, 1) {
@@ -44,19 +46,21 @@ func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func
 	}, ""
 }
 
-// Walks are long lists: those that look at all domains or changes.
+// A ScanLimiter limits concurrent requests that scan all domains or events.
 type ScanLimiter struct {
 	Queue    *fairqueue.Queue
-	OnReject func(reason string) // counts what is turned away
+	OnReject func(reason string) // called for each rejected request, for metrics
 }
 
-// walkTime is how long a request waits for its turn.
+// scanQueueTimeout is how long a request waits for permission to scan.
 const scanQueueTimeout = 8 * time.Second
 
-// Walk waits for a turn to look at all domains or changes, which takes a tenth of a second
-// where there are many. A tenant's few among them cost as much as all, so without turns one
-// tenant's lists would take the processors from everybody. The platform's own programs go first: mail servers
-// follow which keys sign by such lists. Call done before the reply.
+// Acquire waits until the request may scan all domains or events. The caller must call release
+// before it writes the response.
+//
+// A scan of a large cluster takes about 100 ms, even if it returns only one tenant's few domains,
+// so without a queue one tenant could occupy all processors. The platform's own programs have
+// priority, because mail servers use scans to follow key changes.
 func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
@@ -67,8 +71,9 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	return l.Queue.Release, nil
 }
 
-// Flow says whose part a request uses: all tokens of a tenant have one. All its customers have another: a tenant can make a link for each of
-// its domains, and no customer takes anything from the tenant's own programs.
+// Flow returns the fair queuing flow of the caller. All tokens of a tenant share one flow, and all
+// its setup links share another. A tenant can create a link for each domain, and its customers must
+// not slow down its own programs.
 func (i Identity) Flow() fairqueue.Flow {
 	switch {
 	case i.SetupLink != nil:
@@ -81,7 +86,8 @@ func (i Identity) Flow() fairqueue.Flow {
 
 const customerBucketPrefix = "customers of "
 
-// Part says whose part of a room a request uses, and how many quarters of the room it leaves to others.
+// Quota returns the bucket that the caller's requests are charged to, and how many quarters of a
+// semaphore's capacity they must leave free for others.
 func (i Identity) Quota() (bucket string, reservedQuarters int64) {
 	flow := i.Flow()
 	if i.Tenant == "" {
@@ -90,8 +96,10 @@ func (i Identity) Quota() (bucket string, reservedQuarters int64) {
 	return TenantQuota(flow.Bucket, i.Bucket, flow.Account)
 }
 
-// PartOf is Part for a tenant. All tenants together leave half of each room to the platform's own programs, such as mail servers that follow which
-// keys sign. Those who never proved a domain leave more: they may all be the same person. So each of them may have a part of its own.
+// TenantQuota is like [Identity.Quota] for a tenant. Tenants leave half of the capacity for the
+// platform's own programs, such as mail servers. Tenants that never verified a domain, whose
+// tenantBucket is empty, may all be one attacker. They leave three quarters, and so each can safely
+// have its own bucket.
 func TenantQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
 	if tenantBucket == "" {
 		return account, 3
@@ -99,7 +107,8 @@ func TenantQuota(flowBucket, tenantBucket, account string) (bucket string, reser
 	return flowBucket, 2
 }
 
-// ShareOf is Tenant.Share of a tenant.
+// TenantBucket returns the quota bucket of a tenant, or "" if the tenant does not exist. See
+// [accounts.Tenant.QuotaBucket].
 func TenantBucket(st state.State, tenant string) string {
 	if t, ok := st.Accounts().Tenant(tenant); ok {
 		return t.QuotaBucket()

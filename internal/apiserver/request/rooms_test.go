@@ -7,7 +7,7 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// A request whose body finds no room leaves no place taken.
+// A request that is rejected for the size of its body must not keep its request slot.
 func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	a := newAdmission(1)
 	if _, exhausted := a.tryAcquire(Identity{ID: "acme"}, maxBodyBytesInFlight+1); exhausted != "bodies" {
@@ -25,7 +25,8 @@ func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	}
 }
 
-// Many accounts together leave room for mail servers, which wait for news of keys in hundreds of requests at once.
+// Many tenants together must leave capacity for mail servers, which hold hundreds of long polls for
+// key changes.
 func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range 2 * maxRequestsInFlight {
@@ -40,7 +41,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	}
 }
 
-// A tenant can make a link for each of its domains. So all its customers together have one share.
+// A tenant can create a setup link for each of its domains, so all its customers share one bucket.
 func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range maxRequestsInFlight {

@@ -22,52 +22,56 @@ import (
 	"authd/cluster/state"
 )
 
-// Routes are the API's operations, with their documentation. Each subject registers its own.
+// Routes holds the API's operations and their OpenAPI documentation. Each resource package
+// registers its own operations.
 type Routes struct {
 	config           RoutesConfig
 	AdmissionControl *AdmissionControl
 	mux              *http.ServeMux
 	API              huma.API
-	byPattern        map[string]route // by pattern of mux
-	// Documents are what describes the operations in OpenAPI, by path, once all routes are there.
+	byPattern        map[string]route // keyed by mux pattern
+	// OpenAPIDocuments maps the URL path of each OpenAPI document to a function that returns it.
+	// [Routes.Finish] sets it.
 	OpenAPIDocuments map[string]func() []byte
 	// omitted maps the name of a schema to the properties that the documents leave out.
 	omitted map[string][]string
 }
 
-// RoutesConfig is what NewRoutes needs.
+// A RoutesConfig configures [NewRoutes].
 type RoutesConfig struct {
-	MaxConcurrentDecodes int           // that may decode large bodies
-	BodyReadTimeout      time.Duration // for a body that is not bulk
+	MaxConcurrentDecodes int           // number of large bodies to decode concurrently
+	BodyReadTimeout      time.Duration // does not apply to bulk routes
 	RateLimiter          *RateLimiter
-	OnReject             func(reason string) // counts what is turned away
+	OnReject             func(reason string) // called for each rejected request, for metrics
 	Now                  func() time.Time
 	Logger               *slog.Logger
 }
 
-// bulkTime is how long imports and snapshots may take, which extend the server's timeout.
+// bulkTimeout replaces the server's read and write timeouts for imports and snapshots.
 const bulkTimeout = 10 * time.Minute
 
-// route is what serve must know of a route before it is entered.
+// A route holds the properties of an operation that [Routes.Serve] checks before it calls the
+// handler.
 type route struct {
 	access      Access
-	maxBodySize int64  // bytes of the body
-	bulk        bool   // may take bulkTime
-	conditional bool   // conditions are honoured
-	mediaType   string // of the body, where it is not JSON
-	noBody      bool   // it takes none
+	maxBodySize int64  // in bytes
+	bulk        bool   // may take up to bulkTimeout
+	conditional bool   // honors If-Match and If-None-Match
+	mediaType   string // of the body, if it is not JSON
+	noBody      bool   // the operation takes no body
 }
 
-// TagCustomers is the tag of what nearly every application needs, and TagSetup is for those with a set-up page of their own.
+// OpenAPI tags of the operations for applications. Nearly every application needs TagCustomers.
+// TagSetup is for those with their own setup page.
 const (
 	TagCustomers = "Customers"
 	TagSetup     = "Set-up page"
 )
 
-// chapter is a part of an OpenAPI document. Each operation has the tag of one.
+// A docSection is a section of an OpenAPI document. Each operation has the tag of one section.
 type docSection struct{ tag, description string }
 
-// forApplications and forOperators are the chapters of the two documents.
+// applicationSections returns the sections of openapi.json.
 func applicationSections() []docSection {
 	return []docSection{
 		{TagCustomers, "Add a customer's domain, see how it is, change its keys, remove it, and hear what happens. docs/api.md shows how."},
@@ -75,6 +79,7 @@ func applicationSections() []docSection {
 	}
 }
 
+// operatorSections returns the sections of openapi-operators.json.
 func operatorSections() []docSection {
 	return []docSection{
 		{"Domains", "More about customers' domains: DNS checks, extra records, imports, and why mail fails."},
@@ -86,7 +91,7 @@ func operatorSections() []docSection {
 	}
 }
 
-// NewRoutes has none yet.
+// NewRoutes returns an empty set of routes.
 func NewRoutes(c RoutesConfig) *Routes {
 	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omitted: map[string][]string{}}
 	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.Decoding}).decodeLimited))
@@ -96,7 +101,7 @@ func NewRoutes(c RoutesConfig) *Routes {
 	return rs
 }
 
-// All are the patterns of the routes, with who may enter each.
+// AccessByPattern returns the access of every route, keyed by its pattern.
 func (rs *Routes) AccessByPattern() map[string]Access {
 	result := map[string]Access{}
 	for pattern, r := range rs.byPattern {
@@ -105,8 +110,8 @@ func (rs *Routes) AccessByPattern() map[string]Access {
 	return result
 }
 
-// describe is huma's configuration: JSON alone, decoded strictly, no pages of
-// its own.
+// newHumaConfig returns a huma configuration that accepts only JSON, decodes it with decode, and
+// serves none of huma's own pages.
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "Authoritative DNS for platforms that send mail for their customers: zones, pools, " +
@@ -120,13 +125,13 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c.Formats = map[string]huma.Format{"application/json": format, "json": format}
 	c.OpenAPIPath, c.DocsPath, c.SchemasPath = "", "", ""
 	c.RejectUnknownQueryParameters = true
-	c.CreateHooks = nil // no $schema members in replies
+	c.CreateHooks = nil // omit $schema members from responses
 	c.Transformers = []huma.Transformer{schemaRegistry{c.Components.Schemas}.convertHumaError}
 	return c
 }
 
-// Add registers an operation: scope and limits for ServeHTTP, decoding and
-// documentation through huma, and errors as problems.
+// Register adds an operation to rs. huma decodes and documents its input and output, and
+// [Routes.Serve] enforces its access and limits. An error from handle is converted with [AsError].
 func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle func(context.Context, *I) (*O, error)) {
 	rs.addRoute(&op, access)
 	r := rs.byPattern[op.Method+" "+op.Path]
@@ -145,11 +150,11 @@ func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle fun
 	})
 }
 
-// AddRaw registers an operation that huma documents and does not serve.
+// RegisterRaw adds an operation that is served by a plain HTTP handler. huma only documents it.
 func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.HandlerFunc) {
 	rs.addRoute(&op, access)
 	rs.mux.HandleFunc(op.Method+" "+op.Path, handle)
-	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI knows no rest of a path
+	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI has no multi-segment wildcards
 	for _, part := range strings.Split(op.Path, "/") {
 		if name, ok := strings.CutPrefix(part, "{"); ok {
 			op.Parameters = append(op.Parameters, &huma.Param{
@@ -160,23 +165,25 @@ func (rs *Routes) RegisterRaw(op huma.Operation, access Access, handle http.Hand
 	rs.API.OpenAPI().AddOperation(&op)
 }
 
+// addRoute records the access and limits of op, and adds the shared headers and error responses to
+// its documentation.
 func (rs *Routes) addRoute(op *huma.Operation, access Access) {
 	r := route{access: access, maxBodySize: api.MaxBodySize, conditional: access&SupportsPreconditions != 0}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
-			r.mediaType = media // the only one
+			r.mediaType = media // there is only one
 		}
 	}
 	if op.MaxBodyBytes != 0 {
 		r.maxBodySize, r.bulk = op.MaxBodyBytes, true
 	}
-	// huma refuses a body of exactly MaxBodyBytes.
+	// huma rejects a body of exactly MaxBodyBytes.
 	op.MaxBodyBytes = r.maxBodySize + 1
 	op.BodyReadTimeout = rs.config.BodyReadTimeout
 	if r.bulk {
 		op.BodyReadTimeout = bulkTimeout
 	}
-	op.Security = []map[string][]string{} // none is needed
+	op.Security = []map[string][]string{} // an empty list means that no token is needed
 	if access != AccessPublic {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
@@ -195,24 +202,25 @@ func (rs *Routes) addRoute(op *huma.Operation, access Access) {
 	if op.Responses == nil {
 		op.Responses = map[string]*huma.Response{}
 	}
-	for _, status := range []string{"4XX", "default"} { // some generators and linters know only one of the two
+	for _, status := range []string{"4XX", "default"} { // some generators and linters support only one of the two
 		op.Responses[status] = &huma.Response{Ref: "#/components/responses/Problem"}
 	}
 	rs.byPattern[op.Method+" "+op.Path] = r
 }
 
-// Schema is the schema of a type in the OpenAPI document.
+// Schema registers the type of v in the OpenAPI document and returns its schema.
 func (rs *Routes) Schema(v any) *huma.Schema {
 	t := reflect.TypeOf(v)
 	return rs.API.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
 }
 
-// Omit leaves properties of v's schema out of the OpenAPI documents. Requests may still have them.
+// OmitProperties leaves properties of v's schema out of the OpenAPI documents. Requests may still
+// have them.
 func (rs *Routes) OmitProperties(v any, properties ...string) {
 	rs.omitted[reflect.TypeOf(v).Name()] = properties
 }
 
-// documented returns the named schema without its omitted properties.
+// documentedSchema returns the named schema without its omitted properties.
 func (rs *Routes) documentedSchema(name string) *huma.Schema {
 	s := *rs.API.OpenAPI().Components.Schemas.Map()[name]
 	s.Properties = maps.Clone(s.Properties)
@@ -222,17 +230,19 @@ func (rs *Routes) documentedSchema(name string) *huma.Schema {
 	return &s
 }
 
-// Also is another reply that an operation has.
+// ExtraResponse returns a value for [huma.Operation.Responses] that documents an additional status
+// with a JSON body.
 func (rs *Routes) ExtraResponse(status int, description string, body any) map[string]*huma.Response {
 	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(rs.Schema(body))}}
 }
 
-// JSONContent describes a body in JSON.
+// JSONContent returns the OpenAPI description of a JSON body with schema s.
 func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 	return map[string]*huma.MediaType{"application/json": {Schema: s}}
 }
 
-// Finish adds the routes of the OpenAPI documents. Then there are no more routes.
+// Finish registers the routes that serve the OpenAPI documents. It must be called after all other
+// routes have been registered.
 func (rs *Routes) Finish() {
 	rs.OpenAPIDocuments = map[string]func() []byte{}
 	for _, d := range []struct {
@@ -242,32 +252,33 @@ func (rs *Routes) Finish() {
 		{"openapi", "/openapi.json", "Describe what applications use", applicationSections()},
 		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", operatorSections()},
 	} {
-		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // few ask for it
+		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // built lazily, because it is rarely requested
 		rs.OpenAPIDocuments[d.path] = text
 		rs.RegisterRaw(huma.Operation{
 			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operating"}, Summary: d.summary,
 			Responses: map[string]*huma.Response{"200": {Description: "OpenAPI 3.1", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
 		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			// The client may be gone; there is nobody else to tell.
+			// An error means that the client has disconnected.
 			_, _ = w.Write(text())
 		})
 	}
 	for _, s := range rs.API.OpenAPI().Components.Schemas.Map() {
 		for name, property := range s.Properties {
 			if !slices.Contains(s.Required, name) && property.Type == huma.TypeArray {
-				property.Nullable = false // an empty list is left out, and never null
+				property.Nullable = false // an empty list is omitted, never null
 			}
 		}
 	}
 }
 
-// patternNote is what huma adds to a schema for errors. OpenAPI does not know it.
+// patternDescriptionMember matches a schema member that huma uses for error messages and that is
+// not valid OpenAPI.
 var patternDescriptionMember = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
 
 var schemaRefPattern = regexp.MustCompile(`"#/components/schemas/([^"]+)"`)
 
-// describeChapters is an OpenAPI document with some chapters, the same bytes for the same routes.
+// buildOpenAPI returns an OpenAPI document with the given sections. The output is deterministic.
 func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 	full := rs.API.OpenAPI()
 	doc, components := *full, *full.Components
@@ -283,10 +294,11 @@ func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 	for {
 		data, err := json.Marshal(&doc)
 		if err != nil {
-			panic(err) // the types of internal/apiserver have a schema, or a test fails
+			panic(err) // tests ensure that every API type has a schema
 		}
 		numSchemas := len(components.Schemas.Map())
-		for _, ref := range schemaRefPattern.FindAllSubmatch(data, -1) { // only the schemas that the operations use
+		for _, ref := range schemaRefPattern.FindAllSubmatch(data, -1) {
+			// Add the referenced schemas, and repeat until they reference no new ones.
 			components.Schemas.Map()[string(ref[1])] = rs.documentedSchema(string(ref[1]))
 		}
 		if len(components.Schemas.Map()) > numSchemas {
@@ -301,7 +313,7 @@ func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 	}
 }
 
-// pathsWith are the paths with only some of their operations.
+// filterPaths returns a copy of paths with only the operations for which keep returns true.
 func filterPaths(paths map[string]*huma.PathItem, keep func(*huma.Operation) bool) map[string]*huma.PathItem {
 	filtered := map[string]*huma.PathItem{}
 	for path, item := range paths {

@@ -15,11 +15,11 @@ import (
 
 const openAPIHint = "/openapi.json has what applications use, and /openapi-operators.json all else"
 
-// NoPath refuses a request for what is not there.
+// PathNotFound returns the 404 error for an unknown URL path.
 func PathNotFound() *Error { return NotFound("", "there is nothing at this path: %s", openAPIHint) }
 
-// Find is the pattern of the route that takes a request. If there is none, the reply tells an unknown path from a method that a
-// known path does not have.
+// Match returns the pattern of the route for r. If there is none, it returns a 405 error if only
+// the method is wrong, and otherwise a 404 error.
 func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	if _, pattern = rs.mux.Handler(r); pattern != "" {
 		return pattern, nil
@@ -33,7 +33,9 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	return "", PathNotFound()
 }
 
-// Serve carries out a request, or says why it does not begin. m is the data as they are now.
+// Serve checks r against the route's access and limits, and calls the route's handler. st is the
+// current state. If Serve returns an error, it has not called the handler, and the caller must
+// write the error.
 func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, st state.State, caller Identity) *Error {
 	req := &Request{State: st, Caller: caller, writer: w, AcceptLanguage: r.Header.Get("Accept-Language")}
 	rt := rs.byPattern[pattern]
@@ -62,7 +64,8 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	return nil
 }
 
-// enter checks what depends on the route: scope, conditions, size and type of the body.
+// checkRequest checks the caller's scope and the size and type of the body, and parses the
+// precondition and confirmation headers into req. It also extends the deadlines of bulk requests.
 func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Request) (p *Error) {
 	if !rt.access.Allows(req.Caller) {
 		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+Truncate(r.URL.Path))
@@ -95,30 +98,31 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	if rt.bulk {
 		deadline := time.Now().Add(bulkTimeout)
 		c := http.NewResponseController(w)
-		// Not every writer (a test's) has deadlines to extend.
+		// Some writers, such as those in tests, do not support deadlines.
 		_, _ = c.SetReadDeadline(deadline), c.SetWriteDeadline(deadline)
 	}
 	return nil
 }
 
-// takes says whether a route takes a body of a media type. Images of the machine
-// come as anything.
+// acceptsMediaType reports whether the route accepts a body with the given Content-Type. Routes
+// whose body is not JSON, such as the one for snapshots, accept any type.
 func (rt route) acceptsMediaType(contentType string) bool {
 	return rt.mediaType != "" || isJSON(contentType)
 }
 
-// isJSON says whether a media type is JSON (RFC 6839 section 3.1).
+// isJSON reports whether contentType is a JSON media type (RFC 6839, section 3.1).
 func isJSON(contentType string) bool {
 	mediaType, _, err := mime.ParseMediaType(contentType)
 	return err == nil && (mediaType == "application/json" || strings.HasSuffix(mediaType, "+json"))
 }
 
-// withoutBody refuses a body with something in it where none is taken: nobody would do what it says. Many clients always send {}.
+// rejectUnexpectedBody returns an error if r has a body although the route takes none, because its
+// contents would be ignored. It allows {} and null, which many clients always send.
 func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 	if !rt.noBody || r.ContentLength == 0 {
 		return nil
 	}
-	const maxEmptyBodySize = 16 // bytes that are enough for {} or null, with spaces
+	const maxEmptyBodySize = 16 // enough for {} or null with some white space
 	text, err := io.ReadAll(io.LimitReader(r.Body, maxEmptyBodySize))
 	if err != nil {
 		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
@@ -129,8 +133,8 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 	return nil
 }
 
-// admit finds a request its place among those under way. What says how the node is needs no place: it must say so also
-// in a flood.
+// admit reserves capacity for r, and returns a function that releases it. Public routes and
+// /metrics are exempt, so that health checks and monitoring work during overload.
 func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release func(), p *Error) {
 	if rt.access&AccessPublic != 0 || r.URL.Path == "/metrics" {
 		return func() {}, nil
@@ -140,7 +144,7 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		size = rt.maxBodySize
 	}
 	if rt.maxBodySize > maxBodyBytesInFlight {
-		size = 0 // streamed, never in memory
+		size = 0 // the body is streamed, not held in memory
 	}
 	release, exhausted := rs.AdmissionControl.tryAcquire(caller, size)
 	if exhausted == "" {
@@ -151,19 +155,19 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
 }
 
-// refusedRest is how long a refused request waits for its answer, so that a client that
-// does not wait when it is told to cannot keep the processors busy with refusals.
+// rateLimitedDelay delays the response to a rate-limited request, so that a client that ignores
+// Retry-After cannot keep the processors busy.
 const rateLimitedDelay = 100 * time.Millisecond
 
-// afford charges a change to the tenant whose own token asks for it. Other tokens are
-// the platform's, and not bound.
+// checkRateLimit charges a write to the tenant whose own token sent it. The platform's tokens are
+// not limited.
 func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State, caller Identity) *Error {
-	if caller.Tenant == "" || caller.SetupLink != nil || !IsWrite(r.Method) { // for customers, see affordChange
+	if caller.Tenant == "" || caller.SetupLink != nil || !IsWrite(r.Method) { // the setup handlers limit customers' writes
 		return nil
 	}
 	tenant, ok := st.Accounts().Tenant(caller.Tenant)
 	if !ok {
-		return nil // nothing of it can be changed
+		return nil // an unknown tenant has nothing to change
 	}
 	size := max(0, r.ContentLength)
 	if r.ContentLength < 0 {
@@ -183,7 +187,8 @@ func (rs *Routes) checkRateLimit(r *http.Request, pattern string, st state.State
 		tenant.ID, tenant.ChangeLimit(), sharedLimitHint(tenant), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
-// sharing says why a new tenant may wait although it made few changes.
+// sharedLimitHint returns a suffix for the error message that explains why a new tenant can be
+// limited after only a few changes.
 func sharedLimitHint(tenant *accounts.Tenant) string {
 	if tenant.IsNew() {
 		return ", and fewer while many other new tenants make some"
@@ -191,12 +196,12 @@ func sharedLimitHint(tenant *accounts.Tenant) string {
 	return ""
 }
 
-// emergencyRoute says whether a request may be about a key that must go.
+// isEmergencyRoute reports whether the route can rotate or revoke a compromised key.
 func isEmergencyRoute(pattern string) bool {
 	return strings.HasSuffix(pattern, "/rotate") || strings.HasSuffix(pattern, "/revoke") || pattern == "POST /v1/rotations"
 }
 
-// measured is a body whose length the client did not say: it is charged as it is read.
+// A meteredBody charges a request body of unknown length to the rate limit as it is read.
 type meteredBody struct {
 	io.ReadCloser
 	size   int64

@@ -8,19 +8,21 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/go-json-experiment/json" // encoding/json/v2 from Go 1.27 on
+	"github.com/go-json-experiment/json" // becomes encoding/json/v2 in Go 1.27
 	"github.com/go-json-experiment/json/jsontext"
 )
 
 const (
 	maxJSONDepth    = 16      // no request needs more than six levels
-	maxJSONElements = 100_000 // of one array or object: two bytes of a body can become an element of hundreds
+	maxJSONElements = 100_000 // per array or object; a two-byte element can take hundreds in memory
 	largeBodySize   = 64 << 10
 )
 
-// strict decodes the bodies of requests, large ones in turn: behind hundreds of them, Raft's elections would wait too.
+// A strictDecoder decodes JSON request bodies. It limits how many large bodies are decoded
+// concurrently, because hundreds of them would starve Raft's goroutines and cause elections.
 type strictDecoder struct{ slots chan struct{} }
 
+// decodeLimited is like decode, but waits for a free slot if data is large.
 func (s *strictDecoder) decodeLimited(data []byte, v any) error {
 	if len(data) > largeBodySize {
 		s.slots <- struct{}{}
@@ -29,8 +31,9 @@ func (s *strictDecoder) decodeLimited(data []byte, v any) error {
 	return s.decode(data, v)
 }
 
-// decode reads one JSON document, and refuses what another program could understand differently: invalid UTF-8, a member twice, an unknown
-// member or one in other letter case, and data behind the value. An error about one field begins with that field: see cutField.
+// decode parses one JSON value. It rejects input that another parser could interpret differently:
+// invalid UTF-8, duplicate members, unknown members, members in a different letter case, and
+// trailing data. An error about a single field can be split with [cutFieldError].
 func (s *strictDecoder) decode(data []byte, v any) error {
 	if bytes.HasPrefix(data, []byte("\xef\xbb\xbf")) {
 		return errors.New("the body begins with a byte order mark; send JSON without it")
@@ -57,7 +60,8 @@ func (s *strictDecoder) decode(data []byte, v any) error {
 	return err
 }
 
-// bounds refuses what is nested too deep, has too many elements, or has the character NUL, which ends a text in other programs.
+// checkJSONLimits rejects JSON that is nested too deeply, has too many elements, or contains NUL,
+// which terminates strings in other programs.
 func checkJSONLimits(data []byte) error {
 	hasNUL := bytes.Contains(data, []byte(`\u0000`))
 	for d := jsontext.NewDecoder(bytes.NewReader(data)); ; {
@@ -91,10 +95,12 @@ func checkJSONLimits(data []byte) error {
 
 var jsonKindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string", 't': "true or false", 'f': "true or false", 'n': "null", '0': "a number"}
 
-// fieldPrefix begins an error that concerns one field. huma passes on the text of an error alone, so the field travels in it.
+// fieldErrorPrefix marks an error about a single field. huma passes on only the text of an error,
+// so the field's name is encoded in it.
 const fieldErrorPrefix = "\x00field "
 
-// fault writes the place as callers do: mx[0].host.
+// fieldErrorf returns an error about the value at pointer. It names the field as callers do, such
+// as "mx[0].host".
 func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	var path strings.Builder
 	for name := range pointer.Tokens() {
@@ -113,7 +119,8 @@ func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	return errors.New(fieldErrorPrefix + strconv.Quote(Truncate(path.String())) + " " + fmt.Sprintf(format, args...))
 }
 
-// cutField takes the field off the text of such an error.
+// cutFieldError splits the text of an error from [fieldErrorf] into the field's name and the
+// message.
 func cutFieldError(text string) (field, rest string, ok bool) {
 	text, ok = strings.CutPrefix(text, fieldErrorPrefix)
 	quoted, err := strconv.QuotedPrefix(text)

@@ -97,7 +97,7 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 	}
 }
 
-// members100k are one more members of an object than are taken.
+// tooManyMembers returns the members of a JSON object that exceeds maxJSONElements by one.
 func tooManyMembers() string {
 	var b strings.Builder
 	for i := range maxJSONElements {
@@ -118,8 +118,7 @@ func TestDecodeLimitsDepthOfUntypedValues(t *testing.T) {
 	}
 }
 
-// What is wrong everywhere ends at its first mistake, whatever is behind it, and what
-// is small in a body does not become large in memory.
+// Decoding stops at the first error, and small elements in a body must not become large in memory.
 func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 	for name, text := range map[string]string{
 		"a list of numbers":           "[" + strings.Repeat("0,", 8<<20-2) + "0]",
@@ -140,7 +139,7 @@ func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 	}
 }
 
-// A refusal quotes what it refuses, and never much of it.
+// An error quotes the offending input, but only a bounded part of it.
 func TestDecodeErrorsAreShort(t *testing.T) {
 	digits := strings.Repeat("9", 900_000)
 	for name, c := range map[string]struct {
@@ -159,7 +158,7 @@ func TestDecodeErrorsAreShort(t *testing.T) {
 	}
 }
 
-// A long name above a long list costs once, not once an element.
+// The cost of a long member name must not be paid again for each element of the list below it.
 func TestDecodeIsLinear(t *testing.T) {
 	text := `{"tags":{"` + strings.Repeat("a", 1<<19) + `":[` + strings.Repeat("0,", 1<<16) + `0]}}`
 	var m runtime.MemStats
@@ -175,8 +174,8 @@ func TestDecodeIsLinear(t *testing.T) {
 	}
 }
 
-// What decode takes, encoding/json takes as well and understands alike; and
-// nothing makes it panic.
+// FuzzDecode checks that decode never panics, and that encoding/json accepts and agrees on all
+// input that decode accepts.
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
 		`{}`, `[]`, `null`, `{"name":"a","count":1}`, `{"inner":[{"deep":"\u0000"}]}`, `{"tags":{"":""}}`,

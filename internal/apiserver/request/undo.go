@@ -14,10 +14,12 @@ import (
 	"authd/cluster/state"
 )
 
-// What can be changed can be read at the same path, in the same form. So the request that undoes a change follows from what GET says there
-// before and after it: nobody lists fields. The event of the change has that request.
+// Every writable resource is readable at the same path and in the same form. The request that
+// undoes a change can therefore be derived from the GET responses before and after it, without a
+// list of fields. It is stored in the change's event.
 
-// undoes finds out how to undo a request; nil: nobody can.
+// newUndoFinder returns a function that derives the undo request for r from the states before and
+// after it. It returns nil if the route's changes cannot be undone.
 func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity) func(before, after state.State) *api.UndoRequest {
 	method, pathPattern, _ := strings.Cut(pattern, " ")
 	path := r.URL.EscapedPath()
@@ -25,7 +27,8 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 		return nil
 	}
 	ownerPattern, _, isRecords := strings.Cut(pathPattern, "/records")
-	if isRecords { // a change of one record may remove others of its name
+	if isRecords {
+		// Compare all records, because changing one RRset can remove others at the same name.
 		pathPattern = ownerPattern + "/records"
 		path = strings.Join(strings.Split(path, "/")[:strings.Count(pathPattern, "/")+1], "/")
 	}
@@ -66,7 +69,8 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 	}
 }
 
-// undoOf is for an object that GET says is now otherwise, there for the first time, or gone.
+// undoForObject returns the request that turns newValue back into oldValue, or nil if there is
+// none. A nil value means that the object does not exist.
 func (rs *Routes) undoForObject(item *huma.PathItem, path string, oldValue, newValue map[string]any) *api.UndoRequest {
 	op := item.Put
 	if op == nil {
@@ -85,17 +89,17 @@ func (rs *Routes) undoForObject(item *huma.PathItem, path string, oldValue, newV
 	return NewUndo(op.Method, path, body)
 }
 
-// UndoWith is the request that undoes another one.
+// NewUndo returns an undo request with a JSON body.
 func NewUndo(method, path string, body any) *api.UndoRequest {
 	return &api.UndoRequest{Method: method, Path: path, Body: bytes.TrimSpace(EncodeJSON(body))}
 }
 
-// UndoByRemoving is the request that undoes the addition of an object.
+// NewDeleteUndo returns the undo request for the creation of the object at path.
 func NewDeleteUndo(path string) *api.UndoRequest {
 	return &api.UndoRequest{Method: http.MethodDelete, Path: path}
 }
 
-// differing are the fields of an object as they were that are otherwise now, and those that a request must have. takes is what the request may have.
+// changedFields returns the old values of the fields in schema that have changed or are required.
 func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.Schema) map[string]any {
 	if schema.Ref != "" {
 		schema = rs.API.OpenAPI().Components.Schemas.SchemaFromRef(schema.Ref)
@@ -111,7 +115,7 @@ func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.
 			out[name] = rs.changedFields(oldObject, newObject, field)
 			continue
 		}
-		if out[name] = oldField; oldField == nil { // GET leaves out what is empty
+		if out[name] = oldField; oldField == nil { // GET omits empty fields
 			out[name] = emptyValueLike(newField)
 		}
 	}
@@ -134,7 +138,8 @@ func emptyValueLike(v any) any {
 	return reflect.Zero(reflect.TypeOf(v)).Interface()
 }
 
-// otherRecords are the records as they were that are others now. Those that were not there have no values.
+// changedRRsets returns the old version of each RRset that has changed. An RRset that did not exist
+// before is returned without values, which removes it.
 func changedRRsets(oldSets, newSets []any) []any {
 	byName := func(list []any) map[[2]any]map[string]any {
 		out := map[[2]any]map[string]any{}

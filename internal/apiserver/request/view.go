@@ -10,12 +10,12 @@ import (
 	"authd/cluster/state/audit"
 )
 
-// This file has what all subjects show alike.
+// This file holds conversions to API types that several resource packages use.
 
-// Moment is a time of the machine as the API shows it: RFC 3339, UTC.
+// UnixTime converts Unix seconds from the state to a time in UTC.
 func UnixTime(seconds int64) time.Time { return time.Unix(seconds, 0).UTC() }
 
-// MomentOrNil is a moment that need not have come: nil for 0.
+// UnixTimeOrNil is like [UnixTime], but returns nil for zero, which means not set.
 func UnixTimeOrNil(seconds int64) *time.Time {
 	if seconds == 0 {
 		return nil
@@ -24,10 +24,11 @@ func UnixTimeOrNil(seconds int64) *time.Time {
 	return &t
 }
 
-// TimeOf is the time by which a machine decides what is due.
+// ClusterTime returns the later of now and the state's time, in Unix seconds. The state's time
+// never goes backward, so it decides what is due.
 func ClusterTime(st state.State, now time.Time) int64 { return max(now.Unix(), st.Time()) }
 
-// Labels shows no labels as {}, never null.
+// NonNilLabels returns m, or an empty map if m is nil, so that it is encoded as {} and not as null.
 func NonNilLabels(m map[string]string) map[string]string {
 	if m == nil {
 		return map[string]string{}
@@ -35,7 +36,7 @@ func NonNilLabels(m map[string]string) map[string]string {
 	return m
 }
 
-// Texts writes all items of a list, which is never null.
+// Strings returns the string form of each item. The result is never nil.
 func Strings[T fmt.Stringer](items []T) []string {
 	list := []string{}
 	for _, item := range items {
@@ -44,14 +45,15 @@ func Strings[T fmt.Stringer](items []T) []string {
 	return list
 }
 
-// Merged is two lists as one, in order and each item once.
+// SortedUnion returns the strings of a and b, sorted and without duplicates.
 func SortedUnion(a, b []string) []string {
 	union := append(append([]string{}, a...), b...)
 	slices.Sort(union)
 	return slices.Compact(union)
 }
 
-// Counted is a number with its noun; the plural where it is not just an s.
+// Pluralize formats n followed by a noun, as in "1 domain" or "2 domains". The optional argument is
+// an irregular plural.
 func Pluralize(n uint32, singular string, plural ...string) string {
 	if n == 1 {
 		return "1 " + singular
@@ -62,7 +64,8 @@ func Pluralize(n uint32, singular string, plural ...string) string {
 	return fmt.Sprintf("%d %ss", n, singular)
 }
 
-// Event shows an event. A tenant doesn't learn from which address somebody else worked.
+// ViewEvent converts e to its API form. A tenant sees the source address only of changes that its
+// own tokens made.
 func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 	out := api.Event(*e)
 	if caller.Tenant == "" {
@@ -74,7 +77,7 @@ func ViewEvent(st state.State, caller Identity, e *audit.Event) api.Event {
 	return out
 }
 
-// Settings shows the settings of the cluster.
+// ViewSettings converts the cluster's settings to their API form.
 func ViewSettings(s state.Settings) api.Settings {
 	out := api.Settings{VerificationDisabled: s.VerificationDisabled, Brand: s.Brand, FallbackDomain: s.FallbackParent.Host()}
 	if s.HiddenNodes {
@@ -89,7 +92,7 @@ func ViewSettings(s state.Settings) api.Settings {
 	return out
 }
 
-// Cause says what is wrong, who must do something about it, and what.
+// Diagnosisf returns an [api.Diagnosis] with a formatted message.
 func Diagnosisf(code, responsible, remedy, format string, args ...any) *api.Diagnosis {
 	return &api.Diagnosis{Code: code, Message: fmt.Sprintf(format, args...), Responsible: responsible, Remedy: remedy}
 }

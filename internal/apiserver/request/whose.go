@@ -6,16 +6,16 @@ import (
 	"authd/keys"
 )
 
-// A token acts for the domains of one tenant, of some pools, or for everything. The scopes of a
-// route (Access) decide which tokens may send a request. Identity.MadeFor decides what they may see
-// and change with it. The zero Identity acts for nothing.
+// A token acts for the domains of one tenant, of some pools, or for everything. A route's [Access]
+// decides which tokens may send a request, and [Identity.ActsFor] decides which objects the request
+// may read and change. The zero Identity acts for nothing.
 
-// Sees reports whether i may see and change what belongs to tenant. The empty tenant stands for
-// the platform.
+// CanAccessTenant reports whether i may read and change the objects of tenant. The empty tenant
+// stands for the platform.
 func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsTenant(tenant) }
 
-// CanUseKey reports whether i may read k, a key of d, or have a node sign with it.
-// See [state.Machine.CanUseKey].
+// CanUseKey reports whether i may read k, a key of d, or have a node sign with it. See
+// [state.State.CanUseKey].
 func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
 	token := i.Token
 	if token == nil && i.IsAdmin() { // the local socket
@@ -24,8 +24,10 @@ func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
 	return st.CanUseKey(token, d, k)
 }
 
-// SenderOf is whose domains may sign a message that a tenant sends; empty: the request does not say who. Without that, anybody could send mail
-// From: a customer's address, and would get the customer's signature (CERT VU#244112).
+// SenderFor returns the set of domains that may sign a message from tenant, and reports whether i
+// may ask for that tenant. If tenant is empty, the token itself must identify the sender. Otherwise
+// any user of the platform could put a customer's address in From and get the customer's signature
+// (CERT VU#244112).
 func (i Identity) SenderFor(tenant string) (s state.Sender, ok bool) {
 	if s = i.ActsFor; tenant == "" {
 		return s, i.IdentifiesSender()
@@ -33,7 +35,7 @@ func (i Identity) SenderFor(tenant string) (s state.Sender, ok bool) {
 	return s.ForTenant(tenant), i.CanAccessTenant(tenant)
 }
 
-// KnowsSender says whether requests with the token say whose mail they are about, also without a tenant in their path.
+// IdentifiesSender reports whether i may request keys without naming the sending tenant.
 func (i Identity) IdentifiesSender() bool {
-	return i.Scope != accounts.ScopeSigner || i.Token.EnforcesFrom || i.ActsFor.Tenant != "" // many tenants share a pool
+	return i.Scope != accounts.ScopeSigner || i.Token.EnforcesFrom || i.ActsFor.Tenant != "" // a pool is not enough, because many tenants share it
 }

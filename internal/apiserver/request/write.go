@@ -14,46 +14,53 @@ import (
 	"authd/zone"
 )
 
-// Wait is the query parameter of every write.
+// WaitParam is embedded in the input of every write. It holds the query parameter "wait".
 type WaitParam struct {
 	Wait string `query:"wait" enum:"served" doc:"served: reply only once every serving node answers with the change."`
 }
 
-// Reason is the query parameter of calls without a body that want one.
+// ReasonParam holds the query parameter "reason", for writes that do not take a reason in their
+// body.
 type ReasonParam struct {
 	Reason string `query:"reason" maxLength:"500" doc:"Why, for the audit."`
 }
 
-// Times that a request may take. They lie below the server's write timeout, so that
-// a client gets an answer and not a closed connection.
+// Timeouts of the steps of a request. They are shorter than the server's write timeout, so that the
+// client gets a response instead of a closed connection.
 const (
 	ProposeTimeout     = 8 * time.Second
-	propagationTimeout = 12 * time.Second // ?wait=served, after the proposal
-	// NodesTime is how long a request waits for other nodes to say what they saw, such as who has a key.
+	propagationTimeout = 12 * time.Second // for ?wait=served, after the commit
+	// PeerQueryTimeout is how long a request waits for other nodes to report their observations,
+	// such as key usage.
 	PeerQueryTimeout = 2 * time.Second
-	// CatchUpTime is how long a reader waits for a node that has not applied yet what the reader has seen on another one.
+	// CatchUpTimeout is how long a read waits for this node to apply an index that the client has
+	// seen on another node.
 	CatchUpTimeout = 5 * time.Second
 )
 
-// Created is the header of a reply that says where the new object is.
+// LocationHeader is embedded in the output of operations that create an object.
 type LocationHeader struct {
 	Location string `header:"Location"`
 }
 
-// Writer changes the cluster's data for a request. Each subject that changes something has it.
+// A Writer proposes commands to the cluster on behalf of a request. Its methods need a context that
+// holds a [Request].
 type Writer struct {
 	Replica interface {
 		State() state.State
 		Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	}
-	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error // see cluster.Serving.Wait
-	Warnings       func(before, after state.State, commands []state.Command) []string        // what a change breaks, apart from what its reply says
-	OnReject       func(reason string)                                                       // counts what is turned away
-	Logger         *slog.Logger
+	// WaitPropagated blocks until all serving nodes have applied index and answer the questions
+	// accordingly.
+	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error
+	// Warnings describes anything that commands break and that the response does not already show.
+	Warnings func(before, after state.State, commands []state.Command) []string
+	OnReject func(reason string) // called for each rejected request, for metrics
+	Logger   *slog.Logger
 }
 
-// Propose replicates commands as one batch and gives their results, refusals
-// among them. The reply then carries the index.
+// Propose replicates commands as one batch, and returns their results and log index. A rejection is
+// a result, not an error. Propose also sets the index header of the response.
 func (wr *Writer) Propose(ctx context.Context, reason string, commands ...state.Command) ([]state.Result, uint64, error) {
 	return wr.ProposeAs(ctx, FromContext(ctx).Caller.Actor(reason), commands...)
 }
@@ -70,7 +77,7 @@ func (i Identity) Actor(reason string) cluster.Actor {
 	return cluster.Actor{ID: i.ID, Kind: kind, Source: i.Source, Reason: reason}
 }
 
-// ProposeFor is Propose for somebody else than the caller.
+// ProposeAs is like [Writer.Propose], but records actor instead of the request's caller.
 func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	req := FromContext(ctx)
 	undo := wr.undoRequest(req, commands)
@@ -114,7 +121,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	return results, index, nil
 }
 
-// undo is the request that undoes commands; nil: there is none.
+// undoRequest returns the request that undoes commands, or nil if there is none.
 func (wr *Writer) undoRequest(req *Request, commands []state.Command) *api.UndoRequest {
 	if !req.undoable {
 		return nil
@@ -126,18 +133,18 @@ func (wr *Writer) undoRequest(req *Request, commands []state.Command) *api.UndoR
 	return req.findUndo(st, stateAfter(st, commands))
 }
 
-// machineAfter is the machine as commands would make it.
+// stateAfter returns the state that would result from applying commands to st.
 func stateAfter(st state.State, commands []state.Command) state.State {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: st.Time(), Reason: "tried", Command: c}
 	}
-	after, _, _ := st.Apply(st.Index()+1, entries) // a refusal changes nothing
+	after, _, _ := st.Apply(st.Index()+1, entries) // a rejected command changes nothing
 	return after
 }
 
-// Write replicates one command, and waits where the caller asked for it. A
-// refusal is the error.
+// Write replicates one command, and waits for propagation if the caller requested that. It returns
+// a rejection as an error.
 func (wr *Writer) Write(ctx context.Context, w WaitParam, reason string, command state.Command) (state.Result, error) {
 	results, err := wr.WriteAll(ctx, w, reason, command)
 	if err != nil {
@@ -146,8 +153,8 @@ func (wr *Writer) Write(ctx context.Context, w WaitParam, reason string, command
 	return results[0], nil
 }
 
-// WriteAll replicates several commands as one batch. The first refusal is the
-// error; the commands beside it may have been done.
+// WriteAll is like [Writer.Write] for a batch of commands. It returns the first rejection as an
+// error, although other commands in the batch may have been applied.
 func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, commands ...state.Command) ([]state.Result, error) {
 	results, index, err := wr.Propose(ctx, reason, commands...)
 	if err != nil {
@@ -161,7 +168,8 @@ func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, comm
 	return results, wr.WaitIfRequested(ctx, w, index, wr.PropagationQuestions(ctx, w, commands, results)...)
 }
 
-// Try applies a batch to a copy of the data, and returns the first refusal. Call it before WriteAll if half of the batch would do harm.
+// DryRun applies batch to a copy of st and returns the first rejection. Call it before
+// [Writer.WriteAll] if applying only part of the batch would do harm.
 func DryRun(st state.State, batch []state.Command) error {
 	entries := make([]state.Entry, len(batch))
 	for i, c := range batch {
@@ -176,11 +184,12 @@ func DryRun(st state.State, batch []state.Command) error {
 	return nil
 }
 
-// maxShown bounds what is asked for one request: of those with more commands the
-// first stand for the others, which are in the same log entry.
+// maxPropagationQuestions limits the DNS queries that verify the propagation of one request. The
+// first commands of a batch stand for the rest, which are in the same log entry.
 const maxPropagationQuestions = 32
 
-// QuestionsFor lists what DNS is asked, where the caller waits, to see what commands did.
+// PropagationQuestions returns the DNS questions whose answers the commands changed. It returns nil
+// if the caller does not wait for propagation.
 func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, commands []state.Command, results []state.Result) (list []zone.Question) {
 	if w.Wait == "" {
 		return nil
@@ -194,8 +203,8 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 	return list
 }
 
-// WaitServed waits until every serving node answers with an index, and its listener
-// what was changed as this node does.
+// WaitIfRequested does nothing unless the request has ?wait=served. In that case, it waits until
+// every serving node has applied index and answers the questions as this node does.
 func (wr *Writer) WaitIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
 	if w.Wait == "" {
 		return nil
