@@ -25,35 +25,35 @@ func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecon
 func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	if n := spendChanges(l, 3600, now, 1, 1000); n != peakCapacitySeconds*minPeakRate {
-		t.Errorf("%d at once", n)
+		t.Errorf("allowed %d changes in a burst, want %d", n, peakCapacitySeconds*minPeakRate)
 	}
 	if n := spendChanges(l, 3600, now.Add(time.Second), 10, 1000); n != 10*minPeakRate {
-		t.Errorf("%d in the ten seconds after", n)
+		t.Errorf("allowed %d changes in the next 10 seconds, want %d", n, 10*minPeakRate)
 	}
 	day := 24 * 3600
 	n := spendChanges(l, 3600, now.Add(time.Minute), day, 100)
 	if limit := day + sustainedCapacitySeconds; n > limit || n < limit-sustainedCapacitySeconds/5 {
-		t.Errorf("%d in a day, at most %d", n, limit)
+		t.Errorf("allowed %d changes in a day, want slightly fewer than %d", n, limit)
 	}
 	// The accumulated allowance is gone now, so the tenant gets one change per second.
 	now = now.Add(time.Minute + time.Duration(day)*time.Second)
 	if n := spendChanges(l, 3600, now, 100, 100); n < 99 || n > 101 {
-		t.Errorf("%d in a hundred seconds", n)
+		t.Errorf("allowed %d changes in 100 seconds, want about 100", n)
 	}
 	now = now.Add(100 * time.Second)
 	spendChanges(l, 60, now, 1, 100)
 	wait := l.Spend("acme", 60, 1, false, now)
 	if wait < time.Second || l.Spend("acme", 60, 1, false, now.Add(wait-time.Second)) == 0 {
-		t.Errorf("told to wait %s", wait)
+		t.Errorf("Spend() = %s, want the shortest sufficient wait of at least 1s", wait)
 	}
 	if l.Spend("acme", 60, 1, false, now.Add(wait)) != 0 {
-		t.Errorf("after %s it still waits", wait)
+		t.Errorf("Spend is still limited after waiting the %s that it returned", wait)
 	}
 	if l.Spend("other", 3600, 1, false, now) != 0 {
-		t.Error("another tenant waits with it")
+		t.Error("Spend is limited for another tenant, want it allowed")
 	}
 	if l.Spend("acme", 3_600_000, 1, false, now.Add(wait+time.Second)) != 0 {
-		t.Error("a higher bound does not count at once")
+		t.Error("Spend is limited after the hourly limit was raised, want it allowed")
 	}
 }
 
@@ -69,7 +69,7 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 		return allowed
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "agency"}, 300); n != peakCapacitySeconds*minPeakRate {
-		t.Errorf("alone, a new agency makes %d changes at once", n)
+		t.Errorf("a new tenant alone made %d changes in a burst, want %d", n, peakCapacitySeconds*minPeakRate)
 	}
 	allowed := 0
 	for range 24 * 60 {
@@ -79,13 +79,13 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 		}
 	}
 	if limit := 24*accounts.DefaultTenantChanges + sustainedCapacitySeconds + 200*starterChangesPerHour*(24+3); allowed > limit {
-		t.Errorf("200 accounts make %d changes in a day, want %d at most", allowed, limit)
+		t.Errorf("200 accounts made %d changes in a day, want at most %d", allowed, limit)
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "customer"}, 20); n != 20 {
-		t.Errorf("beside them, a new customer makes %d changes", n)
+		t.Errorf("a new tenant made %d changes during the attack, want 20", n)
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "agency2", MaxChanges: 3600}, 90); n != 90 {
-		t.Errorf("beside them, a tenant with a bound of its own makes %d changes", n)
+		t.Errorf("a tenant with its own limit made %d changes during the attack, want 90", n)
 	}
 }
 
@@ -96,18 +96,18 @@ func TestEmergencyRoutesHaveReservedAllowance(t *testing.T) {
 	spendChanges(l, 3600, now, 3600, 100)
 	now = now.Add(3599 * time.Second)
 	if l.Spend("acme", 3600, 1, false, now) == 0 {
-		t.Fatal("there is something left")
+		t.Fatal("Spend is allowed after an hour of changes, want the allowance exhausted")
 	}
 	if wait := l.Spend("acme", 3600, 1, true, now.Add(time.Second)); wait != 0 {
-		t.Errorf("an urgent one waits %s", wait)
+		t.Errorf("emergency Spend() = %s, want 0", wait)
 	}
 	for _, pattern := range []string{"POST /v1/domains/{domain}/rotate", "POST /v1/domains/{domain}/keys/{selector}/revoke", "POST /v1/rotations"} {
 		if !isEmergencyRoute(pattern) {
-			t.Errorf("%s is not urgent", pattern)
+			t.Errorf("isEmergencyRoute(%q) = false, want true", pattern)
 		}
 	}
 	if isEmergencyRoute("POST /v1/domains") {
-		t.Error("a domain is urgent")
+		t.Error("isEmergencyRoute(POST /v1/domains) = true, want false")
 	}
 }
 
@@ -115,10 +115,10 @@ func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
 	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 1, 1000)
 	if l.Spend("acme", 3600, 1, false, now.Add(-time.Hour)) == 0 {
-		t.Error("going back gave changes")
+		t.Error("Spend is allowed after the clock went back, want it limited")
 	}
 	if l.Spend("acme", 3600, 1, false, now.Add(-time.Hour+time.Second)) != 0 {
-		t.Error("it waits for the time that was")
+		t.Error("Spend is limited one second after the clock went back, want it allowed")
 	}
 }
 
@@ -129,6 +129,6 @@ func TestRateLimiterPrunesIdleBuckets(t *testing.T) {
 	}
 	l.Spend("late", 3600, 1, false, now.Add(4*time.Hour))
 	if len(l.buckets) != 1 {
-		t.Errorf("%d are kept", len(l.buckets))
+		t.Errorf("limiter has %d buckets, want 1", len(l.buckets))
 	}
 }

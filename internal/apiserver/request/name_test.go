@@ -19,7 +19,7 @@ func TestRegistryDomain(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := RegistryDomain(n).Host(); got != want {
-			t.Errorf("%s is in %s, want %s", name, got, want)
+			t.Errorf("RegistryDomain(%s) = %s, want %s", name, got, want)
 		}
 	}
 }

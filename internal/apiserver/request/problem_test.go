@@ -12,13 +12,13 @@ import (
 func TestUnknownOutcomeTakesPrecedence(t *testing.T) {
 	for _, other := range []error{cluster.ErrNoLeader, cluster.ErrWritesStopped, cluster.ErrBusy, cluster.ErrNotCommitted} {
 		if p := FromProposeError(fmt.Errorf("%w: %w", cluster.ErrOutcomeUnknown, other)); p.Code != api.CodeOutcomeUnknown {
-			t.Errorf("unknown and %q: %s says that nothing was changed", other, p.Code)
+			t.Errorf("code for an unknown outcome joined with %q = %s, want outcome_unknown", other, p.Code)
 		}
 		if p := FromProposeError(fmt.Errorf("writing: %w", other)); p.Code == api.CodeOutcomeUnknown {
-			t.Errorf("%q alone: the caller is told that it is not known", other)
+			t.Errorf("code for %q alone = outcome_unknown, want a definite failure", other)
 		}
 	}
 	if p := FromProposeError(errors.New("something else")); p.Code != api.CodeOutcomeUnknown {
-		t.Errorf("an error of no kind: %s", p.Code)
+		t.Errorf("code for an unrecognized error = %s, want outcome_unknown", p.Code)
 	}
 }

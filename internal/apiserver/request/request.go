@@ -147,7 +147,7 @@ func EncodeJSON(v any) []byte {
 	e := json.NewEncoder(&body)
 	e.SetEscapeHTML(false)
 	if err := e.Encode(v); err != nil {
-		panic("api: a document does not encode: " + err.Error())
+		panic("request: encode JSON: " + err.Error())
 	}
 	return body.Bytes()
 }

@@ -11,17 +11,17 @@ import (
 func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	a := newAdmission(1)
 	if _, exhausted := a.tryAcquire(Identity{ID: "acme"}, maxBodyBytesInFlight+1); exhausted != "bodies" {
-		t.Fatalf("full: %q", exhausted)
+		t.Fatalf("exhausted resource = %q, want bodies", exhausted)
 	}
 	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
-		t.Errorf("%d requests and %d bytes are free", a.Requests.Available(), a.Bodies.Available())
+		t.Errorf("after a rejection, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
 	}
 	release, exhausted := a.tryAcquire(Identity{ID: "acme"}, 7)
 	if exhausted != "" || a.Requests.Available() != maxRequestsInFlight-1 || a.Bodies.Available() != maxBodyBytesInFlight-7 {
-		t.Fatalf("%q, %+v, %+v", exhausted, a.Requests, a.Bodies)
+		t.Fatalf("tryAcquire() = %q with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", exhausted, a.Requests, a.Bodies)
 	}
 	if release(); a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
-		t.Errorf("%d requests and %d bytes are free", a.Requests.Available(), a.Bodies.Available())
+		t.Errorf("after release, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
 	}
 }
 
@@ -36,7 +36,7 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	}
 	for i := range maxRequestsInFlight / 8 {
 		if _, exhausted := a.tryAcquire(Identity{ID: "mx1", Scope: accounts.ScopeSigner}, 0); exhausted != "" {
-			t.Fatalf("mail server %d is refused: too many %s", i, exhausted)
+			t.Fatalf("mail server request %d was rejected for too many %s, want it admitted", i, exhausted)
 		}
 	}
 }
@@ -49,6 +49,6 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 		a.tryAcquire(caller, 0)
 	}
 	if _, exhausted := a.tryAcquire(Identity{ID: "signer"}, 0); exhausted != "" {
-		t.Error("while a tenant's customers load their pages, mail servers get no keys")
+		t.Error("a mail server was rejected while one tenant's customers held requests, want it admitted")
 	}
 }

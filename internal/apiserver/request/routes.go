@@ -145,7 +145,7 @@ func Register[I, O any](rs *Routes, op huma.Operation, access Access, handle fun
 		if p := AsError(err); p != nil {
 			return nil, p
 		}
-		rs.config.Logger.Error("a request was not carried out", "operation", op.OperationID, "error", err)
+		rs.config.Logger.Error("request failed with an internal error", "operation", op.OperationID, "error", err)
 		return nil, InternalServerError()
 	})
 }

@@ -31,7 +31,7 @@ func TestDecodeValidBody(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.Name != "a" || s.Count != 65535 || len(s.Tags) != 2 || s.Inner[0].Deep != "x" || s.More != "m" {
-		t.Errorf("decoded %+v", s)
+		t.Errorf("decode(%s) = %+v, want every field set", text, s)
 	}
 }
 
@@ -42,33 +42,33 @@ func TestDecodeStringEscapes(t *testing.T) {
 		var s testBody
 		var untyped any
 		if err := new(strictDecoder).decode([]byte(`{"name":`+text+`}`), &s); err != nil || s.Name != want {
-			t.Errorf("%s: %q, %v", text, s.Name, err)
+			t.Errorf("decode(%s) into a field = %q, %v, want %q", text, s.Name, err, want)
 		}
 		if err := new(strictDecoder).decode([]byte(text), &untyped); err != nil || untyped != want {
-			t.Errorf("%s: %q, %v", text, untyped, err)
+			t.Errorf("decode(%s) into any = %q, %v, want %q", text, untyped, err, want)
 		}
 	}
 }
 
 func TestDecodeRejectsInvalidJSON(t *testing.T) {
 	for name, c := range map[string]struct{ text, field, message string }{
-		"nothing":                      {``, "", "ends in the middle"},
-		"half a value":                 {`{"name":`, "", "ends in the middle"},
+		"empty body":                   {``, "", "ends in the middle"},
+		"truncated value":              {`{"name":`, "", "ends in the middle"},
 		"not JSON":                     {`name=a`, "", "not JSON"},
 		"a second value":               {`{} {}`, "", "after the JSON value"},
 		"trailing garbage":             {`{}]`, "", "after the JSON value"},
 		"a byte order mark":            {"\xef\xbb\xbf{}", "", "byte order mark"},
 		"broken UTF-8":                 {"{\"name\":\"\xff\"}", "", "UTF-8"},
-		"half a surrogate pair":        {`{"name":"\ud800"}`, "", "surrogate pair"},
-		"the other half":               {`{"name":"x\uDE00"}`, "", "surrogate pair"},
-		"two first halves":             {`{"name":"\ud83d\ud83d"}`, "", "surrogate pair"},
-		"half a pair before a text":    {`{"name":"\ud83dabcdef"}`, "", "surrogate pair"},
-		"half a pair in a name":        {`{"tags":{"\ud83d":""}}`, "", "surrogate pair"},
+		"lone high surrogate":          {`{"name":"\ud800"}`, "", "surrogate pair"},
+		"lone low surrogate":           {`{"name":"x\uDE00"}`, "", "surrogate pair"},
+		"two high surrogates":          {`{"name":"\ud83d\ud83d"}`, "", "surrogate pair"},
+		"high surrogate before text":   {`{"name":"\ud83dabcdef"}`, "", "surrogate pair"},
+		"lone surrogate in a name":     {`{"tags":{"\ud83d":""}}`, "", "surrogate pair"},
 		"NUL":                          {`{"name":"a\u0000b"}`, "", "NUL"},
-		"NUL as it is":                 {"{\"name\":\"a\x00b\"}", "", "not JSON"},
+		"unescaped NUL":                {"{\"name\":\"a\x00b\"}", "", "not JSON"},
 		"an unknown member":            {`{"nam":"a"}`, "nam", "not a field"},
-		"an unknown member inside":     {`{"inner":[{},{"dep":""}]}`, "inner[1].dep", "not a field"},
-		"another case of a member":     {`{"Name":"a"}`, "Name", "not a field"},
+		"a nested unknown member":      {`{"inner":[{},{"dep":""}]}`, "inner[1].dep", "not a field"},
+		"a member in the wrong case":   {`{"Name":"a"}`, "Name", "not a field"},
 		"a member twice":               {`{"name":"a","name":"b"}`, "name", "twice"},
 		"a member twice in a map":      {`{"tags":{"a":"1","a":"2"}}`, "tags.a", "twice"},
 		"a member twice, once escaped": {`{"name":"a","\u006eame":"b"}`, "name", "twice"},
@@ -78,20 +78,20 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 		"a fraction":                   {`{"count":1.5}`, "count", "cannot be"},
 		"NaN":                          {`{"count":NaN}`, "", "not JSON"},
 		"a list for an object":         {`[]`, "", "cannot be an array"},
-		"a list of what is no object":  {`{"inner":[{},0,1]}`, "inner[1]", "cannot be a number"},
-		"an object for a text":         {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
-		"a truth for a number":         {`{"count":true}`, "count", "cannot be true or false"},
+		"numbers in a list of objects": {`{"inner":[{},0,1]}`, "inner[1]", "cannot be a number"},
+		"an object for a string":       {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
+		"a boolean for a number":       {`{"count":true}`, "count", "cannot be true or false"},
 		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "at most 100000"},
 		"a wide object":                {`{"tags":{` + tooManyMembers() + `}}`, "tags", "at most 100000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := new(strictDecoder).decode([]byte(c.text), new(testBody))
 			if err == nil {
-				t.Fatal("taken")
+				t.Fatal("decode succeeded, want error")
 			}
 			field, rest, _ := cutFieldError(err.Error())
 			if field != c.field || !strings.Contains(rest, c.message) {
-				t.Errorf("field %q, %q; want %q, …%s…", field, rest, c.field, c.message)
+				t.Errorf("error = field %q, message %q, want field %q, message containing %q", field, rest, c.field, c.message)
 			}
 		})
 	}
@@ -113,7 +113,7 @@ func TestDecodeLimitsDepthOfUntypedValues(t *testing.T) {
 	} {
 		var v any
 		if err := new(strictDecoder).decode([]byte(text), &v); err == nil || !strings.Contains(err.Error(), "deeper") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: decode() = %v, want an error about the nesting depth", name, err)
 		}
 	}
 }
@@ -121,20 +121,20 @@ func TestDecodeLimitsDepthOfUntypedValues(t *testing.T) {
 // Decoding stops at the first error, and small elements in a body must not become large in memory.
 func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 	for name, text := range map[string]string{
-		"a list of numbers":           "[" + strings.Repeat("0,", 8<<20-2) + "0]",
-		"items that are numbers":      `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
-		"items of nothing":            `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
-		"numbers for texts in a item": `{"items":[` + strings.Repeat(`{"names":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
+		"a list of numbers":            "[" + strings.Repeat("0,", 8<<20-2) + "0]",
+		"items that are numbers":       `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
+		"empty items":                  `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
+		"numbers for strings in items": `{"items":[` + strings.Repeat(`{"names":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
 	} {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		before := m.TotalAlloc
 		if err := new(strictDecoder).decode([]byte(text), new(api.ImportRequest)); err == nil {
-			t.Errorf("%s: taken", name)
+			t.Errorf("%s: decode succeeded, want error", name)
 		}
 		runtime.ReadMemStats(&m)
 		if allocated := m.TotalAlloc - before; allocated > 32<<20 {
-			t.Errorf("%s: %d bytes allocated for a body of %d", name, allocated, len(text))
+			t.Errorf("%s: decode allocated %d bytes for a body of %d, want at most 32 MiB", name, allocated, len(text))
 		}
 	}
 }
@@ -146,14 +146,14 @@ func TestDecodeErrorsAreShort(t *testing.T) {
 		text string
 		into any
 	}{
-		"a number":         {`{"count":` + digits + `}`, new(testBody)},
-		"one of anything":  {`{"count":` + digits + `}`, new(any)},
-		"in place of text": {`{"name":` + digits + `}`, new(testBody)},
-		"an exponent":      {`{"count":1e` + digits + `}`, new(testBody)},
-		"a field":          {`{"tags":{"` + digits + `":1}}`, new(testBody)},
+		"a number":              {`{"count":` + digits + `}`, new(testBody)},
+		"an untyped number":     {`{"count":` + digits + `}`, new(any)},
+		"a number for a string": {`{"name":` + digits + `}`, new(testBody)},
+		"an exponent":           {`{"count":1e` + digits + `}`, new(testBody)},
+		"a field":               {`{"tags":{"` + digits + `":1}}`, new(testBody)},
 	} {
 		if err := new(strictDecoder).decode([]byte(c.text), c.into); err == nil || len(err.Error()) > 500 {
-			t.Errorf("%s: an error of %d bytes", name, len(fmt.Sprint(err)))
+			t.Errorf("%s: error has %d bytes, want an error of at most 500", name, len(fmt.Sprint(err)))
 		}
 	}
 }
@@ -170,7 +170,7 @@ func TestDecodeIsLinear(t *testing.T) {
 	}
 	runtime.ReadMemStats(&m)
 	if allocated := m.TotalAlloc - before; allocated > 64<<20 {
-		t.Errorf("%d bytes allocated for a body of %d", allocated, len(text))
+		t.Errorf("decode allocated %d bytes for a body of %d, want at most 64 MiB", allocated, len(text))
 	}
 }
 
@@ -187,13 +187,13 @@ func FuzzDecode(f *testing.F) {
 		var stdUntyped, untyped any
 		err := new(strictDecoder).decode(data, &untyped)
 		if stdErr := json.Unmarshal(data, &stdUntyped); stdErr != nil && err == nil {
-			t.Errorf("taken, and encoding/json says %v", stdErr)
+			t.Errorf("decode accepted input that encoding/json rejects: %v", stdErr)
 		}
 		var s testBody
 		if new(strictDecoder).decode(data, &s) == nil {
 			var stdBody testBody
 			if err := json.Unmarshal(data, &stdBody); err != nil || stdBody.Name != s.Name {
-				t.Errorf("%+v, and encoding/json has %+v (%v)", s, stdBody, err)
+				t.Errorf("decode() = %+v, but encoding/json returns %+v, %v", s, stdBody, err)
 			}
 		}
 	})

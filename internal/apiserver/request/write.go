@@ -103,7 +103,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		if req.Caller.Tenant != "" && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
 			p.Detail = "this attempt changed nothing: the platform takes no changes for now"
 		}
-		wr.Logger.Warn("a write was not confirmed", "code", p.Code, "error", err)
+		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
 		if req.hasCommitted && p.Code != api.CodeOutcomeUnknown {
 			p = Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 				"a part of this request was carried out, and the rest was not: send it again, and only the rest is done")
