@@ -27,7 +27,7 @@ type FakeCustomerDNS struct {
 	TargetsUnreachable bool
 }
 
-func (p *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
@@ -35,28 +35,28 @@ func (p *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		for t.Zone.NumLabels() > 2 {
 			t.Zone = t.Zone.Parent()
 		}
-		if p.Err != nil && !(p.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
-			t.Failures = []string{p.Err.Error()}
+		if d.Err != nil && !(d.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
+			t.Failures = []string{d.Err.Error()}
 			continue
 		}
-		v := dnsprobe.ServerView{Server: cmp.Or(p.Server, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-		if target := cmp.Or(p.CNAMEs[q.Name.Host()], p.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
-			v.Aliases, v.Outcome, v.Synthesized = []zone.Name{MustName(target)}, dnsprobe.OutcomeOwnZone, p.CNAMEs[q.Name.Host()] == ""
+		v := dnsprobe.ServerView{Server: cmp.Or(d.Server, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
+			v.Aliases, v.Outcome, v.Synthesized = []zone.Name{MustName(target)}, dnsprobe.OutcomeOwnZone, d.CNAMEs[q.Name.Host()] == ""
 		}
 		if q.Type == zone.TypeNS {
-			for _, n := range p.NS {
+			for _, n := range d.NS {
 				v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Name: n, Value: n.String()})
 			}
 		}
-		if q.Type == zone.TypeMX && p.MX != "" {
-			v.Outcome, v.Records = dnsprobe.OutcomeRecords, []dnsprobe.RR{{Type: q.Type, Name: p.MX, Value: "10 " + p.MX.String()}}
+		if q.Type == zone.TypeMX && d.MX != "" {
+			v.Outcome, v.Records = dnsprobe.OutcomeRecords, []dnsprobe.RR{{Type: q.Type, Name: d.MX, Value: "10 " + d.MX.String()}}
 		}
-		if q.Type == zone.TypeTXT && p.TXT != nil {
-			for _, text := range p.TXT(q.Name.Host()) {
+		if q.Type == zone.TypeTXT && d.TXT != nil {
+			for _, text := range d.TXT(q.Name.Host()) {
 				v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text}})
 			}
 		}
-		if p.TargetsUnreachable {
+		if d.TargetsUnreachable {
 			v.Aliases, v.Outcome, v.Records = []zone.Name{MustName("silent.example")}, dnsprobe.OutcomeUnknown, nil
 		}
 		t.Views = []dnsprobe.ServerView{v}
@@ -64,11 +64,11 @@ func (p *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	return traces, nil
 }
 
-func (p *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
-	return nil, p.Err
+func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+	return nil, d.Err
 }
 
-func (p *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, p.Err }
+func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
 // Denial implements dnscheck.Prober.
 func (*FakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {

@@ -44,11 +44,11 @@ func (r *Replica) OpenSecret(name string) ([]byte, error) {
 	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
 }
 
-func (r *Replica) SealSecret(name string, plain []byte) (nodes.Secret, error) {
-	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plain...)}, nil
+func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error) {
+	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plaintext...)}, nil
 }
 
-func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, t state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	if r.KeySourceBlocked {
 		<-ctx.Done()
 		return nil, nil, fmt.Errorf("taking a key: %w", ctx.Err())
@@ -65,9 +65,9 @@ func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, t s
 				selector = keys.SlotLabel(a, 2)
 			}
 			if mode == keys.UniqueSelectors {
-				selector = r.mint()
+				selector = r.newSelector()
 			}
-			m, err := r.seal(t, id, selector, pair)
+			m, err := r.sealKey(domainID, id, selector, pair)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -77,15 +77,15 @@ func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, t s
 	return active, standby, nil
 }
 
-func (r *Replica) mint() string {
+func (r *Replica) newSelector() string {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.minted++
-	return fmt.Sprintf("2701-aaaa%02d", r.minted)
+	r.numSelectors++
+	return fmt.Sprintf("2701-aaaa%02d", r.numSelectors)
 }
 
-func (r *Replica) seal(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
-	sealed, err := r.KEKs.Seal(rand.Reader, keys.SealBinding{Owner: t.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
+func (r *Replica) sealKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+	sealed, err := r.KEKs.Seal(rand.Reader, keys.SealBinding{Owner: domainID.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
 	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, Sealed: sealed, Payload: p.Payload(), ID: id}, err
 }
 
@@ -101,14 +101,14 @@ func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id sta
 		if err != nil {
 			return nil, err
 		}
-		place, err := ring.NextPlacement(a, r.ClusterTime)
+		slot, err := ring.NextPlacement(a, r.ClusterTime)
 		if err != nil {
 			return nil, err
 		}
 		if ring.Mode == keys.UniqueSelectors {
-			place.Selector = r.mint()
+			slot.Selector = r.newSelector()
 		}
-		m, err := r.seal(id, place.ID+uint32(i), place.Selector, pair)
+		m, err := r.sealKey(id, slot.ID+uint32(i), slot.Selector, pair)
 		if err != nil {
 			return nil, err
 		}
@@ -117,11 +117,11 @@ func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id sta
 	return list, nil
 }
 
-func (r *Replica) SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	if selector == "" {
-		selector = r.mint()
+		selector = r.newSelector()
 	}
-	m, err := r.seal(t, id, selector, p)
+	m, err := r.sealKey(domainID, id, selector, p)
 	m.Imported = true
 	return m, err
 }

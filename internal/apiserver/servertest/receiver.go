@@ -26,7 +26,7 @@ func (r WebhookRequest) Message(t *testing.T) (m api.WebhookMessage) {
 }
 
 // Receiver is a webhook's receiver on loopback, which answers with a status.
-func NewWebhookReceiver(t *testing.T, status int) (url string, got func() WebhookRequest) {
+func NewWebhookReceiver(t *testing.T, status int) (url string, next func() WebhookRequest) {
 	t.Helper()
 	inbox := make(chan WebhookRequest, 1)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

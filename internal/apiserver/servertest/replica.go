@@ -35,7 +35,7 @@ type Replica struct {
 	CurrentState    state.State
 	ClusterTime     int64  // the cluster's time
 	NumIDs          uint16 // how many IDs were made
-	minted          int
+	numSelectors    int
 	Actors          []cluster.Actor // who proposed something
 	WaitedIndexes   []uint64        // the indexes that somebody waited for
 	WaitedQuestions []zone.Question // of the last Wait
@@ -115,16 +115,16 @@ func (r *Replica) PropagationWaits() []leader.PropagationWait {
 func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckStatus, bool) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	if seen, ok := r.LastCheckByDomain[id]; ok {
-		return seen, true
+	if check, ok := r.LastCheckByDomain[id]; ok {
+		return check, true
 	}
 	return r.LastCheck, r.LastCheck.NextCheckAt != 0
 }
 
 func (r *Replica) LastDNSChecks(ctx context.Context, ids []state.ID) (list []leader.DNSCheckStatus) {
 	for _, id := range ids {
-		seen, _ := r.LastDNSCheck(ctx, id)
-		list = append(list, seen)
+		check, _ := r.LastDNSCheck(ctx, id)
+		list = append(list, check)
 	}
 	return list
 }
@@ -144,13 +144,13 @@ func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at i
 	r.LastCheck.NextCheckAt = at + 60
 }
 
-func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr) (message []string) {
+func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr) (problems []string) {
 	for _, a := range addresses {
 		if slices.Contains(r.UnreachableAddrs, a) {
-			message = append(message, "no name server answers at "+a.String())
+			problems = append(problems, "no name server answers at "+a.String())
 		}
 	}
-	return message
+	return problems
 }
 
 func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck {
@@ -174,7 +174,7 @@ func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
 	r.Signatures[id]++
 }
 
-func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, silent []string) {
+func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, unreachable []string) {
 	for id, n := range r.Signatures {
 		list = append(list, keyusage.SignatureCount{Domain: id, Signatures: n, LastSignedAt: r.ClusterTime})
 	}
@@ -184,17 +184,17 @@ func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusa
 func (r *Replica) RecordDelivery(id state.ID, key uint32, to keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d to %s", id, key, shownSigner(to)))
+	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d to %s", id, key, apiSigner(to)))
 }
 
-func shownSigner(s keyusage.Signer) api.Signer {
+func apiSigner(s keyusage.Signer) api.Signer {
 	return api.Signer{Name: s.Name, Token: s.Token, Address: s.AddressString()}
 }
 
 func (r *Replica) RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, shownSigner(by)))
+	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, apiSigner(by)))
 }
 
 func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
@@ -230,13 +230,13 @@ func (r *Replica) State() state.State {
 	return r.CurrentState
 }
 
-func (r *Replica) Propose(_ context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	if r.OnPropose != nil {
 		r.OnPropose()
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.Actors = append(r.Actors, who)
+	r.Actors = append(r.Actors, actor)
 	if r.ProposeErr != nil && !r.ApplyBeforeErr {
 		return nil, 0, r.ProposeErr
 	}
@@ -246,16 +246,16 @@ func (r *Replica) Propose(_ context.Context, who cluster.Actor, commands ...stat
 	}
 	entries := []state.Entry{}
 	for i, c := range commands {
-		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.ForCommand(i), If: who.Precondition, Command: c})
+		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.Source, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), If: actor.Precondition, Command: c})
 	}
 	if len(entries) > 0 {
-		entries[0].Undo = who.Undo
+		entries[0].Undo = actor.Undo
 	}
 	next, results, _ := r.CurrentState.Apply(r.CurrentState.Index()+1, entries)
 	r.CurrentState = next
 	if r.AfterNextProposal != nil {
-		made := slices.IndexFunc(results, func(one state.Result) bool { return one.ID != state.ID{} })
-		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: "admin-2", Reason: "cleaned up", Command: r.AfterNextProposal(results[max(0, made)].ID)}})
+		i := slices.IndexFunc(results, func(result state.Result) bool { return result.ID != state.ID{} })
+		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: "admin-2", Reason: "cleaned up", Command: r.AfterNextProposal(results[max(0, i)].ID)}})
 		r.AfterNextProposal = nil
 	}
 	if r.ProposeErr != nil {
@@ -284,11 +284,11 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 
 // Status gives the first node a new backup, unless the test is about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
-	all := slices.Clone(r.Members)
-	if !r.NoDefaultBackup && len(all) > 0 {
-		all[0].LastBackupAt, all[0].BackupKEKVersion = time.Unix(math.MaxUint32, 0), math.MaxUint16
+	members := slices.Clone(r.Members)
+	if !r.NoDefaultBackup && len(members) > 0 {
+		members[0].LastBackupAt, members[0].BackupKEKVersion = time.Unix(math.MaxUint32, 0), math.MaxUint16
 	}
-	return all
+	return members
 }
 
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
@@ -333,8 +333,8 @@ func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
 	return r.KeyReadErr
 }
 
-func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member, _ []string, life time.Duration) (cluster.JoinToken, time.Time, error) {
-	return cluster.JoinToken{}, time.Unix(0, 0).Add(life), nil
+func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member, _ []string, ttl time.Duration) (cluster.JoinToken, time.Time, error) {
+	return cluster.JoinToken{}, time.Unix(0, 0).Add(ttl), nil
 }
 
 func (r *Replica) ShareKEK(cluster.JoinToken, time.Time) { r.KEKShared = true }
@@ -377,17 +377,17 @@ func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	return 1, r.State().WriteSnapshot(w)
 }
 
-func (r *Replica) Restore(_ context.Context, who cluster.Actor, in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
+func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
 	if r.IsFollower {
 		return 0, cluster.ErrNoLeader
 	}
-	m, err := state.ReadSnapshot(in)
+	st, err := state.ReadSnapshot(in)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", cluster.ErrNotCommitted, err)
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.CurrentState, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: who.ID, Source: who.Source, Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
+	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.Source, Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
 	return r.CurrentState.Index(), nil
 }
 

@@ -14,104 +14,104 @@ import (
 )
 
 // SigningCustomer is a customer whose mail is signed, and a mail server that signs it.
-func (h *Env) AddSigningDomain(domain, mode string) api.Domain {
-	h.Helper()
-	d := h.AddDomain("acme", domain, mode)
-	h.SetVerification(true)
-	h.SetCustomerRecords(d, "")
-	h.AddMailServers()
+func (e *Env) AddSigningDomain(domain, mode string) api.Domain {
+	e.Helper()
+	d := e.AddDomain("acme", domain, mode)
+	e.SetVerification(true)
+	e.SetCustomerRecords(d, "")
+	e.AddMailServers()
 	return d
 }
 
 // AddMailServers has a mail server for each signer token. Each just asked for keys.
-func (h *Env) AddMailServers() {
-	h.Helper()
-	for token := range h.State().Accounts().Tokens() {
+func (e *Env) AddMailServers() {
+	e.Helper()
+	for token := range e.State().Accounts().Tokens() {
 		if token.Scope == accounts.ScopeSigner {
-			h.AddMailServer(h.Now, token.ID)
+			e.AddMailServer(e.Now, token.ID)
 		}
 	}
 }
 
 // AddMailServer is one that asked for keys at a time.
 // AddMailServer has a mail server that last asked for keys at a time.
-func (h *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
+func (e *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
 	s := keyusage.SignerFromAddr(token, netip.MustParseAddr("192.0.2.25"))
-	h.SignerStatuses = append(h.SignerStatuses, keyusage.SignerStatus{Signer: s, SignerActivity: keyusage.SignerActivity{LastSeenAt: at.Unix()}})
+	e.SignerStatuses = append(e.SignerStatuses, keyusage.SignerStatus{Signer: s, SignerActivity: keyusage.SignerActivity{LastSeenAt: at.Unix()}})
 	return s
 }
 
 // Explain asks why mail from an address fails.
-func (h *Env) Explain(query string) api.Explanation {
-	h.Helper()
-	return Decode[api.Explanation](h, h.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
+func (e *Env) Explain(query string) api.Explanation {
+	e.Helper()
+	return Decode[api.Explanation](e, e.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
 }
 
 // Link makes a link to a domain's set-up page, and gives its secret.
-func (h *Env) AddSetupLink(domain string) string {
-	h.Helper()
-	return string(Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
+func (e *Env) AddSetupLink(domain string) string {
+	e.Helper()
+	return string(Decode[api.SetupLink](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
 }
 
 // Visit asks for the set-up page with the secret of a link.
-func (h *Env) RequestSetup(secret string) Response {
-	h.Helper()
-	h.Tokens["link"] = secret
-	return h.As("link", "GET", "/v1/setup", "")
+func (e *Env) RequestSetup(secret string) Response {
+	e.Helper()
+	e.Tokens["link"] = secret
+	return e.As("link", "GET", "/v1/setup", "")
 }
 
 // AdvanceRotations does what the leader does for rotations of many domains.
-func (h *Env) AdvanceRotations() {
-	h.Helper()
+func (e *Env) AdvanceRotations() {
+	e.Helper()
 	for range 100 {
-		due := h.State().Rotations().DueIDs(h.ClusterTime)
+		due := e.State().Rotations().DueIDs(e.ClusterTime)
 		if len(due) == 0 {
 			return
 		}
-		if _, _, err := h.Propose(h.Context(), cluster.Actor{ID: "rotator"}, state.AdvanceRotation{ID: due[0]}); err != nil {
-			h.Fatal(err)
+		if _, _, err := e.Propose(e.Context(), cluster.Actor{ID: "rotator"}, state.AdvanceRotation{ID: due[0]}); err != nil {
+			e.Fatal(err)
 		}
 	}
-	h.Fatal("it never ends")
+	e.Fatal("it never ends")
 }
 
 // Customer opens the page of a new domain.
-func (h *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
-	h.Helper()
-	h.SetVerification(true)
-	d := h.AddDomain(tenant, domain, mode)
-	h.Tokens["link"] = h.AddSetupLink(d.ID)
+func (e *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
+	e.Helper()
+	e.SetVerification(true)
+	d := e.AddDomain(tenant, domain, mode)
+	e.Tokens["link"] = e.AddSetupLink(d.ID)
 	return d
 }
 
 // SetupPage is the set-up page as the customer sees it now.
-func (h *Env) GetSetup() api.Setup {
-	h.Helper()
-	a := h.As("link", "GET", "/v1/setup", "")
-	if a.Code != http.StatusOK {
-		h.Fatalf("the page: %d %s", a.Code, a.Body)
+func (e *Env) GetSetup() api.Setup {
+	e.Helper()
+	resp := e.As("link", "GET", "/v1/setup", "")
+	if resp.Code != http.StatusOK {
+		e.Fatalf("the page: %d %s", resp.Code, resp.Body)
 	}
-	return Decode[api.Setup](h, a)
+	return Decode[api.Setup](e, resp)
 }
 
 // FindRecords has a DNS check find all records of a tenant's domain, in the DNS zone of its registered domain.
-func (h *Env) ObserveAllRecords(domain, tenant string) {
-	h.Helper()
-	for _, d := range h.State().DomainsNamed(MustName(domain)) {
+func (e *Env) ObserveAllRecords(domain, tenant string) {
+	e.Helper()
+	for _, d := range e.State().DomainsNamed(MustName(domain)) {
 		if d.Tenant != tenant {
 			continue
 		}
-		news := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
-		for i := range news.Records {
-			news.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
+		cmd := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
+		for i := range cmd.Records {
+			cmd.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
 		}
-		h.MustApply(news)
+		e.MustApply(cmd)
 	}
 }
 
 // OneClick asks for the link with which the DNS provider adds the records of a domain.
-func (h *Env) GetOneClick(d api.Domain) api.OneClickSetup {
-	h.Helper()
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
-	return Decode[api.OneClickSetup](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
+func (e *Env) GetOneClick(d api.Domain) api.OneClickSetup {
+	e.Helper()
+	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
+	return Decode[api.OneClickSetup](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
 }

@@ -74,11 +74,11 @@ func Dial(t *testing.T, addr string) net.Conn {
 func RoundTrip(t *testing.T, c net.Conn) {
 	t.Helper()
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	reply.Body.Close()
+	resp.Body.Close()
 }
 
 // WriteCertificate writes a new certificate with a name, and its key.
@@ -111,11 +111,11 @@ func WriteCertificate(t *testing.T, certFile, keyFile, name string) {
 const WaitTimeout = 2 * time.Minute
 
 // Eventually waits until something is so.
-func Eventually(t *testing.T, what string, ok func() bool) {
+func Eventually(t *testing.T, description string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(WaitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("waited in vain for %s", what)
+	for deadline := time.Now().Add(WaitTimeout); !cond(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("waited in vain for %s", description)
 		}
 	}
 }
