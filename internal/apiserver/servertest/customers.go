@@ -9,24 +9,27 @@ import (
 	"authd/zone"
 )
 
-// Customers is a customer's DNS that says what a test wants.
+// A FakeCustomerDNS is a fake prober whose fields determine what the customers' name servers
+// answer.
 type FakeCustomerDNS struct {
-	NS  []zone.Name // to which the customer delegates
-	Err error       // nobody answers
-	// Replaced: nobody answers, because the whole domain has the name servers in ns.
+	NS  []zone.Name // the answer to every NS query
+	Err error       // if not nil, no name server responds
+	// ApexDelegated makes the NS query for the registered domain succeed despite Err, as if the
+	// customer had delegated the whole domain to NS.
 	ApexDelegated bool
-	// Server is who answers; empty: somebody unknown.
+	// Server is the name of the responding server. It defaults to one of an unknown provider.
 	Server string
-	// Aliases are the customer's CNAMEs, by name.
+	// CNAMEs maps names, which may be wildcards, to their targets.
 	CNAMEs map[string]string
-	// MX is the mail host of all names; empty: there is none.
+	// MX, if not empty, is the mail exchanger of every name.
 	MX zone.Name
-	// Texts are the TXT records of names; nil: there are none.
+	// TXT, if not nil, returns the TXT records of a name.
 	TXT func(name string) []string
-	// Ends: nobody answers where the CNAMEs lead.
+	// TargetsUnreachable makes every name a CNAME whose target does not respond.
 	TargetsUnreachable bool
 }
 
+// Trace answers each question from the fields of d.
 func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
@@ -64,13 +67,15 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	return traces, nil
 }
 
+// ZoneCuts returns no zone cuts, and d.Err.
 func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, d.Err
 }
 
+// IsBogus returns false and d.Err.
 func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
-// Denial implements dnscheck.Prober.
+// NSECDenialTTL always returns zero.
 func (*FakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }

@@ -11,9 +11,9 @@ import (
 	"authd/keys"
 )
 
-// This file has what happens to domains in tests of several subjects.
+// This file holds domain helpers that the tests of several packages share.
 
-// Publish does what the rotator does when a domain lacks a standby.
+// PublishStandby publishes a new RSA standby key for a domain, as the rotator would.
 func (e *Env) PublishStandby(domainID string) {
 	e.Helper()
 	id, err := state.ParseID(domainID)
@@ -31,8 +31,8 @@ func (e *Env) PublishStandby(domainID string) {
 	}
 }
 
-// Saw commits a DNS check that found these DKIM records of a domain in mode cname, and no others. All nodes answer its
-// first keys by then.
+// ObserveDKIMRecords commits a DNS check of a domain in CNAME mode, with the given observations for
+// its first records and all others missing. For a pending domain, it first confirms the keys.
 func (e *Env) ObserveDKIMRecords(domain string, records ...state.ObservedRecord) {
 	e.Helper()
 	d := e.DomainByName(domain)
@@ -47,7 +47,8 @@ func (e *Env) ObserveDKIMRecords(domain string, records ...state.ObservedRecord)
 	e.MustApply(cmd)
 }
 
-// Points has the customer's DNS answer what a domain needs, but for records whose names contain a word.
+// SetCustomerRecords makes the fake DNS serve the records that d requires. If except is not empty,
+// records whose names contain it are omitted.
 func (e *Env) SetCustomerRecords(d api.Domain, except string) {
 	e.Helper()
 	e.DNS.NS, e.DNS.CNAMEs = nil, map[string]string{}
@@ -62,25 +63,26 @@ func (e *Env) SetCustomerRecords(d api.Domain, except string) {
 	}
 }
 
-// Rotation is a rotation of many domains as the API shows it.
+// GetRotation returns a bulk rotation from the API.
 func (e *Env) GetRotation(id string) api.BulkRotation {
 	e.Helper()
 	return Decode[api.BulkRotation](e, e.MustDo(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
 }
 
-// AtVendor has a mail vendor's connector say how a domain stands there.
+// ReportVendorState commits a connector's report of a domain's state at a mail vendor.
 func (e *Env) ReportVendorState(domain, vendor string, status state.VendorState, reason string) {
 	e.Helper()
 	e.MustApply(state.RecordVendorStatus{Name: vendor, Domains: []state.VendorDomainReport{{Domain: e.DomainByName(domain).ID, VendorReport: state.VendorReport{State: status, Reason: reason}}}})
 }
 
-// ConnectorReports has a mail vendor's connector report how the whole account stands.
+// ReportVendorAccount commits a connector's report of its vendor account. An empty problem means
+// that the account works.
 func (e *Env) ReportVendorAccount(vendor, problem string) {
 	e.Helper()
 	e.MustApply(state.RecordVendorStatus{Name: vendor, Account: &state.VendorAccount{Kind: "ses", Problem: problem}})
 }
 
-// DomainOf is a domain as the token of a scope sees it.
+// GetDomainAs returns a domain from the API, using the token of the given scope.
 func (e *Env) GetDomainAs(scope, domain string) api.Domain {
 	e.Helper()
 	return Decode[api.Domain](e, e.As(scope, "GET", "/v1/domains/"+domain, ""))

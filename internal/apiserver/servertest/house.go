@@ -1,7 +1,8 @@
-// Package servertest has what the tests of the API share: a [House], which is a whole API whose [Replica] needs no Raft, and servers on
-// real sockets. Customers' DNS says what a test wants.
+// Package servertest provides fixtures for tests of the API server. An [Env] is a complete API
+// server with a fake [Replica], which needs no Raft, and a [FakeCustomerDNS]. [StartServer] starts
+// a server on real sockets.
 //
-// It imports internal/apiserver. So tests that use it are outside the package that they test.
+// The package imports internal/apiserver, so tests that use it must be in external test packages.
 package servertest
 
 import (
@@ -30,27 +31,28 @@ import (
 	"authd/zone"
 )
 
-// House is an API with its replica, platform zone, name servers, pools, two
-// tenants and a token of each scope.
+// An Env is an API server for one test. [New] populates it with a platform zone, name servers,
+// pools, two tenants, and a token for each scope.
 type Env struct {
 	*testing.T
 	*Replica
 	Handler   *apiserver.Handler
-	Config    apiserver.Config // change it with Configure
-	DNS       *FakeCustomerDNS // what the customers' name servers answer
+	Config    apiserver.Config // use Configure to change it
+	DNS       *FakeCustomerDNS // the customers' name servers
 	LogBuffer *bytes.Buffer
-	Now       time.Time // change it with SetTime
+	Now       time.Time // use SetTime to change it
 	clock     atomic.Pointer[time.Time]
-	Tokens    map[string]string // secret by scope
+	Tokens    map[string]string // secrets, keyed by scope
 }
 
-// SetTime sets the clock. Some work of the server goes on after a reply.
+// SetTime sets the server's clock. It is safe to call while background work from an earlier request
+// is running.
 func (e *Env) SetTime(at time.Time) {
 	e.Now = at
 	e.clock.Store(&at)
 }
 
-// AllWords are the sentences that authd has for customers.
+// LoadCatalog returns the built-in translations.
 func LoadCatalog(t testing.TB) *i18n.Catalog {
 	t.Helper()
 	catalog, err := i18n.Load("")
@@ -60,7 +62,7 @@ func LoadCatalog(t testing.TB) *i18n.Catalog {
 	return catalog
 }
 
-// open returns a house that serves the data of r.
+// newEnv returns an Env that serves the state of r.
 func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	t.Helper()
 	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
@@ -85,8 +87,8 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	return e
 }
 
-// Clone returns a house that starts with the data, time and tokens of h, but has its own API
-// server. It takes new keys from source, which must not return a key that h has.
+// Clone returns an Env that starts with the state, time and tokens of e, but has its own API
+// server. It takes new keys from source, which must not return a key that e has.
 func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	r := newReplica()
@@ -98,7 +100,8 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 	return clone
 }
 
-// New opens a house, with a configuration that is changed so.
+// New returns a populated [Env] with DNS verification disabled. The options modify the server's
+// configuration.
 func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	e := newEnv(t, newReplica(), options)
@@ -124,7 +127,7 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	return e
 }
 
-// Configure serves the API with another configuration from now on.
+// Configure modifies the configuration and replaces the API server with one that uses it.
 func (e *Env) Configure(option func(*apiserver.Config)) {
 	e.Helper()
 	option(&e.Config)
@@ -134,7 +137,8 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 	}
 }
 
-// ChecksDNS says whether the customers' DNS decides. Without, all of their records count as found.
+// SetVerification enables or disables DNS verification. While it is disabled, all customers'
+// records count as found.
 func (e *Env) SetVerification(enabled bool) {
 	e.Helper()
 	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !enabled}
@@ -143,7 +147,8 @@ func (e *Env) SetVerification(enabled bool) {
 	}
 }
 
-// Grant adds a token beside the API.
+// AddToken adds an access token directly to the state, stores its secret in e.Tokens, and returns
+// the secret.
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()
 	secret := tokens.GenerateSecret(&access)
@@ -155,19 +160,19 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	return secret
 }
 
-// Answer is a reply with its body read.
+// A Response is a recorded API response.
 type Response struct {
 	*httptest.ResponseRecorder
-	Problem api.Problem // where it is one
+	Problem api.Problem // set if the body is a problem document
 }
 
-// Ask sends a request as admin.
+// Do sends a request with the admin token.
 func (e *Env) Do(method, path, body string) Response {
 	e.Helper()
 	return e.As("admin", method, path, body)
 }
 
-// As sends a request with the token of a scope.
+// As sends a request with the token of the given scope, or without a token if scope is empty.
 func (e *Env) As(scope, method, path, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
@@ -178,12 +183,14 @@ func (e *Env) As(scope, method, path, body string) Response {
 	return e.Send(r)
 }
 
-// Send sends a request as it is.
+// Send sends r unmodified. It fails the test if the response has no index header, or is an
+// incomplete problem document.
 func (e *Env) Send(r *http.Request) Response {
 	e.Helper()
 	w := httptest.NewRecorder()
 	e.Handler.ServeHTTP(w, r)
-	for start := time.Now(); e.Handler.Setup().HasRunningPreflights() && time.Since(start) < 200*time.Millisecond; { // with what asks the test's own DNS
+	for start := time.Now(); e.Handler.Setup().HasRunningPreflights() && time.Since(start) < 200*time.Millisecond; {
+		// Wait for background queries to the fake DNS, so that the test can modify it afterwards.
 		time.Sleep(100 * time.Microsecond)
 	}
 	resp := Response{ResponseRecorder: w}
@@ -201,7 +208,7 @@ func (e *Env) Send(r *http.Request) Response {
 	return resp
 }
 
-// Must sends a request as admin that has to come to a status.
+// MustDo is like [Env.Do], but fails the test unless the response has the given status.
 func (e *Env) MustDo(status int, method, path, body string) Response {
 	e.Helper()
 	resp := e.Do(method, path, body)
@@ -211,7 +218,7 @@ func (e *Env) MustDo(status int, method, path, body string) Response {
 	return resp
 }
 
-// Read decodes a reply into T.
+// Decode decodes the JSON body of resp.
 func Decode[T any](t testing.TB, resp Response) (v T) {
 	t.Helper()
 	if err := json.Unmarshal(resp.Body.Bytes(), &v); err != nil {
@@ -220,8 +227,8 @@ func Decode[T any](t testing.TB, resp Response) (v T) {
 	return v
 }
 
-// image is the machine as bytes but for its index, which a refused command
-// advances too: to see whether anything changed.
+// Snapshot returns the encoded state, for checking whether anything has changed. It resets the
+// applied index, because a rejected command advances that too.
 func (e *Env) Snapshot() []byte {
 	e.Helper()
 	var b bytes.Buffer
@@ -232,29 +239,31 @@ func (e *Env) Snapshot() []byte {
 	return b.Bytes()
 }
 
-// Claim adds a domain and gives it as the API shows it, with public keys.
+// AddDomain adds a domain to the default pool and returns it with its public keys.
 func (e *Env) AddDomain(tenant, domain, mode string) api.Domain {
 	e.Helper()
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
-	if mode == "cname" && len(e.State().DomainsNamed(MustName(domain))) == 0 { // short ones, for the tests to name
+	if mode == "cname" && len(e.State().DomainsNamed(MustName(domain))) == 0 {
+		// Use short, predictable labels that tests can refer to.
 		body.Names = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
 	return e.GetDomainWithKeys(Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body))))
 }
 
-// WithKeys is a domain with its public keys, which other replies do not have.
+// GetDomainWithKeys reads d again, including its public keys, which other responses omit.
 func (e *Env) GetDomainWithKeys(d api.Domain) api.Domain {
 	e.Helper()
 	return Decode[api.Domain](e, e.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", ""))
 }
 
-// Live adds a delegated domain that is verified.
+// AddDelegatedDomain adds a domain in delegated mode. It is verified immediately unless DNS
+// verification is enabled.
 func (e *Env) AddDelegatedDomain(tenant, domain string) api.Domain {
 	e.Helper()
 	return e.AddDomain(tenant, domain, "delegated")
 }
 
-// MustName reads a name that a test wrote.
+// MustName parses a DNS name, and panics if it is invalid.
 func MustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
 	if err != nil {
@@ -263,7 +272,7 @@ func MustName(text string) zone.Name {
 	return n
 }
 
-// JSONText is a value as JSON.
+// MustJSON returns v encoded as JSON.
 func MustJSON(t *testing.T, v any) string {
 	t.Helper()
 	b, err := json.Marshal(v)
@@ -273,22 +282,23 @@ func MustJSON(t *testing.T, v any) string {
 	return string(b)
 }
 
-// NewRequest is a request without a token.
+// NewRequest returns a request without a token.
 func NewRequest(method, path, body string) *http.Request {
 	return httptest.NewRequest(method, path, strings.NewReader(body))
 }
 
-// ContextWithoutTime is one whose time is over.
+// ExpiredContext returns a context whose deadline has passed.
 func ExpiredContext() (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.Background(), time.Unix(0, 0))
 }
 
-// In is the same house for a test within its test.
+// ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
+// to t.
 func (e *Env) ForSubtest(t *testing.T) *Env {
 	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, LogBuffer: e.LogBuffer, Tokens: e.Tokens}
 }
 
-// Within sends a request as admin with a context.
+// DoContext is like [Env.Do], but uses ctx for the request.
 func (e *Env) DoContext(ctx context.Context, method, path, body string) Response {
 	e.Helper()
 	r := NewRequest(method, path, body).WithContext(ctx)
@@ -296,7 +306,7 @@ func (e *Env) DoContext(ctx context.Context, method, path, body string) Response
 	return e.Send(r)
 }
 
-// Text sends zone text with the token of a scope.
+// PostAs sends a POST request with the given media type, using the token of the given scope.
 func (e *Env) PostAs(scope, path, mediaType, body string) Response {
 	e.Helper()
 	r := httptest.NewRequest("POST", path, strings.NewReader(body))
@@ -305,13 +315,13 @@ func (e *Env) PostAs(scope, path, mediaType, body string) Response {
 	return e.Send(r)
 }
 
-// Named is the first domain with a name.
+// DomainByName returns the first domain with the given name from the state.
 func (e *Env) DomainByName(domain string) *state.Domain {
 	e.Helper()
 	return e.State().DomainsNamed(MustName(domain + "."))[0]
 }
 
-// Apply has the leader carry out a command, which must not be refused.
+// MustApply proposes c as the leader, and fails the test if it is rejected.
 func (e *Env) MustApply(c state.Command) {
 	e.Helper()
 	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
@@ -320,7 +330,8 @@ func (e *Env) MustApply(c state.Command) {
 	}
 }
 
-// Sees commits what a DNS check found, for each record.
+// ObserveRecords commits a DNS check of d with the given status for each record. The last status
+// applies to all remaining records.
 func (e *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
 	e.Helper()
 	id, err := state.ParseID(d.ID)
@@ -337,13 +348,14 @@ func (e *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
 	}
 }
 
-// Later lets some time pass, also for the cluster.
+// AdvanceTime advances the server's clock and the cluster's time by d.
 func (e *Env) AdvanceTime(d time.Duration) {
 	e.ClusterTime += int64(d / time.Second)
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 }
 
-// Confirm does what the rotator does once every node answers the standbys.
+// ConfirmStandbys confirms a domain's unconfirmed keys, as the rotator would after a propagation
+// check.
 func (e *Env) ConfirmStandbys(domainID string) {
 	e.Helper()
 	id, err := state.ParseID(domainID)
@@ -369,7 +381,7 @@ func (e *Env) ConfirmStandbys(domainID string) {
 	}
 }
 
-// Signing is what a mail server gets at a path with keys.
+// GetSigningKeys returns the signing document at path, using the token of the given scope.
 func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 	e.Helper()
 	resp := e.As(scope, "GET", path, "")
@@ -379,7 +391,8 @@ func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 	return Decode[api.VaultSigningReply](e, resp).Data
 }
 
-// ListWrong is what the list has, but for what a platform has never had, and the mail servers that most tests lack.
+// ListIssues returns the current issues in the form "urgency code subject". It omits those with
+// urgency "later", and the issue no_mail_server, which applies to most tests.
 func (e *Env) ListIssues() (list []string) {
 	e.Helper()
 	for _, issue := range Decode[api.IssueList](e, e.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
@@ -393,12 +406,12 @@ func (e *Env) ListIssues() (list []string) {
 	return list
 }
 
-// Metric says whether the metrics have a line.
+// HasMetric reports whether the output of /metrics contains the given line.
 func (e *Env) HasMetric(line string) bool {
 	return strings.Contains(e.As("metrics", "GET", "/metrics", "").Body.String(), "\n"+line+"\n")
 }
 
-// Stages are the selectors of a domain by stage.
+// SelectorsByStage returns the selectors of d's keys, grouped by key stage.
 func SelectorsByStage(d api.Domain) map[string][]string {
 	byStage := map[string][]string{}
 	for _, k := range d.Keys {
@@ -407,7 +420,8 @@ func SelectorsByStage(d api.Domain) map[string][]string {
 	return byStage
 }
 
-// Rotate replaces the keys of a domain in an emergency.
+// EmergencyRotate posts body to the rotate operation of a domain, and fails the test unless the
+// result is an emergency rotation.
 func (e *Env) EmergencyRotate(domainID, body string) api.RotateResponse {
 	e.Helper()
 	r := Decode[api.RotateResponse](e, e.MustDo(http.StatusOK, "POST", "/v1/domains/"+domainID+"/rotate", body))

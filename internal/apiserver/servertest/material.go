@@ -16,8 +16,9 @@ import (
 	"authd/zone"
 )
 
-// This is what the API needs of a *keyring.Maker: IDs, keys and secrets.
+// The methods in this file replace the node's keyring, which generates IDs, keys and secrets.
 
+// NewID returns the next ID of a predictable sequence.
 func (r *Replica) NewID() (state.ID, error) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -25,17 +26,20 @@ func (r *Replica) NewID() (state.ID, error) {
 	return state.ID{0: byte(r.NumIDs), 1: byte(r.NumIDs >> 8), 15: 1}, nil
 }
 
+// NewDomainID is like NewID, and ignores the domain and tenant.
 func (r *Replica) NewDomainID(zone.Name, string) (state.ID, error) { return r.NewID() }
 
-// Proves takes the first byte of an ID for the proof.
+// VerifyDomainID derives its result from the first byte of id, so that tests can choose it.
 func (r *Replica) VerifyDomainID(id state.ID, _ zone.Name, _ string) keyring.IDProof {
 	return keyring.IDProof(id[0] % 3)
 }
 
+// DerivedKey returns the SHA-256 hash of purpose, and r.DerivedKeyErr.
 func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
 	return sha256.Sum256([]byte(purpose)), r.DerivedKeyErr
 }
 
+// OpenSecret returns a secret that SealSecret has wrapped.
 func (r *Replica) OpenSecret(name string) ([]byte, error) {
 	s, ok := r.State().Nodes().Secret(name)
 	if !ok {
@@ -44,10 +48,12 @@ func (r *Replica) OpenSecret(name string) ([]byte, error) {
 	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
 }
 
+// SealSecret pads plaintext to the length of a sealed secret, without encrypting it.
 func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plaintext...)}, nil
 }
 
+// GenerateInitialKeys returns an active and a standby key for each algorithm.
 func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	if r.KeySourceBlocked {
 		<-ctx.Done()
@@ -89,6 +95,7 @@ func (r *Replica) sealKey(domainID state.ID, id uint32, selector string, p *keys
 	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, Sealed: sealed, Payload: p.Payload(), ID: id}, err
 }
 
+// GenerateNextKeys returns a new standby key for each algorithm.
 func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
 	d, ok := r.State().Domain(id)
 	if !ok {
@@ -117,6 +124,7 @@ func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id sta
 	return list, nil
 }
 
+// SealImportedKey seals p, and chooses a selector if none is given.
 func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	if selector == "" {
 		selector = r.newSelector()
@@ -126,6 +134,7 @@ func (r *Replica) SealImportedKey(domainID state.ID, id uint32, selector string,
 	return m, err
 }
 
+// OpenKey decrypts the private key of k, unless r.FailReads is set.
 func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if r.FailReads {
 		return nil, errors.New("no such key-encryption key")

@@ -10,13 +10,13 @@ import (
 	"authd/api"
 )
 
-// Received is a message as a receiver got it.
+// A WebhookRequest is a request that a fake webhook receiver got.
 type WebhookRequest struct {
 	Header http.Header
 	Body   []byte
 }
 
-// Message is what the body says.
+// Message decodes the request's body.
 func (r WebhookRequest) Message(t *testing.T) (m api.WebhookMessage) {
 	t.Helper()
 	if err := json.Unmarshal(r.Body, &m); err != nil {
@@ -25,7 +25,8 @@ func (r WebhookRequest) Message(t *testing.T) (m api.WebhookMessage) {
 	return m
 }
 
-// Receiver is a webhook's receiver on loopback, which answers with a status.
+// NewWebhookReceiver starts a webhook receiver on loopback that responds with status. The function
+// next returns the request that it received, and fails the test if there is none.
 func NewWebhookReceiver(t *testing.T, status int) (url string, next func() WebhookRequest) {
 	t.Helper()
 	inbox := make(chan WebhookRequest, 1)

@@ -25,72 +25,77 @@ import (
 	"authd/zone"
 )
 
-// Replica is all of a node that the API needs, without Raft: it applies commands to the pure machine at once. Its methods are those of
-// the interfaces in apiserver.Config. Its fields say what they answer, and remember what they were asked.
+// A Replica is a fake node that applies commands directly to an in-memory state, without Raft. It
+// implements the interfaces in [apiserver.Config]. Its fields control the results of its methods,
+// and record their arguments.
 type Replica struct {
-	NodeIssues      []cluster.Issue // what is wrong with this node
+	NodeIssues      []cluster.Issue // returned by Issues
 	NodeStats       cluster.Stats
-	NoDefaultBackup bool       // Peers say which backups there are
-	Mutex           sync.Mutex // guards what follows
+	NoDefaultBackup bool       // Status reports only the backups in Members
+	Mutex           sync.Mutex // guards the fields below
 	CurrentState    state.State
-	ClusterTime     int64  // the cluster's time
-	NumIDs          uint16 // how many IDs were made
+	ClusterTime     int64  // in Unix seconds
+	NumIDs          uint16 // number of IDs generated
 	numSelectors    int
-	Actors          []cluster.Actor // who proposed something
-	WaitedIndexes   []uint64        // the indexes that somebody waited for
-	WaitedQuestions []zone.Question // of the last Wait
+	Actors          []cluster.Actor // the actor of each proposal
+	WaitedIndexes   []uint64        // the index of each WaitPropagated call
+	WaitedQuestions []zone.Question // from the last WaitPropagated call
 
-	KEKShared bool // somebody got a join token that brings the key-encryption key
+	KEKShared bool // ShareKEK was called
 
 	KEKs   keys.KEKStore
 	source keys.PairSource
-	// Refuse, where not nil, is what Propose returns, before applying (Lost:
-	// after it).
+	// ProposeErr, if not nil, is returned by Propose. The commands are not applied, unless
+	// ApplyBeforeErr is set.
 	ProposeErr       error
-	UnreachableAddrs []netip.Addr // where no name server answers
+	UnreachableAddrs []netip.Addr // addresses at which no name server responds
 	ApplyBeforeErr   bool
-	Signatures       map[state.ID]uint64 // messages for mail servers without keys
-	Lag              time.Duration       // for how long this node has not known the newest changes
-	// NotServed is what Wait returns.
+	Signatures       map[state.ID]uint64 // number of remote signatures, by domain
+	Lag              time.Duration       // time since this node was last caught up
+	// PropagationErr is returned by WaitPropagated.
 	PropagationErr error
-	// Arrives is what happens while WaitApplied waits; nil: nothing, until ctx ends.
+	// OnWaitApplied, if not nil, is called when WaitApplied would block.
 	OnWaitApplied func()
-	// Unwritable is what Release answers; Reads is what it was told.
+	// KeyReadErr is returned by RecordKeyRead, which otherwise appends to KeyReads.
 	KeyReadErr error
 	KeyReads   []auditlog.KeyRead
-	// Between is what others propose before the next command arrives; nil: nothing.
+	// BeforeNextProposal, if not nil, is applied once before the next proposal, as if another
+	// client had sent it.
 	BeforeNextProposal state.Command
-	// Since is what others propose, for the domain that the next command made or
-	// changed, before it is replied to; nil: nothing.
+	// AfterNextProposal, if not nil, returns a command that is applied once between the next
+	// proposal and its response. It receives the ID of the domain that the proposal created or
+	// changed.
 	AfterNextProposal func(state.ID) state.Command
-	// Starved is a source that gives no key.
+	// KeySourceBlocked makes GenerateInitialKeys block until its context ends.
 	KeySourceBlocked bool
-	// Closed keeps keys from being opened; Openings counts how often one was.
+	// FailReads makes opening private keys and saving snapshots fail. NumKeyOpens counts the keys
+	// that were opened.
 	FailReads   bool
 	NumKeyOpens int
-	// Follows: another node leads, until leadership is asked for.
+	// IsFollower makes another node the leader, until leadership is transferred.
 	IsFollower            bool
 	Members               []cluster.MemberStatus        // all nodes
-	KeyUsageLog           []string                      // which mail servers got which keys, or use them no more
-	KeyReports            map[uint32]keyusage.KeyReport // by the ID of a key
+	KeyUsageLog           []string                      // one line for each key that a signer fetched or stopped using
+	KeyReports            map[uint32]keyusage.KeyReport // keyed by key ID
 	PendingPropagations   []leader.PropagationWait
-	LastCheck             leader.DNSCheckStatus              // of all domains
-	LastCheckByDomain     map[state.ID]leader.DNSCheckStatus // of single domains; the others have LastCheck
-	SuspectDomainIDs      []state.ID                         // domains with bad news that nobody has confirmed
-	RequestedChecks       []state.ID                         // of which a DNS check was asked for
+	LastCheck             leader.DNSCheckStatus              // default result for all domains
+	LastCheckByDomain     map[state.ID]leader.DNSCheckStatus // overrides LastCheck
+	SuspectDomainIDs      []state.ID                         // domains with an unconfirmed DNS check failure
+	RequestedChecks       []state.ID                         // domains passed to CheckDNSSoon
 	RotationSignersResult keyusage.RotationSigners
-	// Noted is what NoteSigner was told; MailServers and Ended are what the nodes say of mail servers.
+	// RecordedSigners holds the arguments of RecordSignerRequest. SignerStatuses is returned by
+	// Signers, and RevokedUses by RevokedKeyUses.
 	RecordedSigners map[keyusage.Signer]int64
 	SignerStatuses  []keyusage.SignerStatus
 	RevokedUses     []leader.RevokedKeyUse
-	// ParentZone is what a check of a platform zone's parent comes to.
+	// ParentCheck is returned by CheckParent.
 	ParentCheck         leader.ParentCheck
-	ParentCheckDeadline time.Time                // by when the last such check had to end
-	SecondaryStates     []leader.SecondaryState  // what the leader knows of secondaries
-	WebhookAttempts     []leader.DeliveryAttempt // to send webhooks
-	// Slow is called before a proposal is taken, by each on its own; nil: nothing.
+	ParentCheckDeadline time.Time                // deadline of the last CheckParent call
+	SecondaryStates     []leader.SecondaryState  // returned by ListSecondaryStates
+	WebhookAttempts     []leader.DeliveryAttempt // the delivery attempts of every webhook
+	// OnPropose, if not nil, is called at the start of each proposal, without holding Mutex.
 	OnPropose func()
-	// NoKey is what DerivedKey returns.
+	// DerivedKeyErr is returned by DerivedKey.
 	DerivedKeyErr error
 }
 
@@ -102,16 +107,19 @@ func newReplica() *Replica {
 	}
 }
 
+// DomainPropagationWaits returns r.PendingPropagations for every domain.
 func (r *Replica) DomainPropagationWaits(_ context.Context, id state.ID) []leader.PropagationWait {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	return r.PendingPropagations
 }
 
+// PropagationWaits returns r.PendingPropagations.
 func (r *Replica) PropagationWaits() []leader.PropagationWait {
 	return r.DomainPropagationWaits(context.Background(), state.ID{})
 }
 
+// LastDNSCheck returns the domain's entry in r.LastCheckByDomain, or else r.LastCheck.
 func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckStatus, bool) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -121,6 +129,7 @@ func (r *Replica) LastDNSCheck(_ context.Context, id state.ID) (leader.DNSCheckS
 	return r.LastCheck, r.LastCheck.NextCheckAt != 0
 }
 
+// LastDNSChecks calls LastDNSCheck for each domain.
 func (r *Replica) LastDNSChecks(ctx context.Context, ids []state.ID) (list []leader.DNSCheckStatus) {
 	for _, id := range ids {
 		check, _ := r.LastDNSCheck(ctx, id)
@@ -129,14 +138,17 @@ func (r *Replica) LastDNSChecks(ctx context.Context, ids []state.ID) (list []lea
 	return list
 }
 
+// SuspectDomains returns r.SuspectDomainIDs.
 func (r *Replica) SuspectDomains(context.Context) []state.ID { return r.SuspectDomainIDs }
 
+// CheckDNSSoon appends id to r.RequestedChecks.
 func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.RequestedChecks = append(r.RequestedChecks, id)
 }
 
+// ShareDNSCheck stores report in r.LastCheck, with the next check due a minute later.
 func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -144,6 +156,7 @@ func (r *Replica) ShareDNSCheck(_ context.Context, report *dnscheck.Report, at i
 	r.LastCheck.NextCheckAt = at + 60
 }
 
+// CheckServerAddresses returns a problem for each address in r.UnreachableAddrs.
 func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr) (problems []string) {
 	for _, a := range addresses {
 		if slices.Contains(r.UnreachableAddrs, a) {
@@ -153,20 +166,25 @@ func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr
 	return problems
 }
 
+// CheckParent returns r.ParentCheck, and records the deadline of ctx.
 func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck {
 	r.ParentCheckDeadline, _ = ctx.Deadline()
 	r.ParentCheck.Zone = apex
 	return r.ParentCheck
 }
 
+// ListSecondaryStates returns r.SecondaryStates.
 func (r *Replica) ListSecondaryStates(context.Context) ([]leader.SecondaryState, bool) {
 	return r.SecondaryStates, true
 }
 
+// ConfirmMissingRecords always reports three confirmed domains.
 func (r *Replica) ConfirmMissingRecords(context.Context) (int, bool) { return 3, true }
 
+// DNSCheckCounts returns zero counts.
 func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSCheckCounts{} }
 
+// RecordSignature increments the domain's entry in r.Signatures.
 func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
 	if r.Signatures == nil {
 		r.Signatures = map[state.ID]uint64{}
@@ -174,6 +192,7 @@ func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
 	r.Signatures[id]++
 }
 
+// SignatureCounts returns the contents of r.Signatures for every token.
 func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, unreachable []string) {
 	for id, n := range r.Signatures {
 		list = append(list, keyusage.SignatureCount{Domain: id, Signatures: n, LastSignedAt: r.ClusterTime})
@@ -181,6 +200,7 @@ func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusa
 	return list, nil
 }
 
+// RecordDelivery appends a line to r.KeyUsageLog.
 func (r *Replica) RecordDelivery(id state.ID, key uint32, to keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -191,12 +211,14 @@ func apiSigner(s keyusage.Signer) api.Signer {
 	return api.Signer{Name: s.Name, Token: s.Token, Address: s.AddressString()}
 }
 
+// RecordKeyDropped appends a line to r.KeyUsageLog.
 func (r *Replica) RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.KeyUsageLog = append(r.KeyUsageLog, fmt.Sprintf("%s/%d dropped by %s", id, key, apiSigner(by)))
 }
 
+// RecordSignerRequest keeps the highest value of current for s in r.RecordedSigners.
 func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -206,30 +228,36 @@ func (r *Replica) RecordSignerRequest(s keyusage.Signer, current int64) {
 	r.RecordedSigners[s] = max(r.RecordedSigners[s], current)
 }
 
+// Signers returns r.SignerStatuses.
 func (r *Replica) Signers(context.Context) ([]keyusage.SignerStatus, []string) {
 	return r.SignerStatuses, nil
 }
 
+// RevokedKeyUses returns r.RevokedUses.
 func (r *Replica) RevokedKeyUses(context.Context) ([]leader.RevokedKeyUse, bool) {
 	return r.RevokedUses, true
 }
 
+// DomainKeyReports returns r.KeyReports for every domain.
 func (r *Replica) DomainKeyReports(context.Context, state.ID, ...uint32) map[uint32]keyusage.KeyReport {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	return r.KeyReports
 }
 
+// RotationSigners returns r.RotationSignersResult, and reports whether its time is set.
 func (r *Replica) RotationSigners(context.Context, state.ID) (keyusage.RotationSigners, bool) {
 	return r.RotationSignersResult, !r.RotationSignersResult.At.IsZero()
 }
 
+// State returns the current state.
 func (r *Replica) State() state.State {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	return r.CurrentState
 }
 
+// Propose applies commands immediately, as one log entry.
 func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	if r.OnPropose != nil {
 		r.OnPropose()
@@ -264,6 +292,8 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 	return results, next.Index(), nil
 }
 
+// WaitApplied returns once the state has reached index. If it has not after r.OnWaitApplied,
+// WaitApplied blocks until ctx ends.
 func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 	if r.State().Index() < index && r.OnWaitApplied != nil {
 		r.OnWaitApplied()
@@ -275,6 +305,7 @@ func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
+// WaitPropagated records its arguments and returns r.PropagationErr.
 func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...zone.Question) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -282,7 +313,8 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 	return r.PropagationErr
 }
 
-// Status gives the first node a new backup, unless the test is about backups.
+// Status returns r.Members. Unless r.NoDefaultBackup is set, the first node reports a recent
+// backup, so that tests see no issue about backups.
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
 	if !r.NoDefaultBackup && len(members) > 0 {
@@ -291,12 +323,15 @@ func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	return members
 }
 
+// StorageVersion returns the state's storage version, with no upgrade available.
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
 	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), Next: r.State().StorageVersion(), Pinned: r.State().StorageVersionPinned()}
 }
 
+// LastCaughtUp returns the time r.Lag ago.
 func (r *Replica) LastCaughtUp(context.Context) time.Time { return time.Now().Add(-r.Lag) }
 
+// Sign signs digest in the test's own process.
 func (r *Replica) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
 	p, err := keys.ParsePrivate(string(private))
 	if err != nil {
@@ -305,6 +340,7 @@ func (r *Replica) Sign(_ context.Context, _ string, private, digest []byte) ([]b
 	return p.Signer().Sign(rand.Reader, digest, crypto.SHA256)
 }
 
+// Leader returns "node-1", which is this node, or "node-2" if r.IsFollower is set.
 func (r *Replica) Leader() string {
 	if r.IsFollower {
 		return "node-2"
@@ -312,10 +348,13 @@ func (r *Replica) Leader() string {
 	return "node-1"
 }
 
+// Issues returns r.NodeIssues.
 func (r *Replica) Issues() []cluster.Issue { return r.NodeIssues }
 
+// Stats returns r.NodeStats.
 func (r *Replica) Stats() cluster.Stats { return r.NodeStats }
 
+// CheckConsistency reports that the only node agrees with itself, or returns r.ProposeErr.
 func (r *Replica) CheckConsistency(context.Context) (cluster.ConsistencyReport, error) {
 	if r.ProposeErr != nil {
 		return cluster.ConsistencyReport{}, r.ProposeErr
@@ -324,6 +363,7 @@ func (r *Replica) CheckConsistency(context.Context) (cluster.ConsistencyReport, 
 	return cluster.ConsistencyReport{Index: r.State().Index(), Verdict: cluster.VerdictAgreed, Nodes: []cluster.NodeChecksum{{ID: "node-1", Checksum: sum, MatchesMajority: true}}}, nil
 }
 
+// RecordKeyRead appends read to r.KeyReads, or returns r.KeyReadErr.
 func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -333,12 +373,15 @@ func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
 	return r.KeyReadErr
 }
 
+// Invite returns an empty join token that expires ttl after the Unix epoch.
 func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member, _ []string, ttl time.Duration) (cluster.JoinToken, time.Time, error) {
 	return cluster.JoinToken{}, time.Unix(0, 0).Add(ttl), nil
 }
 
+// ShareKEK sets r.KEKShared.
 func (r *Replica) ShareKEK(cluster.JoinToken, time.Time) { r.KEKShared = true }
 
+// SetCA accepts any certificate that is not empty.
 func (r *Replica) SetCA(_ context.Context, _ cluster.Actor, certificate, _ []byte) error {
 	if len(certificate) == 0 {
 		return errors.New("setting the CA: no certificate")
@@ -346,13 +389,16 @@ func (r *Replica) SetCA(_ context.Context, _ cluster.Actor, certificate, _ []byt
 	return nil
 }
 
+// Expiry returns a time in the year 2100.
 func (r *Replica) Expiry() time.Time { return time.Unix(4102444800, 0) }
 
+// Add appends m to r.Members.
 func (r *Replica) Add(_ context.Context, m cluster.Member) error {
 	r.Members = append(r.Members, cluster.MemberStatus{Member: m})
 	return nil
 }
 
+// Remove truncates r.Members to its first node. It fails for "node-1".
 func (r *Replica) Remove(_ context.Context, id string) error {
 	if id == "node-1" {
 		return errors.New("removing node-1: it is the last voter")
@@ -361,6 +407,7 @@ func (r *Replica) Remove(_ context.Context, id string) error {
 	return nil
 }
 
+// TransferLeadership makes this node the leader. It fails if id is empty or the node already leads.
 func (r *Replica) TransferLeadership(_ context.Context, id string) error {
 	if id == "" || !r.IsFollower {
 		return cluster.ErrNoLeader
@@ -369,6 +416,7 @@ func (r *Replica) TransferLeadership(_ context.Context, id string) error {
 	return nil
 }
 
+// Save writes a snapshot to w. If r.FailReads is set, it fails after a partial write.
 func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	if r.FailReads {
 		io.WriteString(w, "half an im")
@@ -377,6 +425,7 @@ func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	return 1, r.State().WriteSnapshot(w)
 }
 
+// Restore replaces the state with the snapshot read from in. It fails on a follower.
 func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
 	if r.IsFollower {
 		return 0, cluster.ErrNoLeader
@@ -391,6 +440,7 @@ func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, 
 	return r.CurrentState.Index(), nil
 }
 
+// RecentDeliveryAttempts returns r.WebhookAttempts, and reports whether this node leads.
 func (r *Replica) RecentDeliveryAttempts(context.Context, string) ([]leader.DeliveryAttempt, bool) {
 	return r.WebhookAttempts, !r.IsFollower
 }

@@ -13,7 +13,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// SigningCustomer is a customer whose mail is signed, and a mail server that signs it.
+// AddSigningDomain adds a domain for the tenant acme, enables DNS verification, publishes the
+// domain's records in the fake DNS, and adds mail servers.
 func (e *Env) AddSigningDomain(domain, mode string) api.Domain {
 	e.Helper()
 	d := e.AddDomain("acme", domain, mode)
@@ -23,7 +24,7 @@ func (e *Env) AddSigningDomain(domain, mode string) api.Domain {
 	return d
 }
 
-// AddMailServers has a mail server for each signer token. Each just asked for keys.
+// AddMailServers adds a mail server for each signer token, as if it had just requested keys.
 func (e *Env) AddMailServers() {
 	e.Helper()
 	for token := range e.State().Accounts().Tokens() {
@@ -33,34 +34,34 @@ func (e *Env) AddMailServers() {
 	}
 }
 
-// AddMailServer is one that asked for keys at a time.
-// AddMailServer has a mail server that last asked for keys at a time.
+// AddMailServer adds a mail server whose last request for keys was at the given time.
 func (e *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
 	s := keyusage.SignerFromAddr(token, netip.MustParseAddr("192.0.2.25"))
 	e.SignerStatuses = append(e.SignerStatuses, keyusage.SignerStatus{Signer: s, SignerActivity: keyusage.SignerActivity{LastSeenAt: at.Unix()}})
 	return s
 }
 
-// Explain asks why mail from an address fails.
+// Explain returns the result of GET /v1/explain/ followed by query.
 func (e *Env) Explain(query string) api.Explanation {
 	e.Helper()
 	return Decode[api.Explanation](e, e.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
 }
 
-// Link makes a link to a domain's set-up page, and gives its secret.
+// AddSetupLink creates a setup link for a domain and returns its secret.
 func (e *Env) AddSetupLink(domain string) string {
 	e.Helper()
 	return string(Decode[api.SetupLink](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
 }
 
-// Visit asks for the set-up page with the secret of a link.
+// RequestSetup sends GET /v1/setup with the secret of a setup link, which it also stores as
+// e.Tokens["link"].
 func (e *Env) RequestSetup(secret string) Response {
 	e.Helper()
 	e.Tokens["link"] = secret
 	return e.As("link", "GET", "/v1/setup", "")
 }
 
-// AdvanceRotations does what the leader does for rotations of many domains.
+// AdvanceRotations advances all bulk rotations until none is due, as the leader would.
 func (e *Env) AdvanceRotations() {
 	e.Helper()
 	for range 100 {
@@ -75,7 +76,8 @@ func (e *Env) AdvanceRotations() {
 	e.Fatal("it never ends")
 }
 
-// Customer opens the page of a new domain.
+// AddDomainWithLink enables DNS verification, adds a domain, and stores the secret of a setup link
+// for it as e.Tokens["link"].
 func (e *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
 	e.Helper()
 	e.SetVerification(true)
@@ -84,7 +86,7 @@ func (e *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
 	return d
 }
 
-// SetupPage is the set-up page as the customer sees it now.
+// GetSetup returns the setup data for the link in e.Tokens["link"].
 func (e *Env) GetSetup() api.Setup {
 	e.Helper()
 	resp := e.As("link", "GET", "/v1/setup", "")
@@ -94,7 +96,8 @@ func (e *Env) GetSetup() api.Setup {
 	return Decode[api.Setup](e, resp)
 }
 
-// FindRecords has a DNS check find all records of a tenant's domain, in the DNS zone of its registered domain.
+// ObserveAllRecords commits a DNS check that found all records of a tenant's domain in the zone of
+// its registrable domain.
 func (e *Env) ObserveAllRecords(domain, tenant string) {
 	e.Helper()
 	for _, d := range e.State().DomainsNamed(MustName(domain)) {
@@ -109,7 +112,8 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 	}
 }
 
-// OneClick asks for the link with which the DNS provider adds the records of a domain.
+// GetOneClick returns the Domain Connect result for d. It first allows the return URL's origin for
+// the tenant.
 func (e *Env) GetOneClick(d api.Domain) api.OneClickSetup {
 	e.Helper()
 	e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)

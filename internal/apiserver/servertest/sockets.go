@@ -23,10 +23,11 @@ import (
 	"authd/internal/apiserver/listen"
 )
 
-// AnyPort is a port of this machine that is free.
+// AnyPort is a loopback address whose port the system chooses.
 var AnyPort = netip.MustParseAddrPort("127.0.0.1:0")
 
-// Listening starts a server that answers what it was asked.
+// StartServer starts a server on two loopback ports, and returns it with its first address. If c
+// has no handler, the server echoes the URL path.
 func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	t.Helper()
 	if c.Handler == nil {
@@ -45,7 +46,7 @@ func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	return s, s.Addresses()[0].String()
 }
 
-// Spaces is a body of spaces without end.
+// InfiniteSpaces is a reader that returns spaces forever.
 type InfiniteSpaces struct{}
 
 // Read implements io.Reader.
@@ -56,7 +57,8 @@ func (InfiniteSpaces) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Dial connects to a server. The test fails if the connection hangs.
+// Dial connects to addr. The connection has a deadline of [WaitTimeout], so that a test cannot
+// hang.
 func Dial(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -70,7 +72,7 @@ func Dial(t *testing.T, addr string) net.Conn {
 	return c
 }
 
-// Served sends a request, and waits for the reply.
+// RoundTrip sends a GET request on c and reads the response.
 func RoundTrip(t *testing.T, c net.Conn) {
 	t.Helper()
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -81,7 +83,8 @@ func RoundTrip(t *testing.T, c net.Conn) {
 	resp.Body.Close()
 }
 
-// WriteCertificate writes a new certificate with a name, and its key.
+// WriteCertificate writes a new self-signed certificate with the given common name, and its key, as
+// PEM files.
 func WriteCertificate(t *testing.T, certFile, keyFile, name string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -107,10 +110,11 @@ func WriteCertificate(t *testing.T, certFile, keyFile, name string) {
 	}
 }
 
-// Ample is how long a busy machine may need for anything. Nobody waits for longer than it takes.
+// WaitTimeout limits waits that are expected to succeed. It is long enough for a busy machine, and
+// does not slow down passing tests.
 const WaitTimeout = 2 * time.Minute
 
-// Eventually waits until something is so.
+// Eventually polls cond until it returns true, and fails the test after [WaitTimeout].
 func Eventually(t *testing.T, description string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(WaitTimeout); !cond(); time.Sleep(5 * time.Millisecond) {
