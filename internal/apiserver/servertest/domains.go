@@ -27,7 +27,7 @@ func (e *Env) PublishStandby(domainID string) {
 	step := keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}
 	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "rotator"}, state.StepKey{Domain: id, Step: step, Material: &material[0]})
 	if err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("publish standby key: error %v, results %v", err, results)
 	}
 }
 

@@ -110,7 +110,7 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
 	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
 	e.SetVerification(false)
 	e.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
@@ -143,7 +143,7 @@ func (e *Env) SetVerification(enabled bool) {
 	e.Helper()
 	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !enabled}
 	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("set settings: error %v, results %v", err, results)
 	}
 }
 
@@ -154,7 +154,7 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	secret := tokens.GenerateSecret(&access)
 	results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
 	if err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("add token: error %v, results %v", err, results)
 	}
 	e.Tokens[string(access.Scope)] = secret
 	return secret
@@ -195,14 +195,14 @@ func (e *Env) Send(r *http.Request) Response {
 	}
 	resp := Response{ResponseRecorder: w}
 	if w.Header().Get("X-Authd-Index") == "" {
-		e.Errorf("%s %s: the reply has no X-Authd-Index", r.Method, r.URL)
+		e.Errorf("%s %s: response has no X-Authd-Index header", r.Method, r.URL)
 	}
 	if w.Code >= 400 && w.Header().Get("Content-Type") == "application/problem+json" {
 		if err := json.Unmarshal(w.Body.Bytes(), &resp.Problem); err != nil {
-			e.Errorf("%s %s: the problem is no JSON: %v", r.Method, r.URL, err)
+			e.Errorf("%s %s: decode problem document: %v", r.Method, r.URL, err)
 		}
 		if p := resp.Problem; p.Status != w.Code || p.Title == "" || p.Type == "" || p.Code == "" || p.Detail == "" {
-			e.Errorf("%s %s: the problem is not complete: %s", r.Method, r.URL, w.Body)
+			e.Errorf("%s %s: problem = %s, want a matching status, and a title, type, code and detail", r.Method, r.URL, w.Body)
 		}
 	}
 	return resp
@@ -213,7 +213,7 @@ func (e *Env) MustDo(status int, method, path, body string) Response {
 	e.Helper()
 	resp := e.Do(method, path, body)
 	if resp.Code != status {
-		e.Fatalf("%s %s: %d, not %d\n%s\n%s", method, path, resp.Code, status, resp.Body, e.LogBuffer)
+		e.Fatalf("%s %s: status = %d, want %d\n%s\n%s", method, path, resp.Code, status, resp.Body, e.LogBuffer)
 	}
 	return resp
 }
@@ -222,7 +222,7 @@ func (e *Env) MustDo(status int, method, path, body string) Response {
 func Decode[T any](t testing.TB, resp Response) (v T) {
 	t.Helper()
 	if err := json.Unmarshal(resp.Body.Bytes(), &v); err != nil {
-		t.Fatalf("%v in %s", err, resp.Body)
+		t.Fatalf("decode response: %v: %s", err, resp.Body)
 	}
 	return v
 }
@@ -326,7 +326,7 @@ func (e *Env) MustApply(c state.Command) {
 	e.Helper()
 	results, _, err := e.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
 	if err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("apply %T: error %v, results %v", c, err, results)
 	}
 }
 
@@ -344,7 +344,7 @@ func (e *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
 		c.Records[i] = state.ObservedRecord{Status: records[min(i, len(records)-1)], ProvesOwnership: i == 0}
 	}
 	if results, _, err := e.Propose(context.Background(), cluster.Actor{ID: "test"}, c); err != nil || results[0].Rejection != nil {
-		e.Fatal(err, results)
+		e.Fatalf("record DNS check: error %v, results %v", err, results)
 	}
 }
 
@@ -376,7 +376,7 @@ func (e *Env) ConfirmStandbys(domainID string) {
 	}
 	for _, r := range results {
 		if r.Rejection != nil {
-			e.Fatal(r.Rejection)
+			e.Fatalf("confirm key: %v", r.Rejection)
 		}
 	}
 }
@@ -386,7 +386,7 @@ func (e *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 	e.Helper()
 	resp := e.As(scope, "GET", path, "")
 	if resp.Code != http.StatusOK {
-		e.Fatalf("%s: %d %s\n%s", path, resp.Code, resp.Body, e.LogBuffer)
+		e.Fatalf("GET %s = %d %s, want 200\n%s", path, resp.Code, resp.Body, e.LogBuffer)
 	}
 	return Decode[api.VaultSigningReply](e, resp).Data
 }
@@ -397,7 +397,7 @@ func (e *Env) ListIssues() (list []string) {
 	e.Helper()
 	for _, issue := range Decode[api.IssueList](e, e.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
 		if issue.Message == "" || issue.Remedy == "" || issue.Responsible == "" {
-			e.Errorf("nobody knows what to do: %+v", issue)
+			e.Errorf("issue = %+v, want a message, a remedy and a responsible party", issue)
 		}
 		if issue.Urgency != api.UrgencyLater && issue.Code != "no_mail_server" {
 			list = append(list, strings.TrimSpace(issue.Urgency+" "+issue.Code+" "+issue.Subject))
@@ -426,7 +426,7 @@ func (e *Env) EmergencyRotate(domainID, body string) api.RotateResponse {
 	e.Helper()
 	r := Decode[api.RotateResponse](e, e.MustDo(http.StatusOK, "POST", "/v1/domains/"+domainID+"/rotate", body))
 	if r.Emergency == nil || r.ID != domainID {
-		e.Fatalf("no emergency in the reply: %+v", r)
+		e.Fatalf("rotate response = %+v, want an emergency result for the same domain", r)
 	}
 	return r
 }

@@ -57,7 +57,7 @@ func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error
 func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, domainID state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	if r.KeySourceBlocked {
 		<-ctx.Done()
-		return nil, nil, fmt.Errorf("taking a key: %w", ctx.Err())
+		return nil, nil, fmt.Errorf("generate key: %w", ctx.Err())
 	}
 	id := uint32(1)
 	for _, list := range []*[]keys.Material{&active, &standby} {

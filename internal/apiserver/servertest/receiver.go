@@ -20,7 +20,7 @@ type WebhookRequest struct {
 func (r WebhookRequest) Message(t *testing.T) (m api.WebhookMessage) {
 	t.Helper()
 	if err := json.Unmarshal(r.Body, &m); err != nil {
-		t.Fatalf("%v in %s", err, r.Body)
+		t.Fatalf("decode webhook message: %v: %s", err, r.Body)
 	}
 	return m
 }
@@ -43,7 +43,7 @@ func NewWebhookReceiver(t *testing.T, status int) (url string, next func() Webho
 		case r := <-inbox:
 			return r
 		default:
-			t.Fatal("nothing arrived")
+			t.Fatal("webhook receiver got no request")
 			return WebhookRequest{}
 		}
 	}

@@ -73,7 +73,7 @@ func (e *Env) AdvanceRotations() {
 			e.Fatal(err)
 		}
 	}
-	e.Fatal("it never ends")
+	e.Fatal("rotations are still due after 100 steps")
 }
 
 // AddDomainWithLink enables DNS verification, adds a domain, and stores the secret of a setup link
@@ -91,7 +91,7 @@ func (e *Env) GetSetup() api.Setup {
 	e.Helper()
 	resp := e.As("link", "GET", "/v1/setup", "")
 	if resp.Code != http.StatusOK {
-		e.Fatalf("the page: %d %s", resp.Code, resp.Body)
+		e.Fatalf("GET /v1/setup = %d %s, want 200", resp.Code, resp.Body)
 	}
 	return Decode[api.Setup](e, resp)
 }

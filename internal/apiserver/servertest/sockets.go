@@ -119,7 +119,7 @@ func Eventually(t *testing.T, description string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(WaitTimeout); !cond(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", description)
+			t.Fatalf("timed out waiting for %s", description)
 		}
 	}
 }
