@@ -29,7 +29,7 @@ import (
 type Keyring interface {
 	DerivedKey(purpose string) ([32]byte, error)
 	OpenSecret(name string) ([]byte, error)
-	SealSecret(name string, plain []byte) (nodes.Secret, error)
+	SealSecret(name string, plaintext []byte) (nodes.Secret, error)
 }
 
 // Config is what New needs.
@@ -45,50 +45,50 @@ type Config struct {
 // API answers the requests of this package.
 type API struct {
 	*request.Writer
-	dnsChecks *domains.DNSChecker
-	oneClick  *oneClick
-	domains   *domains.API
-	visits    *visits
-	links     *links
-	allowed   *request.RateLimiter
-	words     *i18n.Catalog
-	now       func() time.Time
+	dnsChecker  *domains.DNSChecker
+	oneClick    *oneClickHandler
+	domains     *domains.API
+	tracker     *pageTracker
+	linkHandler *linkHandler
+	limiter     *request.RateLimiter
+	catalog     *i18n.Catalog
+	now         func() time.Time
 }
 
 // New makes the API.
 func New(c Config) (*API, error) {
-	w, checks := c.Domains.Writer, c.Domains.DNSChecker()
-	finder, err := domainconnect.NewFinder(domainconnect.Config{LookupTXT: checks.LookupTXT, AllowedNetworks: c.AllowedNetworks})
+	w, checker := c.Domains.Writer, c.Domains.DNSChecker()
+	finder, err := domainconnect.NewFinder(domainconnect.Config{LookupTXT: checker.LookupTXT, AllowedNetworks: c.AllowedNetworks})
 	if err != nil {
 		return nil, err
 	}
-	click := &oneClick{Writer: w, material: c.Keyring, dnsChecks: checks, finder: finder, words: c.Catalog}
-	visits := &visits{dnsChecks: checks, oneClick: click, now: c.Now, patience: preflightPatience, flights: fairqueue.NewSemaphore(maxPreflights)}
-	links := &links{Writer: w, material: c.Keyring, visits: visits, words: c.Catalog, now: c.Now}
-	return &API{Writer: w, dnsChecks: checks, oneClick: click, domains: c.Domains, visits: visits, links: links, allowed: c.RateLimiter, words: c.Catalog, now: c.Now}, nil
+	connect := &oneClickHandler{Writer: w, keyring: c.Keyring, dnsChecker: checker, finder: finder, catalog: c.Catalog}
+	tracker := &pageTracker{dnsChecker: checker, oneClick: connect, now: c.Now, waitTimeout: preflightWaitTimeout, running: fairqueue.NewSemaphore(maxPreflights)}
+	links := &linkHandler{Writer: w, keyring: c.Keyring, tracker: tracker, catalog: c.Catalog, now: c.Now}
+	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, tracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
 }
 
 // Link makes a link to a domain's set-up page, which is valid until ends (Unix time).
-func (h *API) NewSetupLink(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
-	return h.links.to(ctx, m, d, ends, language)
+func (h *API) NewSetupLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+	return h.linkHandler.newLink(ctx, st, d, expiresAt, language)
 }
 
 // Visitor says who makes a request with the secret of a link.
-func (h *API) AuthenticateSetupLink(m state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
-	return h.links.visitor(m, r, secret)
+func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
+	return h.linkHandler.authenticate(st, r, secret)
 }
 
 // Busy says whether a pre-flight goes on that an earlier request has begun.
 func (h *API) HasRunningPreflights() bool {
-	return h.visits.flights.Available() < h.visits.flights.Limit()
+	return h.tracker.running.Available() < h.tracker.running.Limit()
 }
 
 // WebhookLink is the address of a domain's set-up page for the message of a webhook. The same time gives the same link. The address is
 // empty if there is none. key is Material.DerivedKey.
-func SetupURLForWebhook(key func(purpose string) ([32]byte, error), m state.State, d *state.Domain, made time.Time) string {
-	sealing, err := key(linkPurpose)
+func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st state.State, d *state.Domain, createdAt time.Time) string {
+	key, err := deriveKey(linkKeyPurpose)
 	if err != nil {
 		return ""
 	}
-	return linkAddress(m, d, sealLink(sealing, d, made.Add(domains.DefaultSetupLinkTTL).Unix()), "")
+	return linkURL(st, d, sealLink(key, d, createdAt.Add(domains.DefaultSetupLinkTTL).Unix()), "")
 }

@@ -8,9 +8,9 @@ import (
 )
 
 // house is an API with its replica, and what the tests here do with it.
-type house struct{ *servertest.Env }
+type fixture struct{ *servertest.Env }
 
-func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
+func newFixture(t *testing.T, options ...func(*apiserver.Config)) *fixture {
 	t.Helper()
-	return &house{servertest.New(t, changes...)}
+	return &fixture{servertest.New(t, options...)}
 }

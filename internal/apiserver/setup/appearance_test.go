@@ -11,25 +11,25 @@ import (
 )
 
 // Customers of some tenants have never heard of the platform.
-func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
-	h := newHouse(t)
+func TestCustomersSeeTenantAppearance(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	seen := func() api.Appearance {
+	customerView := func() api.Appearance {
 		t.Helper()
 		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
 		h.Tokens["link"] = string(link.Secret)
 		shown := servertest.Decode[api.Setup](h, h.As("link", "GET", "/v1/setup", "")).Appearance
-		if is := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); is != shown {
-			t.Errorf("the tenant looks like %+v, and its customers see %+v", is, shown)
+		if got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); got != shown {
+			t.Errorf("the tenant looks like %+v, and its customers see %+v", got, shown)
 		}
-		h.passes(domains.DefaultSetupLinkTTL)
-		if is := servertest.Decode[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); is != shown {
-			t.Errorf("the page of the expired link looks like %+v", is)
+		h.advanceClocks(domains.DefaultSetupLinkTTL)
+		if got := servertest.Decode[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); got != shown {
+			t.Errorf("the page of the expired link looks like %+v", got)
 		}
 		return shown
 	}
-	platforms := seen()
+	platformDefault := customerView()
 	for field, change := range map[string]string{
 		"name": `{"help":"help@acme.example"}`, "address": `{"name":"Acme","address":"https://setup.acme.example"}`, "home": `{"name":"Acme","home":"javascript:x"}`,
 	} {
@@ -39,7 +39,7 @@ func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
-	if shown, want := seen(), (api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}); shown != want {
+	if shown, want := customerView(), (api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}); shown != want {
 		t.Errorf("customers see %+v, want %+v", shown, want)
 	}
 	steps := servertest.Decode[api.Snippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
@@ -47,7 +47,7 @@ func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
 		t.Errorf("the steps are not the tenant's:\n%s", steps.Text)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":""}`)
-	if shown := seen(); shown != platforms {
+	if shown := customerView(); shown != platformDefault {
 		t.Errorf("without a look of the tenant's own, customers see %+v", shown)
 	}
 	if a := h.Do("PATCH", "/v1/appearance?tenant=nobody", `{"name":"x"}`); a.Code != http.StatusNotFound {

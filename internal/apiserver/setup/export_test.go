@@ -8,18 +8,18 @@ import (
 
 // What the tests outside this package see of its inside.
 const (
-	ChangesOfCustomers = changesOfCustomers
-	CheckPause         = checkPause
-	UsualColor         = usualColor
+	CustomerLimitKeyPrefix = customerLimitKeyPrefix
+	MinCheckInterval       = minCheckInterval
+	DefaultColor           = defaultColor
 )
 
 var (
-	LinkText = linkText
-	ReadLink = readLink
-	SealLink = sealLink
+	LinkEncoding = linkEncoding
+	ParseLink    = parseLink
+	SealLink     = sealLink
 )
 
 // LimitSurveys makes room for n pre-flights, for which pages wait so long.
-func (h *API) LimitSurveys(n int64, patience time.Duration) {
-	h.visits.flights, h.visits.patience = fairqueue.NewSemaphore(n), patience
+func (h *API) LimitPreflights(n int64, waitTimeout time.Duration) {
+	h.tracker.running, h.tracker.waitTimeout = fairqueue.NewSemaphore(n), waitTimeout
 }

@@ -14,17 +14,17 @@ import (
 )
 
 // A platform's own page passes the header of the customer's browser on.
-func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
-	h := newHouse(t)
+func TestAdviceHonorsAcceptLanguage(t *testing.T) {
+	h := newFixture(t)
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	records := h.GetSetup().Domain.Records
 	advice := i18n.NewMessage("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
-	found := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
+	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
 	for _, r := range records {
-		found.Records = append(found.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
+		check.Records = append(check.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
 	}
 	h.Mutex.Lock()
-	h.LastCheck = found
+	h.LastCheck = check
 	h.Mutex.Unlock()
 	for language, want := range map[string][2]string{
 		"":      {"In your DNS panel, this record has the name", "The MX record of"},
@@ -38,15 +38,15 @@ func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
 			r.Header.Set("Accept-Language", language)
 			r.Header.Set("Content-Type", "application/json")
 			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain
-			if one := d.Records[0]; !strings.HasPrefix(one.Advice, want[0]) || one.AdviceData.Code != advice.Code || one.Remedy == "" || one.Remedy == one.Advice || !strings.HasSuffix(one.Advice, one.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
-				t.Errorf("%s in %q: %+v, notes %q", r.Method, language, one, d.Notes)
+			if record := d.Records[0]; !strings.HasPrefix(record.Advice, want[0]) || record.AdviceData.Code != advice.Code || record.Remedy == "" || record.Remedy == record.Advice || !strings.HasSuffix(record.Advice, record.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
+				t.Errorf("%s in %q: %+v, notes %q", r.Method, language, record, d.Notes)
 			}
 		}
 	}
 }
 
-func TestALinkHasALanguage(t *testing.T) {
-	h := newHouse(t)
+func TestLinkURLIncludesLanguage(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
@@ -59,8 +59,8 @@ func TestALinkHasALanguage(t *testing.T) {
 }
 
 // The platform knows which language a tenant's customers speak. A link may still have another one.
-func TestLinksHaveTheLanguageOfTheTenant(t *testing.T) {
-	h := newHouse(t)
+func TestLinkDefaultsToTenantLanguage(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {

@@ -29,31 +29,31 @@ import (
 // is no longer valid if either is another.
 
 // links lead customers to the set-up pages of their domains.
-type links struct {
+type linkHandler struct {
 	*request.Writer
-	material Keyring
-	visits   *visits
-	words    *i18n.Catalog
-	now      func() time.Time
+	keyring Keyring
+	tracker *pageTracker
+	catalog *i18n.Catalog
+	now     func() time.Time
 }
 
 const (
-	linkPurpose = "set-up links" // of the key; see material.Maker.DerivedKey
-	linkEnds    = len(state.ID{})
-	linkSigned  = linkEnds + 4 // the ID, and when the link ends
-	linkSize    = linkSigned + 16
+	linkKeyPurpose   = "set-up links" // of the key; see material.Maker.DerivedKey
+	linkExpiryOffset = len(state.ID{})
+	linkMACOffset    = linkExpiryOffset + 4 // the ID, and when the link ends
+	linkSize         = linkMACOffset + 16
 	// LinkLength is that of the secret: 58 characters of a-z and 2-7, without any that mail programs
 	// break or that people take for another. An access token is never so long, and has a prefix.
 	LinkSecretLength = (linkSize*8 + 4) / 5
 )
 
 // linkText is the alphabet of IDs.
-var linkText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var linkEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // sealLink makes the secret of a link to a domain's set-up page.
-func sealLink(key [32]byte, d *state.Domain, ends int64) string {
-	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(ends))
-	return linkText.EncodeToString(append(b, signLink(key, b, d)...))
+func sealLink(key [32]byte, d *state.Domain, expiresAt int64) string {
+	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(expiresAt))
+	return linkEncoding.EncodeToString(append(b, signLink(key, b, d)...))
 }
 
 func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
@@ -61,42 +61,42 @@ func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac.Write(signed)
 	mac.Write(binary.BigEndian.AppendUint32(nil, d.LinkGeneration))
 	mac.Write([]byte(d.Tenant))
-	return mac.Sum(nil)[:linkSize-linkSigned]
+	return mac.Sum(nil)[:linkSize-linkMACOffset]
 }
 
 // readLink reads a secret that need not be valid; false if it cannot be one.
-func readLink(text string) (l request.SetupLink, raw []byte, ok bool) {
+func parseLink(text string) (l request.SetupLink, raw []byte, ok bool) {
 	if len(text) != LinkSecretLength {
 		return l, nil, false
 	}
-	raw, err := linkText.DecodeString(text)
-	if err != nil || len(raw) != linkSize || linkText.EncodeToString(raw) != text { // unused bits, line ends
+	raw, err := linkEncoding.DecodeString(text)
+	if err != nil || len(raw) != linkSize || linkEncoding.EncodeToString(raw) != text { // unused bits, line ends
 		return l, nil, false
 	}
 	copy(l.Domain[:], raw)
-	l.ExpiresAt = int64(binary.BigEndian.Uint32(raw[linkEnds:]))
+	l.ExpiresAt = int64(binary.BigEndian.Uint32(raw[linkExpiryOffset:]))
 	return l, raw, true
 }
 
 // openLink says what a link is for. One that is forged or revoked, and one of a domain that left or moved
 // to another tenant, look alike. Only who had a valid link learns that it has expired, and for what it was.
-func openLink(key [32]byte, m state.State, text string, at time.Time) (request.SetupLink, *state.Domain, *request.Error) {
-	l, raw, ok := readLink(text)
-	d, known := m.Domain(l.Domain)
-	if !known {
+func openLink(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
+	l, raw, ok := parseLink(text)
+	d, exists := st.Domain(l.Domain)
+	if !exists {
 		d = &state.Domain{} // compared all the same
 	}
 	if !ok {
 		raw = make([]byte, linkSize)
 	}
-	same := hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], d))
+	validMAC := hmac.Equal(raw[linkMACOffset:], signLink(key, raw[:linkMACOffset], d))
 	switch {
-	case !same || !ok || !known || d.State == state.DomainDeleting:
+	case !validMAC || !ok || !exists || d.State == state.DomainDeleting:
 		return l, nil, request.Unauthorized()
-	case at.Unix() >= l.ExpiresAt:
+	case now.Unix() >= l.ExpiresAt:
 		p := request.Unauthorized()
 		p.Code, p.Detail = api.CodeSetupLinkExpired, "this set-up link has expired: ask the sender for another"
-		p.CanRequestLink = slices.ContainsFunc(m.Accounts().Webhooks(), func(h accounts.Webhook) bool {
+		p.CanRequestLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
 			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.link_wanted")
 		})
 		return l, d, p
@@ -105,36 +105,36 @@ func openLink(key [32]byte, m state.State, text string, at time.Time) (request.S
 }
 
 // visitor is who makes a request with a link.
-func (h *links) visitor(m state.State, r *http.Request, text string) (request.Identity, *request.Error) {
-	key, err := h.material.DerivedKey(linkPurpose)
+func (h *linkHandler) authenticate(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
+	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		h.Logger.Error("nobody can use a set-up link", "error", err)
 		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").WithHeader("Retry-After", "1")
 	}
-	l, d, p := openLink(key, m, text, h.now())
-	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(expiredCalls, r.Method+" "+r.URL.Path)) {
+	l, d, p := openLink(key, st, text, h.now())
+	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(expiredLinkRoutes, r.Method+" "+r.URL.Path)) {
 		return request.Identity{}, p
 	}
-	if t, ok := m.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
-		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", appearanceOf(m, d.Tenant).Name)
+	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", tenantAppearance(st, d.Tenant).Name)
 	}
 	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantSender(d.Tenant), Bucket: request.TenantBucket(m, d.Tenant), Source: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantSender(d.Tenant), Bucket: request.TenantBucket(st, d.Tenant), Source: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
-const wantLinkPath = "/v1/setup/link"
+const requestLinkPath = "/v1/setup/link"
 
 // expiredCalls are all that an expired link opens: its page asks for a new one, and looks like those before.
-var expiredCalls = []string{"POST " + wantLinkPath, "GET /v1/appearance"}
+var expiredLinkRoutes = []string{"POST " + requestLinkPath, "GET /v1/appearance"}
 
-func (h *links) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *linkHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "add-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Make a secret link to a domain's set-up page, for the customer",
 		Description: "Links that were made before stay valid.",
 	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "revoke-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/links", Tags: []string{"Domains"},
 		Summary: "End all links to a domain's set-up page",
 	}, request.AccessTenantOrApp, func(ctx context.Context, in *struct {
@@ -151,7 +151,7 @@ func (h *links) Register(to *request.Routes) {
 	})
 }
 
-func (h *links) addLink(ctx context.Context, in *struct {
+func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
@@ -162,47 +162,47 @@ func (h *links) addLink(ctx context.Context, in *struct {
 		return nil, err
 	}
 	command := state.AddSetupLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
-	if ends, now := in.Body.ExpiresAt, h.now(); ends != nil {
-		if last := now.Add(state.MaxSetupLinkTTL * time.Second); !ends.After(now) || ends.After(last) {
-			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
+	if expiresAt, now := in.Body.ExpiresAt, h.now(); expiresAt != nil {
+		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
+			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
 		}
-		command.ExpiresAt = ends.Unix()
+		command.ExpiresAt = expiresAt.Unix()
 	}
-	language, err := request.ParseLanguage(h.words, in.Body.Language)
+	language, err := request.ParseLanguage(h.catalog, in.Body.Language)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err != nil {
 		return nil, err
 	}
-	m := h.Replica.State()
-	if d, _ = m.Domain(d.ID); d == nil {
+	st := h.Replica.State()
+	if d, _ = st.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was removed by another request")
 	}
-	link, err := h.to(ctx, m, d, cmp.Or(command.ExpiresAt, m.Time()+state.DefaultSetupLinkTTL), language)
+	link, err := h.newLink(ctx, st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
 	return &struct{ Body api.SetupLink }{link}, err
 }
 
 // to makes a link to a domain's set-up page.
-func (h *links) to(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
-	key, err := h.material.DerivedKey(linkPurpose)
+func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
+	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		return api.SetupLink{}, err
 	}
-	h.visits.prepare(ctx, d)
-	secret := sealLink(key, d, ends)
-	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(ends), URL: linkAddress(m, d, secret, language)}, nil
+	h.tracker.prefetchPreflight(ctx, d)
+	secret := sealLink(key, d, expiresAt)
+	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
 }
 
 // linkAddress is where a customer opens the set-up page, in the language of the link or else of the tenant. Empty: nobody
 // said where the pages are.
-func linkAddress(m state.State, d *state.Domain, secret, language string) string {
-	address := appearance(m).Address
+func linkURL(st state.State, d *state.Domain, secret, language string) string {
+	address := platformAppearance(st).Address
 	if address == "" {
 		return ""
 	}
 	address += "/s/" + secret
-	if t, ok := m.Accounts().Tenant(d.Tenant); ok && language == "" {
+	if t, ok := st.Accounts().Tenant(d.Tenant); ok && language == "" {
 		language = t.Language
 	}
 	if language != "" {

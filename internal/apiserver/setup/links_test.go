@@ -16,8 +16,8 @@ import (
 	"authd/internal/apiserver/setup"
 )
 
-func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
-	h := newHouse(t)
+func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.customer.example", "delegated")
 	first, second := h.AddSetupLink(d.ID), h.AddSetupLink(d.ID)
@@ -31,7 +31,7 @@ func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
-	h.passes(domains.DefaultSetupLinkTTL)
+	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	if a := h.RequestSetup(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("an expired link: %d %s", a.Code, a.Body)
 	}
@@ -44,8 +44,8 @@ func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
 }
 
 // Somebody may revoke the last token, because it was stolen. Then customers still set up their domains.
-func TestALinkNeedsNoTokenInTheCluster(t *testing.T) {
-	h := newHouse(t)
+func TestLinkWorksWithoutAccessTokens(t *testing.T) {
+	h := newFixture(t)
 	secret := h.AddSetupLink(h.AddDelegatedDomain("acme", "send.customer.example").ID)
 	for token := range h.State().Accounts().Tokens() {
 		h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
@@ -59,12 +59,12 @@ func TestALinkNeedsNoTokenInTheCluster(t *testing.T) {
 }
 
 // An old e-mail must not be a dead end. Whoever has it can ask as often as they like, and the platform hears it once a day.
-func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
-	h := newHouse(t)
+func TestExpiredLinkCanRequestNewLink(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.Tokens["link"] = h.AddSetupLink(d.ID)
-	h.passes(domains.DefaultSetupLinkTTL)
-	wishes := func() (count int) {
+	h.advanceClocks(domains.DefaultSetupLinkTTL)
+	countRequests := func() (count int) {
 		last, _ := h.State().AuditLog().Head()
 		for seq := range last {
 			if e, ok := h.State().AuditLog().Event(seq + 1); ok && e.Type == "domain.link_wanted" && e.DomainID == d.ID && e.Tenant == "acme" {
@@ -79,8 +79,8 @@ func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
 		h.SetTime(h.Now.Add(step.after))
 		h.ClusterTime = h.Now.Unix()
-		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || wishes() != step.want {
-			t.Errorf("%d %s, and %d events, want %d", a.Code, a.Body, wishes(), step.want)
+		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
+			t.Errorf("%d %s, and %d events, want %d", a.Code, a.Body, countRequests(), step.want)
 		}
 	}
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
@@ -91,14 +91,14 @@ func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 }
 
 // The page of an expired link offers to ask only where somebody hears it.
-func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
-	h := newHouse(t)
+func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
+	h := newFixture(t)
 	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
 	h.AddDomain("globex", "send.globex.example", "delegated")
-	h.passes(domains.DefaultSetupLinkTTL)
+	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	for _, step := range []struct {
-		webhook string
-		asks    bool
+		webhook    string
+		canRequest bool
 	}{
 		{"", false},
 		{`{"url":"https://hooks.example/1","types":["key.*"]}`, false},
@@ -108,65 +108,65 @@ func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
 		if step.webhook != "" {
 			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
 		}
-		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestLink != step.asks {
+		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestLink != step.canRequest {
 			t.Errorf("with the webhook %s: %d %s", step.webhook, a.Code, a.Body)
 		}
 	}
 }
 
 // What is forged, guessed or revoked gets the answer of any bad token.
-func TestLinksThatAreNotValidGetTheSameAnswer(t *testing.T) {
-	h := newHouse(t)
+func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	bad := h.RequestSetup("unknown").Body.String()
-	refused := func(what, secret string) {
+	wantBody := h.RequestSetup("unknown").Body.String()
+	checkRejected := func(name, secret string) {
 		t.Helper()
-		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
-			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
+			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
-		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
-			t.Errorf("%s asks for a new link: %d %s", what, a.Code, a.Body)
+		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
+			t.Errorf("%s asks for a new link: %d %s", name, a.Code, a.Body)
 		}
 	}
 	good := h.AddSetupLink(d.ID)
 	for i := range len(good) {
 		changed := []byte(good)
 		changed[i] = "ab"[min(1, strings.IndexByte("a", good[i])+1)]
-		refused(fmt.Sprint("character ", i, " is another"), string(changed))
+		checkRejected(fmt.Sprint("character ", i, " is another"), string(changed))
 	}
-	refused("cut short", good[1:])
-	refused("longer", good+"a")
-	refused("a line end", good[:setup.LinkSecretLength-1]+"\n")
-	refused("capitals", strings.ToUpper(good))
-	refused("of no domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
-	refused("the ID alone", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
+	checkRejected("cut short", good[1:])
+	checkRejected("longer", good+"a")
+	checkRejected("a line end", good[:setup.LinkSecretLength-1]+"\n")
+	checkRejected("capitals", strings.ToUpper(good))
+	checkRejected("of no domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
+	checkRejected("the ID alone", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
-	refused("revoked", good)
+	checkRejected("revoked", good)
 	good = h.AddSetupLink(d.ID) // in the same second
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
 		t.Errorf("a link after the others were revoked: %d %s", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	refused("of a domain that moved", good)
+	checkRejected("of a domain that moved", good)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
-	refused("of a domain that moved, and came back", good)
+	checkRejected("of a domain that moved, and came back", good)
 	good = h.AddSetupLink(d.ID)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
-	refused("of a domain that is leaving", good)
+	checkRejected("of a domain that is leaving", good)
 	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
 		t.Errorf("a link to a domain that is leaving: %d %s", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
-	refused("of a domain that is gone", good)
+	checkRejected("of a domain that is gone", good)
 	if !strings.Contains(h.LogBuffer.String(), "no such set-up link") {
 		t.Errorf("the log does not tell of bad links: %s", h.LogBuffer)
 	}
 }
 
 // Whoever has the link of a suspended tenant must not go on, and must know whom to ask.
-func TestLinksOfASuspendedTenantRest(t *testing.T) {
-	h := newHouse(t)
+func TestSuspendedTenantLinksAreRejected(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
 	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
 	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", "delegated").ID)
@@ -186,8 +186,8 @@ func TestLinksOfASuspendedTenantRest(t *testing.T) {
 	}
 }
 
-func TestLinksEndWithinReason(t *testing.T) {
-	h := newHouse(t)
+func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
 		if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
@@ -207,32 +207,32 @@ func FuzzReadLink(f *testing.F) {
 	f.Add(strings.Repeat("a", setup.LinkSecretLength))
 	f.Add(strings.Repeat("a", setup.LinkSecretLength-8) + "\r\n======")
 	f.Fuzz(func(t *testing.T, text string) {
-		l, raw, ok := setup.ReadLink(text)
+		l, raw, ok := setup.ParseLink(text)
 		if !ok {
 			return
 		}
-		if setup.LinkText.EncodeToString(raw) != text || l.ExpiresAt < 0 {
+		if setup.LinkEncoding.EncodeToString(raw) != text || l.ExpiresAt < 0 {
 			t.Errorf("%q is read as %v", text, l)
 		}
 	})
 }
 
 // The domain and its link are two commands. If only the link was refused, the reply said no, and the domain was there all the same.
-func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
+func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
-	for _, wrong := range []time.Duration{-decade, decade} {
-		h := newHouse(t)
+	for _, skew := range []time.Duration{-decade, decade} {
+		h := newFixture(t)
 		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
-		right := h.Now
-		h.SetTime(right.Add(wrong))
+		trueTime := h.Now
+		h.SetTime(trueTime.Add(skew))
 		added := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
 		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
 		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized} {
-			h.SetTime(right.Add(after))
+			h.SetTime(trueTime.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {
 				if a := h.RequestSetup(secret); a.Code != want {
-					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, wrong, after, a.Code, a.Body)
+					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, skew, after, a.Code, a.Body)
 				}
 			}
 		}
@@ -240,7 +240,7 @@ func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
 }
 
 // passes lets time pass for this node and for the cluster.
-func (h *house) passes(d time.Duration) {
+func (h *fixture) advanceClocks(d time.Duration) {
 	h.SetTime(h.Now.Add(d))
 	h.ClusterTime += int64(d / time.Second)
 }

@@ -27,7 +27,7 @@ import (
 // that customers have open go on working.
 
 // connectSecret is the name of the secret.
-const connectSecret = "domain-connect"
+const connectSecretName = "domain-connect"
 
 // connectKey is the secret, decrypted.
 type connectKey struct {
@@ -39,30 +39,30 @@ type connectKey struct {
 }
 
 const (
-	connectTTL  = 300
-	maxProvider = 64 // characters, as the public repository of templates has it
+	connectKeyTTL     = 300
+	maxProviderLength = 64 // characters, as the public repository of templates has it
 )
 
 // connectHost is the name of the public key, in the platform zone.
-func connectHost(number int) string { return "_dck" + strconv.Itoa(number) }
+func connectKeyLabel(number int) string { return "_dck" + strconv.Itoa(number) }
 
 func (k connectKey) view() api.DomainConnect {
-	return api.DomainConnect{Provider: k.Provider, Key: connectHost(k.Number) + "." + k.Zone.Host()}
+	return api.DomainConnect{Provider: k.Provider, Key: connectKeyLabel(k.Number) + "." + k.Zone.Host()}
 }
 
-func (h *oneClick) registerKey(to *request.Routes) {
+func (h *oneClickHandler) registerKey(routes *request.Routes) {
 	tags := []string{"Platform"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "How customers' DNS providers know the platform",
 	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
-		k, err := h.connectKey()
+		k, err := h.loadConnectKey()
 		if err != nil {
 			return nil, err
 		}
 		return &struct{ Body api.DomainConnect }{k.view()}, nil
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
 		Summary:     "Make a new key that signs links to customers' DNS providers",
 		Description: "Its public key is put into a platform zone. The last key stays there, and those before it go.",
@@ -70,23 +70,23 @@ func (h *oneClick) registerKey(to *request.Routes) {
 }
 
 // connectKey decrypts the key. If there is none, the error is a problem.
-func (h *oneClick) connectKey() (connectKey, error) {
+func (h *oneClickHandler) loadConnectKey() (connectKey, error) {
 	var k connectKey
-	plain, err := h.material.OpenSecret(connectSecret)
+	plaintext, err := h.keyring.OpenSecret(connectSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return k, request.NotFound("", "Domain Connect is not set up: authd settings --one-click YOUR-DOMAIN")
 	}
 	if err != nil {
 		return k, err
 	}
-	defer clear(plain)
-	if err := json.Unmarshal(plain, &k); err != nil {
+	defer clear(plaintext)
+	if err := json.Unmarshal(plaintext, &k); err != nil {
 		return k, fmt.Errorf("reading the key of Domain Connect: %w", err)
 	}
 	return k, nil
 }
 
-func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
+func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.DomainConnect
@@ -95,17 +95,17 @@ func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if len(provider.Host()) > maxProvider {
-		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Truncate(provider.Host()), maxProvider)
+	if len(provider.Host()) > maxProviderLength {
+		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Truncate(provider.Host()), maxProviderLength)
 	}
 	done, err := h.AlreadyApplied(ctx, in.WaitParam, 2)
 	if err == nil && !done {
-		err = h.newConnectKey(ctx, in.WaitParam, in.ReasonParam.Reason, provider.Host())
+		err = h.rotateConnectKey(ctx, in.WaitParam, in.ReasonParam.Reason, provider.Host())
 	}
 	if err != nil {
 		return nil, err
 	}
-	k, err := h.connectKey()
+	k, err := h.loadConnectKey()
 	if err != nil {
 		return nil, err
 	}
@@ -113,11 +113,11 @@ func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
 }
 
 // newConnectKey makes a key and publishes it.
-func (h *oneClick) newConnectKey(ctx context.Context, w request.WaitParam, reason, provider string) error {
+func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.WaitParam, reason, provider string) error {
 	k := connectKey{Provider: provider, Number: 1}
-	last, err := h.connectKey()
+	previous, err := h.loadConnectKey()
 	if err == nil {
-		k.Number = last.Number + 1
+		k.Number = previous.Number + 1
 	} else if _, ok := errors.AsType[*request.Error](err); !ok {
 		return err
 	}
@@ -137,37 +137,37 @@ func (h *oneClick) newConnectKey(ctx context.Context, w request.WaitParam, reaso
 	if err != nil {
 		return err
 	}
-	set, err := connectRecord(k.Zone, k.Number, texts)
+	set, err := connectKeyRecord(k.Zone, k.Number, texts)
 	if err != nil {
 		return err
 	}
-	plain, err := json.Marshal(k)
+	plaintext, err := json.Marshal(k)
 	if err != nil {
 		return err
 	}
-	defer clear(plain)
-	sealed, err := h.material.SealSecret(connectSecret, plain)
+	defer clear(plaintext)
+	sealed, err := h.keyring.SealSecret(connectSecretName, plaintext)
 	if err != nil {
 		return err
 	}
 	commands := []state.Command{nodes.PutSecret{Secret: sealed, Replace: true}, state.SetRecords{Apex: k.Zone, Sets: []zone.RRset{set}}}
-	if old, err := connectRecord(last.Zone, k.Number-2, nil); err == nil {
-		if p, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(last.Zone); ok && platform.ContainsRRset(p.Records, old) {
-			commands = append(commands, state.SetRecords{Apex: last.Zone, Sets: []zone.RRset{old}})
+	if old, err := connectKeyRecord(previous.Zone, k.Number-2, nil); err == nil {
+		if p, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(previous.Zone); ok && platform.ContainsRRset(p.Records, old) {
+			commands = append(commands, state.SetRecords{Apex: previous.Zone, Sets: []zone.RRset{old}})
 		}
 	}
 	if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil { // otherwise links would be signed with a key that is not published
 		return err
 	}
-	_, err = h.WriteAll(ctx, w, reason, commands...)
+	_, err = h.WriteAll(ctx, wait, reason, commands...)
 	return err
 }
 
 // connectRecord is the RRset with the public key; without texts, what removes it.
-func connectRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
-	owner, err := apex.Child(connectHost(number))
+func connectKeyRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
+	owner, err := apex.Child(connectKeyLabel(number))
 	if err != nil || len(texts) == 0 {
 		return zone.RRset{Owner: owner, Type: zone.TypeTXT}, err
 	}
-	return zone.ParseRRset(owner, zone.TypeTXT, connectTTL, texts)
+	return zone.ParseRRset(owner, zone.TypeTXT, connectKeyTTL, texts)
 }

@@ -20,14 +20,14 @@ import (
 )
 
 // provider is the DNS provider of customer.example, who knows one template.
-type provider struct {
+type testProvider struct {
 	*domainconnect.FakeProvider
-	known api.DomainConnectTemplate
-	added []api.Record
+	template api.DomainConnectTemplate
+	added    []api.Record
 }
 
-func (h *house) provider() *provider {
-	p := &provider{}
+func (h *fixture) startProvider() *testProvider {
+	p := &testProvider{}
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, r) }))
 	h.Cleanup(s.Close)
 	h.DNS.TXT = func(name string) []string {
@@ -39,11 +39,11 @@ func (h *house) provider() *provider {
 	p.FakeProvider = &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: "customer.example",
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
-			return p.known, strings.HasSuffix(path, "/"+p.known.ProviderID+"/services/"+p.known.ServiceID)
+			return p.template, strings.HasSuffix(path, "/"+p.template.ProviderID+"/services/"+p.template.ServiceID)
 		},
 		// TXT is what our own name servers answer.
 		LookupTXT: func(_ context.Context, name string) (texts []string, err error) {
-			for _, r := range h.served("p-dns.test") {
+			for _, r := range h.servedRecords("p-dns.test") {
 				if r.Name == name && r.Type == "TXT" {
 					for _, v := range r.Values {
 						texts = append(texts, strings.Trim(v, `"`))
@@ -58,18 +58,18 @@ func (h *house) provider() *provider {
 }
 
 // served is what DNS answers for a platform zone, with whole names.
-func (h *house) served(apex string) (all []api.RRset) {
+func (h *fixture) servedRecords(apex string) (records []api.RRset) {
 	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
-		all = append(all, r)
+		records = append(records, r)
 	}
-	return all
+	return records
 }
 
-func TestOneClickAddsTheRecords(t *testing.T) {
-	h := newHouse(t)
+func TestOneClickAddsRecords(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	p := h.provider()
+	p := h.startProvider()
 	for i, mode := range []string{"delegated", "cname"} {
 		d := h.AddDomain("acme", "send.customer.example", mode)
 		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
@@ -80,7 +80,7 @@ func TestOneClickAddsTheRecords(t *testing.T) {
 		if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
 			t.Errorf("%s: %+v", mode, o)
 		}
-		p.known = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
+		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
 		before := h.GetOneClick(d)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // a new key
 		for _, link := range []string{before.URL, h.GetOneClick(d).URL} {
@@ -103,10 +103,10 @@ func TestOneClickAddsTheRecords(t *testing.T) {
 	}
 }
 
-func TestOneClickIsNotOfferedWhereItWouldDeleteSomething(t *testing.T) {
-	h := newHouse(t)
+func TestOneClickNotOfferedOnConflict(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	h.provider()
+	h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
@@ -116,10 +116,10 @@ func TestOneClickIsNotOfferedWhereItWouldDeleteSomething(t *testing.T) {
 }
 
 // The platform signs where the customer comes back to, so nobody may choose a stranger's page.
-func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
-	h := newHouse(t)
+func TestOneClickRestrictsReturnURL(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	h.provider()
+	h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
@@ -143,39 +143,39 @@ func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
 }
 
 // The customer's DNS says where their provider is. Why nobody answers there may name what only the nodes see.
-func TestNobodyReadsWhereAProviderLed(t *testing.T) {
-	h := newHouse(t)
+func TestOneClickHidesProviderErrors(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	h.provider()
+	h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	said := map[string]bool{}
-	for _, at := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
+	details := map[string]bool{}
+	for _, host := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
 		h.DNS.TXT = func(name string) []string {
 			if name == "_domainconnect.customer.example" {
-				return []string{at}
+				return []string{host}
 			}
 			return nil
 		}
 		o := h.GetOneClick(d)
-		if said[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, at) {
-			t.Errorf("%s: %+v", at, o)
+		if details[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, host) {
+			t.Errorf("%s: %+v", host, o)
 		}
 	}
-	if len(said) != 1 || !strings.Contains(h.LogBuffer.String(), "127.0.0.1:1") {
-		t.Errorf("it says %v, and the operator reads %s", said, h.LogBuffer)
+	if len(details) != 1 || !strings.Contains(h.LogBuffer.String(), "127.0.0.1:1") {
+		t.Errorf("it says %v, and the operator reads %s", details, h.LogBuffer)
 	}
 }
 
-func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
-	h := newHouse(t)
+func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
+	h := newFixture(t)
 	for i := range 4 {
 		got := servertest.Decode[api.DomainConnect](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
 		if got.Provider != "acme.example" || got.Key != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
 			t.Errorf("%+v", got)
 		}
 		var names []string
-		for _, r := range h.served("p-dns.test") {
+		for _, r := range h.servedRecords("p-dns.test") {
 			if strings.HasPrefix(r.Name, "_dck") {
 				names = append(names, r.Name)
 			}
@@ -196,15 +196,15 @@ func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
 
 // The first page that a customer opens must be the final one: it has the link to the DNS provider. The link comes back whenever records
 // are missing.
-func TestSetUpPageOffersOneClick(t *testing.T) {
-	h := newHouse(t)
+func TestSetupPageOffersOneClick(t *testing.T) {
+	h := newFixture(t)
 	h.SetVerification(true)
-	p := h.provider()
+	p := h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
-	p.known = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", "delegated").ID+"/template", ""))
-	if p.known.ProviderName != "Acme" || p.known.SyncRedirectDomain != "setup.acme.example" {
-		t.Errorf("%+v", p.known)
+	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", "delegated").ID+"/template", ""))
+	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
+		t.Errorf("%+v", p.template)
 	}
 	// The tenant has asked so much a moment ago that the pre-flight has to wait. It begins as soon as it may, not half a minute later.
 	acme, _ := h.State().Accounts().Tenant("acme")
@@ -215,17 +215,17 @@ func TestSetUpPageOffersOneClick(t *testing.T) {
 	})
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	secret := h.AddSetupLink(d.ID)
-	page := func() string {
+	oneClickURL := func() string {
 		t.Helper()
 		r := httptest.NewRequest(http.MethodGet, "/v1/setup", nil)
 		r.Header.Set("Authorization", "Bearer "+secret)
 		r.Header.Set("Accept-Language", "de-AT, en;q=0.5")
 		return servertest.Decode[api.Setup](h, h.Send(r)).OneClickURL
 	}
-	for began := time.Now(); page() == "" && time.Since(began) < time.Minute; {
+	for start := time.Now(); oneClickURL() == "" && time.Since(start) < time.Minute; {
 		time.Sleep(10 * time.Millisecond)
 	}
-	if u, err := url.Parse(page()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
+	if u, err := url.Parse(oneClickURL()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
 		t.Errorf("the first page: %s %v", u, err)
 	}
 	id, _ := state.ParseID(d.ID)
@@ -239,17 +239,17 @@ func TestSetUpPageOffersOneClick(t *testing.T) {
 		{"they are there again", state.StatusFound, false},
 		{"somebody changed them", state.StatusWrong, true},
 	} {
-		news := state.RecordDNSCheck{ID: id, ScopeLabels: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
-		h.MustApply(news)
-		if offered := page() != ""; offered != c.offered {
+		command := state.RecordDNSCheck{ID: id, ScopeLabels: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
+		h.MustApply(command)
+		if offered := oneClickURL() != ""; offered != c.offered {
 			t.Errorf("%s: one click is offered: %t", c.name, offered)
 		}
 	}
 }
 
 // These requests write several commands. If the cluster refuses one of them, the others must not stay.
-func TestARefusedRequestOfSeveralCommandsChangesNothing(t *testing.T) {
-	h := newHouse(t)
+func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
+	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.notify.example")
 	h.Do("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
 	for _, r := range [][3]string{

@@ -20,37 +20,37 @@ import (
 	"authd/zone"
 )
 
-type setupReply struct{ Body api.Setup }
+type setupResponse struct{ Body api.Setup }
 
 // Register adds the requests.
-func (h *API) Register(to *request.Routes) {
-	h.oneClick.Register(to)
-	h.links.Register(to)
-	h.registerAppearance(to)
-	h.registerSnippets(to)
+func (h *API) Register(routes *request.Routes) {
+	h.oneClick.Register(routes)
+	h.linkHandler.Register(routes)
+	h.registerAppearance(routes)
+	h.registerSnippets(routes)
 	op := func(id, method, path, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
 	}
-	request.Register(to, op("setup", http.MethodGet, "/v1/setup", "Everything that a set-up page shows. The token is the secret of a link",
+	request.Register(routes, op("setup", http.MethodGet, "/v1/setup", "Everything that a set-up page shows. The token is the secret of a link",
 		"While somebody calls this, authd checks the customer's DNS every minute."), request.AccessSetupLink,
-		func(ctx context.Context, in *AcceptLanguage) (*setupReply, error) {
-			return in.translate(h.words)(h.setup(ctx))
+		func(ctx context.Context, in *AcceptLanguage) (*setupResponse, error) {
+			return in.translate(h.catalog)(h.showSetup(ctx))
 		})
-	request.Register(to, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
+	request.Register(routes, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
 		"If authd checked a few seconds ago, the reply has what it found then."), request.AccessSetupLink,
-		func(ctx context.Context, in *AcceptLanguage) (*setupReply, error) {
-			return in.translate(h.words)(h.setupCheck(ctx))
+		func(ctx context.Context, in *AcceptLanguage) (*setupResponse, error) {
+			return in.translate(h.catalog)(h.checkNow(ctx))
 		})
-	request.Register(to, op("want-link", http.MethodPost, wantLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
+	request.Register(routes, op("want-link", http.MethodPost, requestLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
 		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.AccessSetupLink,
-		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.wantLink(ctx) })
-	request.Register(to, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
+		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.requestLink(ctx) })
+	request.Register(routes, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
 		"This changes the records to add, so the customer should choose first."), request.AccessSetupLink,
 		func(ctx context.Context, in *struct {
 			AcceptLanguage
 			Body api.SetupMode
-		}) (*setupReply, error) {
-			return in.translate(h.words)(h.setupWay(ctx, in.Body.Mode))
+		}) (*setupResponse, error) {
+			return in.translate(h.catalog)(h.changeMode(ctx, in.Body.Mode))
 		})
 }
 
@@ -60,9 +60,9 @@ type AcceptLanguage struct {
 }
 
 // translate puts the sentences of a reply into the language.
-func (in *AcceptLanguage) translate(all *i18n.Catalog) func(*setupReply, error) (*setupReply, error) {
-	return func(out *setupReply, err error) (*setupReply, error) {
-		l := all.Negotiate("", in.Language)
+func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, error) (*setupResponse, error) {
+	return func(out *setupResponse, err error) (*setupResponse, error) {
+		l := catalog.Negotiate("", in.Language)
 		if err != nil || l == i18n.English() {
 			return out, err
 		}
@@ -93,125 +93,125 @@ func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []str
 }
 
 // setup is the page of the domain whose link the caller has.
-func (h *API) setup(ctx context.Context) (*setupReply, error) {
-	m, link := h.Replica.State(), request.FromContext(ctx).Caller.SetupLink
-	d, ok := m.Domain(link.Domain)
+func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
+	st, link := h.Replica.State(), request.FromContext(ctx).Caller.SetupLink
+	d, ok := st.Domain(link.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: appearanceOf(m, d.Tenant), Domain: domains.ViewDomainWithKeys(m, d), Modes: []string{}, HasOtherAccount: sentByOther(m, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
+		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), Modes: []string{}, HasOtherAccount: isSharedWithOtherTenant(st, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
-	for _, mode := range m.AvailableModes(d) {
+	for _, mode := range st.AvailableModes(d) {
 		out.Modes = append(out.Modes, domains.ModeName(mode))
 	}
-	if t, ok := m.Accounts().Tenant(d.Tenant); ok {
-		out.Account, out.FrameAncestors = accountName(m, t.ID), strings.Fields(t.FrameAncestors)
+	if t, ok := st.Accounts().Tenant(d.Tenant); ok {
+		out.Account, out.FrameAncestors = tenantDisplayName(st, t.ID), strings.Fields(t.FrameAncestors)
 	}
-	if at := request.ParseWebURL(m.Accounts().Appearance().ReturnURL); at != nil { // the platform's own site, for all tenants
-		if origin := at.Scheme + "://" + at.Host; !slices.Contains(out.FrameAncestors, origin) {
+	if site := request.ParseWebURL(st.Accounts().Appearance().ReturnURL); site != nil { // the platform's own site, for all tenants
+		if origin := site.Scheme + "://" + site.Host; !slices.Contains(out.FrameAncestors, origin) {
 			out.FrameAncestors = append(out.FrameAncestors, origin)
 		}
 	}
-	if policy := m.OfferedDMARCTarget(d); policy != "" {
+	if policy := st.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCPolicy = policy.Host()
 	}
-	seen := h.seenLately(ctx, d, &out.Domain)
+	lastCheck := h.fillLastCheck(ctx, d, &out.Domain)
 	out.Domain.SetupDone = out.Domain.IsSetupComplete()
-	if s := h.surveyed(ctx, d, &out); out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
-		out.OneClickURL = h.oneClick.link(ctx, d, s.found.Zone, s.offer)
+	if entry := h.addPreflight(ctx, d, &out); out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
+		out.OneClickURL = h.oneClick.pageURL(ctx, d, entry.result.Zone, entry.offer)
 	}
-	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, m, d, seen).Ready()
+	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, st, d, lastCheck).Ready()
 	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.NoReplyHost = map[string]string{}, "", []api.Key{}, nil, false // the platform's own business
-	return &setupReply{out}, nil
+	return &setupResponse{out}, nil
 }
 
 // seenLately adds what the leader saw, and has it check every minute.
-func (h *API) seenLately(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
-	ctx, cancel := context.WithTimeout(ctx, leaderTime)
+func (h *API) fillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
+	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
-	if h.visits.may(visitOpen, d.ID, time.Minute, h.now()) {
-		h.dnsChecks.CheckSoon(ctx, d.ID)
+	if h.tracker.allow(actionOpenPage, d.ID, time.Minute, h.now()) {
+		h.dnsChecker.CheckSoon(ctx, d.ID)
 	}
-	seen := h.dnsChecks.FillLastCheck(ctx, d, out)
-	showNow(seen, out.Records)
-	return seen
+	lastCheck := h.dnsChecker.FillLastCheck(ctx, d, out)
+	applyLatestStatus(lastCheck, out.Records)
+	return lastCheck
 }
 
 // showNow gives records the status that they had in the last DNS check. The domain's own status follows bad news only
 // after a second check, but somebody who edits DNS wants to see what is there now.
-func showNow(seen leader.DNSCheckStatus, records []api.Record) {
+func applyLatestStatus(lastCheck leader.DNSCheckStatus, records []api.Record) {
 	for i := range records {
-		r, now := &records[i], state.StatusUnknown
-		if i < len(seen.Records) {
-			now = seen.Records[i].Status
+		r, status := &records[i], state.StatusUnknown
+		if i < len(lastCheck.Records) {
+			status = lastCheck.Records[i].Status
 		}
 		switch {
-		case seen.CheckedAt == 0, r.Since != nil && r.Since.Unix() > seen.CheckedAt: // the status is newer
-		case now == state.StatusUnknown && r.Status == state.StatusFound.String(): // it was found, and nobody says otherwise
-		case now.String() != r.Status:
-			r.Status, r.Since = now.String(), nil
+		case lastCheck.CheckedAt == 0, r.Since != nil && r.Since.Unix() > lastCheck.CheckedAt: // the status is newer
+		case status == state.StatusUnknown && r.Status == state.StatusFound.String(): // it was found, and nobody says otherwise
+		case status.String() != r.Status:
+			r.Status, r.Since = status.String(), nil
 		}
 	}
 }
 
 // leaderTime is how long a page waits for what the leader knows.
-const leaderTime = 300 * time.Millisecond
+const leaderQueryTimeout = 300 * time.Millisecond
 
 // surveyed adds what the pre-flight found: where the customer adds records, and what would stop. If the customer's DNS is slow,
 // the reply has what is most likely.
-func (h *API) surveyed(ctx context.Context, d *state.Domain, out *api.Setup) survey {
-	in := d.CustomerZone()
-	s := h.visits.survey(ctx, d)
-	if found := s.found; found != nil {
-		if n, err := zone.ParseHost(found.Zone); err == nil && d.ZoneLabels == 0 {
-			in = n // the DNS checks may not have come to it yet
+func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup) preflightEntry {
+	apex := d.CustomerZone()
+	entry := h.tracker.awaitPreflight(ctx, d)
+	if preflight := entry.result; preflight != nil {
+		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneLabels == 0 {
+			apex = n // the DNS checks may not have come to it yet
 		}
-		out.Provider, out.NeedsTrailingDot, out.ProviderHints = found.Provider, found.NeedsTrailingDot, found.ProviderHints
+		out.Provider, out.NeedsTrailingDot, out.ProviderHints = preflight.Provider, preflight.NeedsTrailingDot, preflight.ProviderHints
 		if !out.Domain.SetupDone { // records are missing for the first time, or again
-			out.Preflight = found
+			out.Preflight = preflight
 		}
 	}
-	domains.SetCustomerZone(&out.Domain, in)
-	out.Zone, out.SendsAs = in.Host(), d.ExpectedSigningScope(in).Host()
+	domains.SetCustomerZone(&out.Domain, apex)
+	out.Zone, out.SendsAs = apex.Host(), d.ExpectedSigningScope(apex).Host()
 	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.RequiresExactFrom {
 		out.SendsAs = d.Name.Host()
 	}
-	return s
+	return entry
 }
 
 // sentByOther says whether another tenant sends from the same addresses. Tenants can open this page too. So it is translated
 // once the customer's DNS has shown that the customer let the tenant in: a claim learns of nobody else.
-func sentByOther(m state.State, d *state.Domain) bool {
-	return d.VerifiedAt != 0 && m.OverlapsOtherTenant(d)
+func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
+	return d.VerifiedAt != 0 && st.OverlapsOtherTenant(d)
 }
 
 // setupCheck checks the customer's DNS now. It shows the page also if nobody could be asked: the page says so.
-func (h *API) setupCheck(ctx context.Context) (*setupReply, error) {
+func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 	id := request.FromContext(ctx).Caller.SetupLink.Domain
-	if !h.visits.may(visitCheck, id, checkPause, h.now()) {
-		return h.setup(ctx)
+	if !h.tracker.allow(actionCheckDNS, id, minCheckInterval, h.now()) {
+		return h.showSetup(ctx)
 	}
 	input := domains.VerifyInput{DomainPath: request.DomainPath{Domain: id.String()}}
-	found, err := h.dnsChecks.Verify(ctx, &input)
+	verified, err := h.dnsChecker.Verify(ctx, &input)
 	if p, ok := errors.AsType[*request.Error](err); ok && p.Code != api.CodeUpstreamDNSFailure && p.Status != http.StatusTooManyRequests {
 		return nil, err
 	} else if err != nil && !ok {
 		return nil, err
 	}
-	m := h.Replica.State()
-	if d, ok := m.Domain(id); ok {
-		h.visits.recheck(ctx, m, d)
+	st := h.Replica.State()
+	if d, ok := st.Domain(id); ok {
+		h.tracker.recheckConflicts(ctx, st, d)
 	}
-	out, err := h.setup(ctx)
-	if err == nil && found != nil {
-		now := found.Body.Domain
-		out.Body.Zone, out.Body.Domain.Records, out.Body.Domain.Notes, out.Body.Domain.NotesData = found.Body.Zone, now.Records, now.Notes, now.NotesData
+	out, err := h.showSetup(ctx)
+	if err == nil && verified != nil {
+		checked := verified.Body.Domain
+		out.Body.Zone, out.Body.Domain.Records, out.Body.Domain.Notes, out.Body.Domain.NotesData = verified.Body.Zone, checked.Records, checked.Notes, checked.NotesData
 		at := h.now()
 		if out.Body.Domain.DNSCheck == nil {
 			out.Body.Domain.DNSCheck = &api.DNSCheck{}
 		}
-		out.Body.Domain.DNSCheck.At, out.Body.Domain.DNSCheck.UnreachableServers = &at, found.Body.UnreachableServers
+		out.Body.Domain.DNSCheck.At, out.Body.Domain.DNSCheck.UnreachableServers = &at, verified.Body.UnreachableServers
 		if out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete(); out.Body.Domain.SetupDone {
 			out.Body.Preflight, out.Body.OneClickURL = nil, ""
 		}
@@ -221,20 +221,20 @@ func (h *API) setupCheck(ctx context.Context) (*setupReply, error) {
 
 // Pauses between what one domain's customers ask of a node.
 const (
-	checkPause = 5 * time.Second
-	wayPause   = 5 * time.Second
+	minCheckInterval      = 5 * time.Second
+	minModeChangeInterval = 5 * time.Second
 )
 
-func (h *API) setupWay(ctx context.Context, mode string) (*setupReply, error) {
+func (h *API) changeMode(ctx context.Context, mode string) (*setupResponse, error) {
 	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
-		if !h.visits.may(visitWay, d.ID, wayPause, h.now()) {
-			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", wayPause).WithHeader("Retry-After", "5")
+		if !h.tracker.allow(actionChangeMode, d.ID, minModeChangeInterval, h.now()) {
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
-		if wait := h.affordChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+		if wait := h.chargeChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many customers change it at the same time: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
@@ -242,11 +242,11 @@ func (h *API) setupWay(ctx context.Context, mode string) (*setupReply, error) {
 			return nil, err
 		}
 	}
-	return h.setup(ctx)
+	return h.showSetup(ctx)
 }
 
 // wantLink tells the platform that a customer needs a new link.
-func (h *API) wantLink(ctx context.Context) error {
+func (h *API) requestLink(ctx context.Context) error {
 	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
 		return domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
@@ -254,7 +254,7 @@ func (h *API) wantLink(ctx context.Context) error {
 	if d.RequestedLinkRecently(h.now().Unix()) {
 		return nil
 	}
-	if wait := h.affordChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+	if wait := h.chargeChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
 		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many customers ask at the same time: try again in %s", wait).
 			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
@@ -262,14 +262,14 @@ func (h *API) wantLink(ctx context.Context) error {
 	return err
 }
 
-const changesOfCustomers = "customers of "
+const customerLimitKeyPrefix = "customers of "
 
 // affordChange charges a change to all customers of a tenant together, or says how long there will be none. Each change is
 // kept, and needs new keys. The tenant can make a link for each of its domains, so a pace for each is not enough.
-func (h *API) affordChange(m state.State, tenant string) (wait time.Duration) {
-	of, ok := m.Accounts().Tenant(tenant)
+func (h *API) chargeChange(st state.State, tenant string) (wait time.Duration) {
+	account, ok := st.Accounts().Tenant(tenant)
 	if !ok {
 		return 0
 	}
-	return h.allowed.SpendTenant(changesOfCustomers, 1, of, 1, false, h.now())
+	return h.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, 1, false, h.now())
 }

@@ -25,8 +25,8 @@ import (
 	"authd/zone"
 )
 
-func TestThePageSaysWhoWillSendAsWhat(t *testing.T) {
-	h := newHouse(t)
+func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
+	h := newFixture(t)
 	h.DNS.Server = "ns1.dns-parking.com"
 	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
@@ -42,11 +42,11 @@ func TestThePageSaysWhoWillSendAsWhat(t *testing.T) {
 	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
 		t.Error("nobody checks the customer's DNS")
 	}
-	soon := len(h.RequestedChecks)
+	numRequested := len(h.RequestedChecks)
 	for range 5 {
 		s = h.GetSetup()
 	}
-	if len(h.RequestedChecks) != soon {
+	if len(h.RequestedChecks) != numRequested {
 		t.Error("each request asks the leader for a DNS check")
 	}
 	if s.Provider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
@@ -56,10 +56,10 @@ func TestThePageSaysWhoWillSendAsWhat(t *testing.T) {
 
 // A stranger with a free account claims names, and opens their set-up pages. The pages must not tell who is a customer.
 // Whoever was let in by the customer's DNS reads of all who send from the same addresses, wherever their records are.
-func TestAClaimLearnsOfNobodyElse(t *testing.T) {
+func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	for _, c := range []struct {
 		name, other string
-		same        bool
+		overlaps    bool
 	}{
 		{"send.customer.example", "send.customer.example", true},
 		{"news.customer.example", "customer.example", true},
@@ -68,7 +68,7 @@ func TestAClaimLearnsOfNobodyElse(t *testing.T) {
 		{"send.customer.example", "send.globex.example", false},
 	} {
 		t.Run(c.name+" beside "+c.other, func(t *testing.T) {
-			h := newHouse(t)
+			h := newFixture(t)
 			h.AddDomainWithLink("acme", c.name, "cname")
 			before := h.GetSetup()
 			h.AddDomain("globex", c.other, "cname")
@@ -77,7 +77,7 @@ func TestAClaimLearnsOfNobodyElse(t *testing.T) {
 				t.Errorf("before: %+v\nafter another tenant's domain was verified: %+v", before, s)
 			}
 			h.ObserveAllRecords(c.name, "acme")
-			if s := h.GetSetup(); s.HasOtherAccount != c.same {
+			if s := h.GetSetup(); s.HasOtherAccount != c.overlaps {
 				t.Errorf("both are verified, and the page says of another account: %t", s.HasOtherAccount)
 			}
 		})
@@ -85,8 +85,8 @@ func TestAClaimLearnsOfNobodyElse(t *testing.T) {
 }
 
 // TestThePageShowsWhatIsThereNow has DNS checks whose bad news the domain's status does not follow yet.
-func TestThePageShowsWhatIsThereNow(t *testing.T) {
-	h := newHouse(t)
+func TestSetupShowsLatestCheckResults(t *testing.T) {
+	h := newFixture(t)
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	records := h.GetSetup().Domain.Records
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
@@ -110,14 +110,14 @@ func TestThePageShowsWhatIsThereNow(t *testing.T) {
 		h.Mutex.Unlock()
 		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == "value") != (r[1].Status == "wrong") {
 			t.Errorf("%s: %+v", name, r)
-		} else if silent := c.check.UnreachableServers != nil; silent != strings.Contains(r[0].Advice, "ask your DNS provider") {
+		} else if unreachable := c.check.UnreachableServers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
 			t.Errorf("%s: the customer reads %q", name, r[0].Advice)
 		}
 	}
 }
 
-func TestTheCustomerChoosesTheWay(t *testing.T) {
-	h := newHouse(t)
+func TestCustomerCanChangeMode(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
 	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != "cname" || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
@@ -157,8 +157,8 @@ func TestTheCustomerChoosesTheWay(t *testing.T) {
 	}
 }
 
-func TestADNSCheckFindsTheRecordsAndHasAPace(t *testing.T) {
-	h := newHouse(t)
+func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	check := func() api.Setup {
 		t.Helper()
@@ -177,11 +177,11 @@ func TestADNSCheckFindsTheRecordsAndHasAPace(t *testing.T) {
 	if s := check(); s.Domain.State != "pending" {
 		t.Error("a second check came at once")
 	}
-	h.SetTime(h.Now.Add(setup.CheckPause))
+	h.SetTime(h.Now.Add(setup.MinCheckInterval))
 	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []string{"delegated"}) || s.Preflight != nil {
 		t.Errorf("the records are there: %+v", s)
 	}
-	h.Now, h.DNS.Err = h.Now.Add(setup.CheckPause), fmt.Errorf("time-out")
+	h.Now, h.DNS.Err = h.Now.Add(setup.MinCheckInterval), fmt.Errorf("time-out")
 	if s := check(); s.Domain.State != "verified" {
 		t.Errorf("nobody can be asked: %+v", s.Domain)
 	}
@@ -189,13 +189,13 @@ func TestADNSCheckFindsTheRecordsAndHasAPace(t *testing.T) {
 
 // One of two name servers verifies a domain. The page has to ask for the other one until it is there. Whoever waits for events hears of
 // each record, and when the last one was found.
-func TestThePageAsksForTheRestOfAVerifiedDomain(t *testing.T) {
+func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
 		mode  string
 		count int // of records
 	}{{"delegated", 2}, {"cname", 5}} {
 		t.Run(c.mode, func(t *testing.T) {
-			h := newHouse(t)
+			h := newFixture(t)
 			records := h.AddDomainWithLink("acme", "send.customer.example", c.mode).Records
 			if len(records) != c.count {
 				t.Fatalf("%+v", records)
@@ -207,18 +207,18 @@ func TestThePageAsksForTheRestOfAVerifiedDomain(t *testing.T) {
 				} else {
 					h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 				}
-				h.SetTime(h.Now.Add(setup.CheckPause))
+				h.SetTime(h.Now.Add(setup.MinCheckInterval))
 				checked := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
-				told := 0
+				numEvents := 0
 				for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
 					if e.Type == "domain.verified" || e.Type == "domain.dns_changed" {
-						told++
+						numEvents++
 					}
 				}
-				if now := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); told != i+1 || now.SetupDone != (i+1 == len(records)) {
-					t.Errorf("%d records are there: %d events, done %t", i+1, told, now.SetupDone)
+				if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); numEvents != i+1 || d.SetupDone != (i+1 == len(records)) {
+					t.Errorf("%d records are there: %d events, done %t", i+1, numEvents, d.SetupDone)
 				}
-				for what, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
+				for source, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
 					for _, r := range s.Domain.Records {
 						if r.Status == "found" {
@@ -226,7 +226,7 @@ func TestThePageAsksForTheRestOfAVerifiedDomain(t *testing.T) {
 						}
 					}
 					if s.Domain.State != "verified" || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
-						t.Errorf("%d records are there: %s says %s, %d found, done %t", i+1, what, s.Domain.State, found, s.Domain.SetupDone)
+						t.Errorf("%d records are there: %s says %s, %d found, done %t", i+1, source, s.Domain.State, found, s.Domain.SetupDone)
 					}
 				}
 			}
@@ -235,9 +235,9 @@ func TestThePageAsksForTheRestOfAVerifiedDomain(t *testing.T) {
 }
 
 // Customers get the same steps from the page and from the platform's staff.
-func TestTheStepsAreThoseOfThePage(t *testing.T) {
+func TestSnippetMatchesSetupPage(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
-		h := newHouse(t)
+		h := newFixture(t)
 		h.DNS.Server = "ns1.gandi.net"
 		d := h.AddDomainWithLink("acme", "send.customer.example", mode)
 		want, err := snippet.Render(h.GetSetup(), "text", snippet.Options{})
@@ -251,9 +251,9 @@ func TestTheStepsAreThoseOfThePage(t *testing.T) {
 }
 
 // docs/setup-page.md says so: people copy the values out of the advice.
-func TestAdviceHasAFinalDotOnlyWhereTheProviderNeedsIt(t *testing.T) {
+func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 	for server, dot := range map[string]bool{"ns1.gandi.net": true, "ns1.dns-parking.com": false} {
-		h := newHouse(t)
+		h := newFixture(t)
 		h.DNS.Server = server
 		h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 		s := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
@@ -265,9 +265,9 @@ func TestAdviceHasAFinalDotOnlyWhereTheProviderNeedsIt(t *testing.T) {
 	}
 }
 
-func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
-	h := newHouse(t)
-	if a := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.UsualColor {
+func TestAppearanceIsValidated(t *testing.T) {
+	h := newFixture(t)
+	if a := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.DefaultColor {
 		t.Errorf("before anybody chose: %+v", a)
 	}
 	logo := func(width, height int) string {
@@ -282,18 +282,18 @@ func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
 		Tagline: "It is yours.", TaglineLanguage: "en", Address: "https://setup.acme.example/",
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
-	is := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
-	if good.Address = "https://setup.acme.example"; is != good {
-		t.Errorf("got %+v", is)
+	got := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	if good.Address = "https://setup.acme.example"; got != good {
+		t.Errorf("got %+v", got)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client knows only some fields
-	is = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
-	if good.Tagline, good.TaglineLanguage = "", ""; is != good {
-		t.Errorf("one text was removed: %+v", is)
+	got = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	if good.Tagline, good.TaglineLanguage = "", ""; got != good {
+		t.Errorf("one text was removed: %+v", got)
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	made := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
-	if url := made["url"].(string); url != "https://setup.acme.example/s/"+made["secret"].(string) {
+	link := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
+	if url := link["url"].(string); url != "https://setup.acme.example/s/"+link["secret"].(string) {
 		t.Errorf("the link is %s", url)
 	}
 	for _, bad := range []struct {
@@ -325,8 +325,8 @@ func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
 	}
 }
 
-func TestFramesAreOriginsAndNothingElse(t *testing.T) {
-	h := newHouse(t)
+func TestFrameAncestorsMustBeOrigins(t *testing.T) {
+	h := newFixture(t)
 	for _, bad := range []string{
 		"", "*", "'none'", "https:", "https://", "https://*.acme.example", "https://acme.example/", "https://acme.example; script-src *", "https://acme.example https://b.example",
 		"http://acme.example", "https://ACME.example", "https://acme.example:", "https://u@acme.example", "https://acme.example?x", "https://acme.example,b",
@@ -343,8 +343,8 @@ func TestFramesAreOriginsAndNothingElse(t *testing.T) {
 }
 
 // Nobody has to allow the platform's own site for each tenant.
-func TestThePlatformsSiteShowsThePagesOfAllTenants(t *testing.T) {
-	h := newHouse(t)
+func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
+	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://app.globex.example","https://app.p-dns.test"]}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
@@ -356,30 +356,30 @@ func TestThePlatformsSiteShowsThePagesOfAllTenants(t *testing.T) {
 }
 
 // slowFor is a customer's DNS that keeps the questions of one tenant waiting.
-type slowFor struct {
+type stallingProber struct {
 	*servertest.FakeCustomerDNS
-	tenant string
-	end    chan struct{}
+	tenant  string
+	release chan struct{}
 }
 
-func (s slowFor) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+func (s stallingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	if r.Tenant == s.tenant {
-		<-s.end
+		<-s.release
 	}
 	return s.FakeCustomerDNS.Trace(ctx, r)
 }
 
-func TestATenantWithSlowNameServersHidesNoWarningFromOthers(t *testing.T) {
+func TestSlowTenantDoesNotStarvePreflights(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	h := newHouse(t)
-	slow := slowFor{h.DNS, "acme", make(chan struct{})}
+	h := newFixture(t)
+	slow := stallingProber{h.DNS, "acme", make(chan struct{})}
 	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = slow })
-	defer close(slow.end)
-	few := int64(16)
-	h.Handler.Setup().LimitSurveys(few, time.Millisecond)
-	for i := range few + 4 {
+	defer close(slow.release)
+	limit := int64(16)
+	h.Handler.Setup().LimitPreflights(limit, time.Millisecond)
+	for i := range limit + 4 {
 		h.AddDomainWithLink("acme", fmt.Sprintf("send%d.customer.example", i), "delegated")
 		h.GetSetup()
 	}
@@ -388,7 +388,7 @@ func TestATenantWithSlowNameServersHidesNoWarningFromOthers(t *testing.T) {
 }
 
 func BenchmarkSetup(b *testing.B) {
-	h := newHouse(&testing.T{})
+	h := newFixture(&testing.T{})
 	h.AddDomainWithLink("acme", "send.customer.example", "cname")
 	for b.Loop() {
 		h.GetSetup()
@@ -396,11 +396,11 @@ func BenchmarkSetup(b *testing.B) {
 }
 
 // A tenant can make a link for each of its domains. So all its customers together have one share.
-func TestLinksGiveATenantNoMoreThanItsTokens(t *testing.T) {
-	h := newHouse(t)
-	m := h.State()
-	acme, _ := m.Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(setup.ChangesOfCustomers+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // by its other customers
+func TestCustomerChangesShareTenantLimit(t *testing.T) {
+	h := newFixture(t)
+	st := h.State()
+	acme, _ := st.Accounts().Tenant("acme")
+	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // by its other customers
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("after many changes by other customers of the tenant: %d %s", a.Code, a.Body)
@@ -415,8 +415,8 @@ func TestLinksGiveATenantNoMoreThanItsTokens(t *testing.T) {
 }
 
 // Whoever deletes what was in the way, and presses the button, must not read that it is there.
-func TestThePageChecksAgainWhatWasInTheWay(t *testing.T) {
-	h := newHouse(t)
+func TestSetupCheckRefreshesConflicts(t *testing.T) {
+	h := newFixture(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	var s api.Setup

@@ -13,8 +13,8 @@ import (
 	"authd/internal/snippet"
 )
 
-func (h *API) registerSnippets(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *API) registerSnippets(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "domain-snippet", Method: http.MethodGet, Path: "/v1/domains/{domain}/snippet", Tags: []string{"Domains"},
 		Summary: "The records that the customer must add, as text to copy",
 	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
@@ -29,23 +29,23 @@ func (h *API) registerSnippets(to *request.Routes) {
 		if err != nil {
 			return nil, err
 		}
-		language, err := request.ParseLanguage(h.words, in.Language)
+		language, err := request.ParseLanguage(h.catalog, in.Language)
 		if err != nil {
 			return nil, err
 		}
 		if t, ok := req.State.Accounts().Tenant(d.Tenant); ok && language == "" {
 			language = t.Language
 		}
-		s := api.Setup{Appearance: appearanceOf(req.State, d.Tenant), Account: accountName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
-		asking, cancel := context.WithTimeout(ctx, leaderTime)
+		s := api.Setup{Appearance: tenantAppearance(req.State, d.Tenant), Account: tenantDisplayName(req.State, d.Tenant), Domain: domains.ViewDomainWithKeys(req.State, d)}
+		leaderCtx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 		defer cancel()
-		showNow(h.dnsChecks.FillLastCheck(asking, d, &s.Domain), s.Domain.Records)
+		applyLatestStatus(h.dnsChecker.FillLastCheck(leaderCtx, d, &s.Domain), s.Domain.Records)
 		s.Domain.SetupDone = s.Domain.IsSetupComplete()
-		h.surveyed(ctx, d, &s)
+		h.addPreflight(ctx, d, &s)
 		if pool, ok := req.State.PlatformConfig().Pool(d.Pool); ok && in.Paste && !d.UsesTXTKeys() && signing.VendorUsesOwnKeys(pool.Vendor) {
 			return nil, request.Invalid("paste", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
 		}
-		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.words.Find(language)})
+		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {
 			return nil, err // our own records are wrong
 		}

@@ -11,8 +11,8 @@ import (
 )
 
 // Whoever imports the text into a zone has the records that authd asks for, and no others.
-func TestSnippetOfAZoneFileHasTheRecords(t *testing.T) {
-	h := newHouse(t)
+func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
+	h := newFixture(t)
 	for _, mode := range []string{"delegated", "cname"} {
 		d := h.AddDomain("acme", "send.initech.example", mode)
 		text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
@@ -33,8 +33,8 @@ func TestSnippetOfAZoneFileHasTheRecords(t *testing.T) {
 	}
 }
 
-func TestSnippetsAreForWhoSeesTheDomain(t *testing.T) {
-	h := newHouse(t)
+func TestSnippetRequiresDomainAccess(t *testing.T) {
+	h := newFixture(t)
 	id := h.AddDomain("acme", "send.initech.example", "delegated").ID
 	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
 		if a := h.As(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
@@ -44,8 +44,8 @@ func TestSnippetsAreForWhoSeesTheDomain(t *testing.T) {
 	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
 }
 
-func TestStepsAreInTheLanguageOfTheTenant(t *testing.T) {
-	h := newHouse(t)
+func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
+	h := newFixture(t)
 	d := h.AddDomain("acme", "send.initech.example", "delegated")
 	for _, step := range [][3]string{
 		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},

@@ -17,204 +17,204 @@ import (
 
 // visits is what a node remembers of set-up pages that are open: what the pre-flight found, and when somebody
 // last asked for a DNS check. Customers decide how often their page is loaded, so each domain has its pace.
-type visits struct {
-	dnsChecks *domains.DNSChecker
-	oneClick  *oneClick
-	now       func() time.Time
-	patience  time.Duration // how long a page waits for its pre-flight; usually preflightPatience
+type pageTracker struct {
+	dnsChecker  *domains.DNSChecker
+	oneClick    *oneClickHandler
+	now         func() time.Time
+	waitTimeout time.Duration // how long a page waits for its pre-flight; usually preflightPatience
 
-	mu      sync.Mutex // guards what follows
-	last    map[visit]time.Time
-	surveys map[surveyed]*survey
-	flights *fairqueue.Semaphore // the customers' name servers decide how long a pre-flight takes
+	mu         sync.Mutex // guards what follows
+	lastAction map[pageAction]time.Time
+	preflights map[preflightKey]*preflightEntry
+	running    *fairqueue.Semaphore // the customers' name servers decide how long a pre-flight takes
 }
 
 // visit is what somebody asks for a domain.
-type visit struct {
+type pageAction struct {
 	domain state.ID
 	kind   uint8
 }
 
 const (
-	visitOpen  uint8 = iota // the page, while authd checks every minute
-	visitCheck              // a DNS check now
-	visitWay                // the other way
+	actionOpenPage   uint8 = iota // the page, while authd checks every minute
+	actionCheckDNS                // a DNS check now
+	actionChangeMode              // the other way
 )
 
 // surveyed is what a pre-flight was for.
-type surveyed struct {
+type preflightKey struct {
 	domain state.ID
 	mode   zone.Mode
 }
 
-type survey struct {
-	found *api.Preflight  // nil: nothing yet
-	offer offer           // of one click
-	key   bool            // whether the platform had a key for one click
-	next  time.Time       // when to ask again
-	wait  context.Context // ends when pages no longer wait for the pre-flight that is under way
+type preflightEntry struct {
+	result        *api.Preflight  // nil: nothing yet
+	offer         providerOffer   // of one click
+	hadConnectKey bool            // whether the platform had a key for one click
+	refreshAt     time.Time       // when to ask again
+	waitCtx       context.Context // ends when pages no longer wait for the pre-flight that is under way
 }
 
 const (
-	maxVisits   = 10_000
-	surveyLife  = 5 * time.Minute
-	surveyAgain = 30 * time.Second // after nobody answered
-	surveyTime  = 20 * time.Second
+	maxTrackedEntries   = 10_000
+	preflightTTL        = 5 * time.Minute
+	preflightRetryDelay = 30 * time.Second // after nobody answered
+	preflightTimeout    = 20 * time.Second
 	// preflightPatience is how long a page waits. Usually, the customer's name servers and DNS provider answer within a second.
-	preflightPatience = 4 * time.Second
+	preflightWaitTimeout = 4 * time.Second
 	// maxPreflights is how many pre-flights are under way at the same time, some 30 kB each.
 	maxPreflights = 1024
 )
 
 // may says whether a domain's customers may have something now, and notes that they had it.
-func (v *visits) may(kind uint8, id state.ID, pause time.Duration, now time.Time) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.last == nil {
-		v.last = map[visit]time.Time{}
+func (t *pageTracker) allow(kind uint8, id state.ID, interval time.Duration, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lastAction == nil {
+		t.lastAction = map[pageAction]time.Time{}
 	}
-	key := visit{id, kind}
-	if last, ok := v.last[key]; ok && now.Sub(last) < pause && !now.Before(last) {
+	key := pageAction{id, kind}
+	if last, ok := t.lastAction[key]; ok && now.Sub(last) < interval && !now.Before(last) {
 		return false
 	}
-	if _, ok := v.last[key]; !ok {
-		makeRoom(v.last, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
+	if _, ok := t.lastAction[key]; !ok {
+		evictIfFull(t.lastAction, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
 	}
-	v.last[key] = now
+	t.lastAction[key] = now
 	return true
 }
 
 // makeRoom keeps a map below maxVisits: old entries go first, then any.
-func makeRoom[K comparable, V any](in map[K]V, old func(V) bool) {
-	if len(in) < maxVisits {
+func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
+	if len(m) < maxTrackedEntries {
 		return
 	}
-	for k, v := range in {
-		if old(v) {
-			delete(in, k)
+	for k, v := range m {
+		if isExpired(v) {
+			delete(m, k)
 		}
 	}
-	for k := range in {
-		if len(in) < maxVisits {
+	for k := range m {
+		if len(m) < maxTrackedEntries {
 			return
 		}
-		delete(in, k)
+		delete(m, k)
 	}
 }
 
 // survey is what the last pre-flight for a domain found. While one is under way, it waits: the first page that a customer
 // opens must not change while they read it.
-func (v *visits) survey(ctx context.Context, d *state.Domain) survey {
-	s := v.begin(ctx, d)
-	if s.wait == nil {
+func (t *pageTracker) awaitPreflight(ctx context.Context, d *state.Domain) preflightEntry {
+	s := t.startPreflight(ctx, d)
+	if s.waitCtx == nil {
 		return s
 	}
 	select {
-	case <-s.wait.Done():
+	case <-s.waitCtx.Done():
 	case <-ctx.Done():
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if now := v.surveys[surveyed{d.ID, d.Mode}]; now != nil {
-		return *now
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if current := t.preflights[preflightKey{d.ID, d.Mode}]; current != nil {
+		return *current
 	}
 	return s
 }
 
 // prepare begins the pre-flight of a link that was just made: many customers open it at once. A tenant that makes thousands of links has one
 // pre-flight at a time, because most of these links are opened much later.
-func (v *visits) prepare(ctx context.Context, d *state.Domain) {
-	if v.flights.HeldBy(cmp.Or(request.TenantBucket(v.dnsChecks.Replica.State(), d.Tenant), d.Tenant)) == 0 {
-		v.begin(ctx, d)
+func (t *pageTracker) prefetchPreflight(ctx context.Context, d *state.Domain) {
+	if t.running.HeldBy(cmp.Or(request.TenantBucket(t.dnsChecker.Replica.State(), d.Tenant), d.Tenant)) == 0 {
+		t.startPreflight(ctx, d)
 	}
 }
 
 // begin starts a pre-flight if it is time, and does not wait for it.
-func (v *visits) begin(ctx context.Context, d *state.Domain) survey {
-	key, now := surveyed{d.ID, d.Mode}, v.now()
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	s := v.surveys[key]
+func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) preflightEntry {
+	key, now := preflightKey{d.ID, d.Mode}, t.now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.preflights[key]
 	if s == nil {
-		if v.surveys == nil {
-			v.surveys = map[surveyed]*survey{}
+		if t.preflights == nil {
+			t.preflights = map[preflightKey]*preflightEntry{}
 		}
-		makeRoom(v.surveys, func(s *survey) bool { return now.After(s.next) })
-		s = &survey{}
-		v.surveys[key] = s
+		evictIfFull(t.preflights, func(s *preflightEntry) bool { return now.After(s.refreshAt) })
+		s = &preflightEntry{}
+		t.preflights[key] = s
 	}
-	m, ctx := v.dnsChecks.Replica.State(), context.WithoutCancel(ctx)
-	_, may := m.Nodes().Secret(connectSecret)
-	share := request.TenantBucket(m, d.Tenant)
-	share, kept := request.TenantQuota(share, share, d.Tenant)
-	if now.Before(s.next) && may == s.key || !v.flights.TryAcquireReserving(kept*v.flights.Limit()/4, share, 1) {
+	st, ctx := t.dnsChecker.Replica.State(), context.WithoutCancel(ctx)
+	_, hasConnectKey := st.Nodes().Secret(connectSecretName)
+	bucket := request.TenantBucket(st, d.Tenant)
+	bucket, reservedQuarters := request.TenantQuota(bucket, bucket, d.Tenant)
+	if now.Before(s.refreshAt) && hasConnectKey == s.hadConnectKey || !t.running.TryAcquireReserving(reservedQuarters*t.running.Limit()/4, bucket, 1) {
 		return *s
 	}
-	s.next, s.key = now.Add(surveyTime), may
-	wait, seen := context.WithTimeout(ctx, v.patience)
-	s.wait = wait
+	s.refreshAt, s.hadConnectKey = now.Add(preflightTimeout), hasConnectKey
+	waitCtx, stopWaiting := context.WithTimeout(ctx, t.waitTimeout)
+	s.waitCtx = waitCtx
 	go func() {
-		defer seen()
-		ctx, cancel := context.WithTimeout(ctx, surveyTime)
+		defer stopWaiting()
+		ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 		defer cancel()
-		found, err := v.surveySoon(ctx, m, d)
-		v.mu.Lock()
+		result, err := t.runPreflightWithRetry(ctx, st, d)
+		t.mu.Lock()
 		if err == nil {
-			s.found = &found // whoever no longer waits need not wait for the provider
-			v.mu.Unlock()
-			o := v.oneClick.offered(ctx, m, d, &found)
-			v.mu.Lock()
-			s.offer = o
+			s.result = &result // whoever no longer waits need not wait for the provider
+			t.mu.Unlock()
+			offer := t.oneClick.offerAfterPreflight(ctx, st, d, &result)
+			t.mu.Lock()
+			s.offer = offer
 		}
-		defer v.mu.Unlock()
-		v.flights.Release(share, 1)
-		if s.next = v.now().Add(surveyAgain); err == nil && found.IsConflictFree() { // who deletes what is in the way wants to see that
-			s.next = v.now().Add(surveyLife)
+		defer t.mu.Unlock()
+		t.running.Release(bucket, 1)
+		if s.refreshAt = t.now().Add(preflightRetryDelay); err == nil && result.IsConflictFree() { // who deletes what is in the way wants to see that
+			s.refreshAt = t.now().Add(preflightTTL)
 		}
 	}()
 	return *s
 }
 
 // recheck takes the pre-flight again, if the last one found records in the way: the customer may have deleted them.
-func (v *visits) recheck(ctx context.Context, m state.State, d *state.Domain) {
-	key := surveyed{d.ID, d.Mode}
-	v.mu.Lock()
-	s := v.surveys[key]
-	clear := s == nil || s.found == nil || s.found.IsConflictFree()
-	v.mu.Unlock()
-	if clear {
+func (t *pageTracker) recheckConflicts(ctx context.Context, st state.State, d *state.Domain) {
+	key := preflightKey{d.ID, d.Mode}
+	t.mu.Lock()
+	s := t.preflights[key]
+	noConflicts := s == nil || s.result == nil || s.result.IsConflictFree()
+	t.mu.Unlock()
+	if noConflicts {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
 	defer cancel()
-	if found, err := v.surveyNow(ctx, m, d); err == nil {
-		v.mu.Lock()
-		defer v.mu.Unlock()
-		s.found = &found
+	if result, err := t.runPreflight(ctx, st, d); err == nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		s.result = &result
 	}
 }
 
 // surveySoon takes a pre-flight for a page, once the tenant may ask customers' DNS again.
-func (v *visits) surveySoon(ctx context.Context, m state.State, d *state.Domain) (api.Preflight, error) {
+func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
 	for {
-		found, err := v.surveyNow(ctx, m, d)
+		result, err := t.runPreflight(ctx, st, d)
 		if p, ok := errors.AsType[*request.Error](err); !ok || p.Code != api.CodeTooManyRequests {
-			return found, err
+			return result, err
 		}
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
-			return found, err
+			return result, err
 		}
 	}
 }
 
 // surveyNow takes a pre-flight for a page.
-func (v *visits) surveyNow(ctx context.Context, m state.State, d *state.Domain) (api.Preflight, error) {
-	ctx, asked, err := v.dnsChecks.AcquireBudget(ctx, m, d.Tenant, d.VerifiedAt != 0)
+func (t *pageTracker) runPreflight(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
+	ctx, budget, err := t.dnsChecker.AcquireBudget(ctx, st, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return api.Preflight{}, err
 	}
-	defer asked.Done()
-	return v.dnsChecks.Preflight(ctx, m, d.Tenant, d.Name, d.Mode)
+	defer budget.Done()
+	return t.dnsChecker.Preflight(ctx, st, d.Tenant, d.Name, d.Mode)
 }

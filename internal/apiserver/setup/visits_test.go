@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-func TestVisitsAreBounded(t *testing.T) {
-	v, now := visits{}, time.Unix(1_800_000_000, 0)
-	for i := range maxVisits + 100 {
-		v.may(visitCheck, [16]byte{byte(i), byte(i >> 8)}, checkPause, now)
+func TestPageTrackerSizeIsBounded(t *testing.T) {
+	tracker, now := pageTracker{}, time.Unix(1_800_000_000, 0)
+	for i := range maxTrackedEntries + 100 {
+		tracker.allow(actionCheckDNS, [16]byte{byte(i), byte(i >> 8)}, minCheckInterval, now)
 	}
-	if len(v.last) > maxVisits {
-		t.Errorf("%d visits are remembered", len(v.last))
+	if len(tracker.lastAction) > maxTrackedEntries {
+		t.Errorf("%d visits are remembered", len(tracker.lastAction))
 	}
 }
