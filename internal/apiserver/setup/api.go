@@ -1,12 +1,11 @@
-// Package setup answers customers who add their DNS records, and the programs that lead them there. It has the data of the set-up page.
-// Package setuppage turns these data into HTML.
+// Package setup serves the API behind the setup page, on which customers see and check the DNS
+// records that they must add. It also serves setup links, one-click setup through Domain Connect,
+// record snippets and the platform's appearance.
 //
-// # Where things are
+// It returns only data. Package setuppage renders that data as HTML.
 //
-//   - setup.go has what the page shows, and visits.go how often a page may cause DNS queries.
-//   - links.go makes and checks the secret links to the page.
-//   - oneclick*.go has DNS providers add the records, by Domain Connect. snippet.go writes the records for other tools.
-//   - appearance.go has the platform's name, logo and colour.
+// Start with [API]. The linkHandler type creates and authenticates setup links, pageTracker limits
+// the DNS queries that open pages can cause, and oneClickHandler implements Domain Connect.
 package setup
 
 import (
@@ -25,24 +24,24 @@ import (
 	"authd/internal/i18n"
 )
 
-// Material is what this package needs of a *keyring.Maker; see there for the contracts.
+// Keyring is the subset of [keyring.Keyring] that this package uses.
 type Keyring interface {
 	DerivedKey(purpose string) ([32]byte, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plaintext []byte) (nodes.Secret, error)
 }
 
-// Config is what New needs.
+// Config holds the dependencies of an [API].
 type Config struct {
 	Domains         *domains.API
 	RateLimiter     *request.RateLimiter
 	Keyring         Keyring
-	AllowedNetworks []netip.Prefix // networks in which DNS providers are called, although their addresses are not public
+	AllowedNetworks []netip.Prefix // non-public networks in which DNS providers may be contacted
 	Catalog         *i18n.Catalog
 	Now             func() time.Time
 }
 
-// API answers the requests of this package.
+// An API serves the requests of the setup page and those that configure it.
 type API struct {
 	*request.Writer
 	dnsChecker  *domains.DNSChecker
@@ -55,7 +54,7 @@ type API struct {
 	now         func() time.Time
 }
 
-// New makes the API.
+// New returns an API that uses the dependencies in c.
 func New(c Config) (*API, error) {
 	w, checker := c.Domains.Writer, c.Domains.DNSChecker()
 	finder, err := domainconnect.NewFinder(domainconnect.Config{LookupTXT: checker.LookupTXT, AllowedNetworks: c.AllowedNetworks})
@@ -68,23 +67,24 @@ func New(c Config) (*API, error) {
 	return &API{Writer: w, dnsChecker: checker, oneClick: connect, domains: c.Domains, tracker: tracker, linkHandler: links, limiter: c.RateLimiter, catalog: c.Catalog, now: c.Now}, nil
 }
 
-// Link makes a link to a domain's set-up page, which is valid until ends (Unix time).
+// NewSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
 func (h *API) NewSetupLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 	return h.linkHandler.newLink(ctx, st, d, expiresAt, language)
 }
 
-// Visitor says who makes a request with the secret of a link.
+// AuthenticateSetupLink returns the identity of a request that presents the secret of a setup link.
 func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
 	return h.linkHandler.authenticate(st, r, secret)
 }
 
-// Busy says whether a pre-flight goes on that an earlier request has begun.
+// HasRunningPreflights reports whether any preflight check is still running in the background.
 func (h *API) HasRunningPreflights() bool {
 	return h.tracker.running.Available() < h.tracker.running.Limit()
 }
 
-// WebhookLink is the address of a domain's set-up page for the message of a webhook. The same time gives the same link. The address is
-// empty if there is none. key is Material.DerivedKey.
+// SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no
+// URL can be built. Calls with the same createdAt return the same URL. The deriveKey argument is
+// [Keyring.DerivedKey].
 func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st state.State, d *state.Domain, createdAt time.Time) string {
 	key, err := deriveKey(linkKeyPurpose)
 	if err != nil {

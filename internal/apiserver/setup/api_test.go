@@ -7,7 +7,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// house is an API with its replica, and what the tests here do with it.
+// A fixture is a test API server with the helper methods of this package's tests.
 type fixture struct{ *servertest.Env }
 
 func newFixture(t *testing.T, options ...func(*apiserver.Config)) *fixture {

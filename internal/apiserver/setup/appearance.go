@@ -17,7 +17,8 @@ import (
 
 type appearanceResponse struct{ Body api.Appearance }
 
-// AppearanceOwner is whose appearance is meant; empty: the platform's.
+// An AppearanceOwner holds the query parameter that selects a tenant's appearance. An empty Tenant
+// selects the platform's.
 type AppearanceOwner struct {
 	Tenant string `query:"tenant" maxLength:"63" example:"acme" doc:"The look that this tenant's customers see. Left out: the platform's."`
 }
@@ -37,7 +38,8 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		if !ok || !(request.AccessRead | request.AccessTenantOrApp).Allows(caller) || !caller.CanAccessTenant(in.Tenant) {
 			return nil, request.TenantNotFound(in.Tenant)
 		}
-		if request.FromContext(ctx).StateOnly { // not what the tenant takes over from the platform
+		if request.FromContext(ctx).StateOnly {
+			// Omit the values that the tenant inherits from the platform.
 			return &appearanceResponse{viewAppearance(t.Appearance)}, nil
 		}
 		return &appearanceResponse{tenantAppearance(st, in.Tenant)}, nil
@@ -64,7 +66,7 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 		}
 		before = viewAppearance(t.Appearance)
 	}
-	base, _ := h.parseAppearance(before) // a tenant may have none yet
+	base, _ := h.parseAppearance(before) // fails if the tenant has no appearance yet
 	after := accounts.Appearance{}
 	if in.Tenant == "" || in.Body.Name == nil || *in.Body.Name != "" {
 		var err error
@@ -81,10 +83,11 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 	return &appearanceResponse{tenantAppearance(h.Replica.State(), in.Tenant)}, nil
 }
 
-// usualColor fills the main button if nobody chose another.
+// defaultColor is the color of the main button if none is configured.
 const defaultColor = "#1d56c9"
 
-// appearance is how the platform looks. Its name is the platform's word if nobody chose another.
+// platformAppearance returns the platform's appearance with defaults filled in. The default name is
+// the capitalized brand.
 func platformAppearance(st state.State) api.Appearance {
 	a := st.Accounts().Appearance()
 	if a.Name == "" {
@@ -97,7 +100,8 @@ func platformAppearance(st state.State) api.Appearance {
 	return viewAppearance(a)
 }
 
-// appearanceOf is what a tenant's customers see.
+// tenantAppearance returns the appearance that a tenant's customers see: the tenant's own if it has
+// one, and otherwise the platform's.
 func tenantAppearance(st state.State, tenant string) api.Appearance {
 	platform := platformAppearance(st)
 	t, ok := st.Accounts().Tenant(tenant)
@@ -125,7 +129,7 @@ func applyAppearanceChange(a api.Appearance, c api.AppearanceChange) api.Appeara
 	return a
 }
 
-// readAppearance checks what ends up in pages that customers trust.
+// parseAppearance validates an appearance, whose values end up in pages that customers trust.
 func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 	in.Address = strings.TrimSuffix(in.Address, "/")
 	out := accounts.Appearance{
@@ -155,13 +159,13 @@ func (h *API) parseAppearance(in api.Appearance) (accounts.Appearance, error) {
 	return out, checkLogo(in.Logo)
 }
 
-// isMailbox says whether a text is an e-mail address that a mailto: link can have.
+// isMailbox reports whether text is an email address that is safe to use in a mailto: link.
 func isMailbox(text string) bool {
 	a, err := mail.ParseAddress(text)
 	return err == nil && a.Address == text && !strings.ContainsAny(text, "?&%\"")
 }
 
-// checkLogo says what is wrong with a logo; empty: there is none.
+// checkLogo returns an error if text is neither empty nor a valid logo.
 func checkLogo(text string) error {
 	if text == "" {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Customers of some tenants have never heard of the platform.
+// The customers of some tenants have never heard of the platform.
 func TestCustomersSeeTenantAppearance(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)

@@ -6,7 +6,7 @@ import (
 	"authd/cluster/fairqueue"
 )
 
-// What the tests outside this package see of its inside.
+// These are exported for the external tests.
 const (
 	CustomerLimitKeyPrefix = customerLimitKeyPrefix
 	MinCheckInterval       = minCheckInterval
@@ -19,7 +19,7 @@ var (
 	SealLink     = sealLink
 )
 
-// LimitSurveys makes room for n pre-flights, for which pages wait so long.
+// LimitPreflights allows n concurrent preflight checks, for which pages wait up to waitTimeout.
 func (h *API) LimitPreflights(n int64, waitTimeout time.Duration) {
 	h.tracker.running, h.tracker.waitTimeout = fairqueue.NewSemaphore(n), waitTimeout
 }

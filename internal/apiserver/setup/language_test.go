@@ -13,7 +13,7 @@ import (
 	"authd/internal/leader"
 )
 
-// A platform's own page passes the header of the customer's browser on.
+// A platform's own page forwards the Accept-Language header of the customer's browser.
 func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
@@ -58,7 +58,7 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 	}
 }
 
-// The platform knows which language a tenant's customers speak. A link may still have another one.
+// A link has the tenant's language unless the request specifies another.
 func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")

@@ -21,14 +21,14 @@ import (
 	"authd/internal/i18n"
 )
 
-// A link to a domain's set-up page is stored nowhere. Its secret says of which domain it is and when it
-// ends, and is signed with a key that all nodes have. So a domain may have any number of links, and a new
-// one does not end those that the customer has already.
+// Setup links are not stored. The secret of a link contains the domain's ID and the expiry time,
+// and is signed with a key that all nodes share. A domain can therefore have any number of links,
+// and a new link does not invalidate those that the customer already has.
 //
-// The signature also covers the domain's tenant, and how often the domain's links were revoked. So a link
-// is no longer valid if either is another.
+// The signature also covers the domain's tenant and link generation, so a transfer or a revocation
+// invalidates all earlier links.
 
-// links lead customers to the set-up pages of their domains.
+// A linkHandler creates, authenticates and revokes setup links.
 type linkHandler struct {
 	*request.Writer
 	keyring Keyring
@@ -38,19 +38,21 @@ type linkHandler struct {
 }
 
 const (
-	linkKeyPurpose   = "set-up links" // of the key; see material.Maker.DerivedKey
+	linkKeyPurpose   = "set-up links" // argument to Keyring.DerivedKey
 	linkExpiryOffset = len(state.ID{})
-	linkMACOffset    = linkExpiryOffset + 4 // the ID, and when the link ends
+	linkMACOffset    = linkExpiryOffset + 4 // the ID and the expiry time precede the MAC
 	linkSize         = linkMACOffset + 16
-	// LinkLength is that of the secret: 58 characters of a-z and 2-7, without any that mail programs
-	// break or that people take for another. An access token is never so long, and has a prefix.
+	// LinkSecretLength is the length of a setup link's secret: 58 characters from a-z and 2-7. The
+	// alphabet has no characters that mail programs mangle or that readers confuse. Access tokens
+	// are never this long, and have a prefix.
 	LinkSecretLength = (linkSize*8 + 4) / 5
 )
 
-// linkText is the alphabet of IDs.
+// linkEncoding uses the same alphabet as domain IDs.
 var linkEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// sealLink makes the secret of a link to a domain's set-up page.
+// sealLink returns the signed secret of a link to d's setup page that is valid until expiresAt, in
+// Unix seconds.
 func sealLink(key [32]byte, d *state.Domain, expiresAt int64) string {
 	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(expiresAt))
 	return linkEncoding.EncodeToString(append(b, signLink(key, b, d)...))
@@ -64,13 +66,15 @@ func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
 	return mac.Sum(nil)[:linkSize-linkMACOffset]
 }
 
-// readLink reads a secret that need not be valid; false if it cannot be one.
+// parseLink decodes the secret of a link without verifying it. It reports false if text is
+// malformed.
 func parseLink(text string) (l request.SetupLink, raw []byte, ok bool) {
 	if len(text) != LinkSecretLength {
 		return l, nil, false
 	}
 	raw, err := linkEncoding.DecodeString(text)
-	if err != nil || len(raw) != linkSize || linkEncoding.EncodeToString(raw) != text { // unused bits, line ends
+	if err != nil || len(raw) != linkSize || linkEncoding.EncodeToString(raw) != text {
+		// Re-encoding rejects nonzero trailing bits and line breaks, which the decoder ignores.
 		return l, nil, false
 	}
 	copy(l.Domain[:], raw)
@@ -78,13 +82,14 @@ func parseLink(text string) (l request.SetupLink, raw []byte, ok bool) {
 	return l, raw, true
 }
 
-// openLink says what a link is for. One that is forged or revoked, and one of a domain that left or moved
-// to another tenant, look alike. Only who had a valid link learns that it has expired, and for what it was.
+// openLink verifies the secret of a link and returns the link and its domain. It returns the same
+// error for a forged or revoked link as for a deleted or transferred domain. Only an authentic link
+// yields the "expired" error, in which case the domain is returned too.
 func openLink(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
 	l, raw, ok := parseLink(text)
 	d, exists := st.Domain(l.Domain)
 	if !exists {
-		d = &state.Domain{} // compared all the same
+		d = &state.Domain{} // compute the MAC anyway, so that timing reveals nothing
 	}
 	if !ok {
 		raw = make([]byte, linkSize)
@@ -104,7 +109,7 @@ func openLink(key [32]byte, st state.State, text string, now time.Time) (request
 	return l, d, nil
 }
 
-// visitor is who makes a request with a link.
+// authenticate returns the identity of a request that presents the link secret text.
 func (h *linkHandler) authenticate(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
@@ -125,7 +130,8 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 
 const requestLinkPath = "/v1/setup/link"
 
-// expiredCalls are all that an expired link opens: its page asks for a new one, and looks like those before.
+// expiredLinkRoutes lists the only requests that an expired link may make. They let its page
+// request a new link and keep the tenant's appearance.
 var expiredLinkRoutes = []string{"POST " + requestLinkPath, "GET /v1/appearance"}
 
 func (h *linkHandler) Register(routes *request.Routes) {
@@ -161,7 +167,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	command := state.AddSetupLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
+	command := state.AddSetupLink{Domain: d.ID} // the default expiry uses cluster time, because this node's clock may be wrong
 	if expiresAt, now := in.Body.ExpiresAt, h.now(); expiresAt != nil {
 		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
 			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
@@ -183,7 +189,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	return &struct{ Body api.SetupLink }{link}, err
 }
 
-// to makes a link to a domain's set-up page.
+// newLink returns a link to d's setup page, and starts the preflight check that the page will need.
 func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Domain, expiresAt int64, language string) (api.SetupLink, error) {
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
@@ -194,8 +200,8 @@ func (h *linkHandler) newLink(ctx context.Context, st state.State, d *state.Doma
 	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, d, secret, language)}, nil
 }
 
-// linkAddress is where a customer opens the set-up page, in the language of the link or else of the tenant. Empty: nobody
-// said where the pages are.
+// linkURL returns the URL of the setup page for secret. An empty language defaults to the tenant's.
+// It returns "" if the address of the setup pages is not configured.
 func linkURL(st state.State, d *state.Domain, secret, language string) string {
 	address := platformAppearance(st).Address
 	if address == "" {

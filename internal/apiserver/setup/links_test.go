@@ -43,7 +43,7 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	}
 }
 
-// Somebody may revoke the last token, because it was stolen. Then customers still set up their domains.
+// Links must keep working even if the last access token was revoked, for example after a theft.
 func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 	h := newFixture(t)
 	secret := h.AddSetupLink(h.AddDelegatedDomain("acme", "send.customer.example").ID)
@@ -58,7 +58,8 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 	}
 }
 
-// An old e-mail must not be a dead end. Whoever has it can ask as often as they like, and the platform hears it once a day.
+// An old email must not be a dead end. Its link can request a new one any number of times, and the
+// platform gets at most one event a day.
 func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
@@ -90,7 +91,8 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	}
 }
 
-// The page of an expired link offers to ask only where somebody hears it.
+// The page of an expired link offers to request a new one only if a webhook would deliver the
+// request.
 func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 	h := newFixture(t)
 	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
@@ -114,7 +116,7 @@ func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 	}
 }
 
-// What is forged, guessed or revoked gets the answer of any bad token.
+// A forged, guessed or revoked link gets the same response as any invalid token.
 func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
@@ -143,7 +145,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
 	checkRejected("revoked", good)
-	good = h.AddSetupLink(d.ID) // in the same second
+	good = h.AddSetupLink(d.ID) // within the same second as the revocation
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
 		t.Errorf("a link after the others were revoked: %d %s", a.Code, a.Body)
 	}
@@ -164,7 +166,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	}
 }
 
-// Whoever has the link of a suspended tenant must not go on, and must know whom to ask.
+// A suspended tenant's links must not work, and the error must tell the customer whom to contact.
 func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -217,7 +219,8 @@ func FuzzReadLink(f *testing.F) {
 	})
 }
 
-// The domain and its link are two commands. If only the link was refused, the reply said no, and the domain was there all the same.
+// A domain and its link are added by two commands. If a wrong clock caused only the link to be
+// rejected, the request would fail although the domain had been added.
 func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	for _, skew := range []time.Duration{-decade, decade} {
@@ -239,7 +242,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	}
 }
 
-// passes lets time pass for this node and for the cluster.
+// advanceClocks advances both the node's clock and the cluster time by d.
 func (h *fixture) advanceClocks(d time.Duration) {
 	h.SetTime(h.Now.Add(d))
 	h.ClusterTime += int64(d / time.Second)

@@ -21,7 +21,8 @@ import (
 	"authd/keys"
 )
 
-// oneClick has customers' DNS providers add the records, by Domain Connect.
+// A oneClickHandler lets customers have their DNS provider add the records, using the Domain
+// Connect protocol.
 type oneClickHandler struct {
 	*request.Writer
 	keyring    Keyring
@@ -60,7 +61,8 @@ func (h *oneClickHandler) Register(routes *request.Routes) {
 	}, request.AccessRead, h.showOneClick)
 }
 
-// application is the template for a domain, with what its DNS provider needs.
+// newApplication returns the Domain Connect template for d together with the values that the DNS
+// provider needs to apply it.
 func (h *oneClickHandler) newApplication(st state.State, d *state.Domain, k connectKey, zone string) (domainconnect.ApplyRequest, error) {
 	brand := platformAppearance(st)
 	p := domainconnect.Platform{ProviderID: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
@@ -70,7 +72,8 @@ func (h *oneClickHandler) newApplication(st state.State, d *state.Domain, k conn
 	return domainconnect.NewApplyRequest(p, cmp.Or(tenantDisplayName(st, d.Tenant), "account "+d.Tenant), domains.ViewDomain(st, d), zone)
 }
 
-// accountName is what customers read of the tenant that will send; empty: nobody gave it a name, and its ID says nothing to them.
+// tenantDisplayName returns the tenant's name as shown to customers. It returns "" if the tenant
+// has no name other than its ID, which would mean nothing to them.
 func tenantDisplayName(st state.State, tenant string) string {
 	t, ok := st.Accounts().Tenant(tenant)
 	if !ok || t.Name == tenant {
@@ -79,8 +82,9 @@ func tenantDisplayName(st state.State, tenant string) string {
 	return domainconnect.SanitizeName(t.Name)
 }
 
-// comesBack says whether customers may be sent to an address after they agreed, or declined: it is of the platform's
-// pages, or of the tenant's own that may show the set-up page. The platform signs the link, so it would vouch for others.
+// isAllowedReturnURL reports whether the DNS provider may redirect customers to address after they
+// accept or decline. Its origin must be one of the platform's or the tenant's sites, or one that
+// may embed the setup page. The platform signs the URL, so it must not vouch for other sites.
 func isAllowedReturnURL(st state.State, tenant, address string) bool {
 	u := request.ParseWebURL(address)
 	if u == nil {
@@ -156,14 +160,14 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 	return &struct{ Body api.OneClickSetup }{out}, err
 }
 
-// offer is what a DNS provider says of a template.
+// A providerOffer records whether a DNS provider supports a template.
 type providerOffer struct {
 	settings  domainconnect.Settings
-	serviceID string // the template's
-	detail    string // why there is no link; empty: there is one
+	serviceID string // the template's service ID, if supported
+	detail    string // why one-click setup is unavailable; empty if it is available
 }
 
-// ask asks the provider of a zone whether it knows a template.
+// queryProvider asks the DNS provider of a's zone whether it supports a's template.
 func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.ApplyRequest) providerOffer {
 	s, err := h.finder.DiscoverSettings(ctx, a.Domain)
 	if errors.Is(err, domainconnect.ErrNotSupported) {
@@ -181,15 +185,16 @@ func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.App
 	return providerOffer{settings: s, serviceID: a.Template.ServiceID}
 }
 
-// unreachable is an offer of a provider that could not be asked. Whoever edits a zone chooses whom a node asks. So the reason
-// is for the operator alone: it may name what only nodes see.
+// unreachableOffer logs err and returns the offer for a provider that could not be queried. The
+// owner of a zone chooses which server the node contacts, and err may reveal the node's network, so
+// only the operator sees it.
 func (h *oneClickHandler) unreachableOffer(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) providerOffer {
 	h.Logger.Info("a customer's DNS provider was not asked for one click", "zone", a.Domain, "error", err)
 	return providerOffer{settings: s, detail: "the DNS provider gave no usable Domain Connect answer"}
 }
 
-// offered asks a customer's provider, after a pre-flight. Where the provider would delete something, the customer
-// has to see that first: so there is no offer.
+// offerAfterPreflight queries the customer's DNS provider after a preflight check. It returns no
+// offer if the provider would delete records, because the customer must review those first.
 func (h *oneClickHandler) offerAfterPreflight(ctx context.Context, st state.State, d *state.Domain, preflight *api.Preflight) providerOffer {
 	if _, ok := st.Nodes().Secret(connectSecretName); !ok || !preflight.IsConflictFree() {
 		return providerOffer{}
@@ -201,12 +206,13 @@ func (h *oneClickHandler) offerAfterPreflight(ctx context.Context, st state.Stat
 	}
 	a, err := h.newApplication(st, d, k, preflight.Zone)
 	if err != nil {
-		return providerOffer{} // the domain has names of its own
+		return providerOffer{} // the domain has custom record names, which no template covers
 	}
 	return h.queryProvider(ctx, a)
 }
 
-// link is what a set-up page points to; empty: the provider does not know the template that fits now.
+// pageURL returns the one-click URL for d's setup page, or "" if the provider does not support the
+// template that d needs now.
 func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone string, offer providerOffer) string {
 	if offer.serviceID == "" {
 		return ""
@@ -238,7 +244,7 @@ func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone str
 	return signed
 }
 
-// link signs a link.
+// signedURL returns the signed URL at which the DNS provider applies a.
 func (k connectKey) signedURL(s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string) (string, error) {
 	pair, err := keys.PairFromCompact(k.Public, k.Private)
 	if err != nil {

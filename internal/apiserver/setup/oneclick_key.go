@@ -22,28 +22,28 @@ import (
 	"authd/zone"
 )
 
-// The key that signs links to customers' DNS providers is one of the platform's secrets. Its public key is in a
-// platform zone, where the same log entry puts it. A new key has another name there, and the last one stays: so links
-// that customers have open go on working.
+// The key that signs Domain Connect URLs is stored as a platform secret. The log entry that stores
+// it also publishes its public key in a platform zone. Each new key gets a new name there, and the
+// previous key stays published, so that URLs on open pages keep working.
 
-// connectSecret is the name of the secret.
+// connectSecretName is the name of the secret that holds the Domain Connect key.
 const connectSecretName = "domain-connect"
 
-// connectKey is the secret, decrypted.
+// A connectKey is the decrypted key that signs Domain Connect URLs.
 type connectKey struct {
 	Provider string    `json:"provider"` // the platform's own domain
-	Zone     zone.Name `json:"zone"`     // the platform zone with the public key
-	Number   int       `json:"number"`   // it is in the name there
+	Zone     zone.Name `json:"zone"`     // the platform zone that publishes the key
+	Number   int       `json:"number"`   // generation, which is part of the record's name
 	Public   string    `json:"public"`
 	Private  []byte    `json:"private"`
 }
 
 const (
 	connectKeyTTL     = 300
-	maxProviderLength = 64 // characters, as the public repository of templates has it
+	maxProviderLength = 64 // in characters; the limit of the public template repository
 )
 
-// connectHost is the name of the public key, in the platform zone.
+// connectKeyLabel returns the label in the platform zone of the public key with the given number.
 func connectKeyLabel(number int) string { return "_dck" + strconv.Itoa(number) }
 
 func (k connectKey) view() api.DomainConnect {
@@ -69,7 +69,8 @@ func (h *oneClickHandler) registerKey(routes *request.Routes) {
 	}, request.AccessAdmin, h.setDomainConnect)
 }
 
-// connectKey decrypts the key. If there is none, the error is a problem.
+// loadConnectKey decrypts the Domain Connect key. If there is none, it returns a [request.Error]
+// with status 404.
 func (h *oneClickHandler) loadConnectKey() (connectKey, error) {
 	var k connectKey
 	plaintext, err := h.keyring.OpenSecret(connectSecretName)
@@ -112,7 +113,8 @@ func (h *oneClickHandler) setDomainConnect(ctx context.Context, in *struct {
 	return &struct{ Body api.DomainConnect }{k.view()}, nil
 }
 
-// newConnectKey makes a key and publishes it.
+// rotateConnectKey generates, stores and publishes a new key, and removes the record of the key
+// before the previous one.
 func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.WaitParam, reason, provider string) error {
 	k := connectKey{Provider: provider, Number: 1}
 	previous, err := h.loadConnectKey()
@@ -156,14 +158,16 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 			commands = append(commands, state.SetRecords{Apex: previous.Zone, Sets: []zone.RRset{old}})
 		}
 	}
-	if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil { // otherwise links would be signed with a key that is not published
+	if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
+		// If only the record were rejected, URLs would be signed with an unpublished key.
 		return err
 	}
 	_, err = h.WriteAll(ctx, wait, reason, commands...)
 	return err
 }
 
-// connectRecord is the RRset with the public key; without texts, what removes it.
+// connectKeyRecord returns the RRset that publishes a key. If texts is empty, it returns the empty
+// RRset that deletes the record.
 func connectKeyRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
 	owner, err := apex.Child(connectKeyLabel(number))
 	if err != nil || len(texts) == 0 {

@@ -19,7 +19,7 @@ import (
 	"authd/zone"
 )
 
-// provider is the DNS provider of customer.example, who knows one template.
+// A testProvider is the fake DNS provider of customer.example. It supports one template.
 type testProvider struct {
 	*domainconnect.FakeProvider
 	template api.DomainConnectTemplate
@@ -41,7 +41,7 @@ func (h *fixture) startProvider() *testProvider {
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
 			return p.template, strings.HasSuffix(path, "/"+p.template.ProviderID+"/services/"+p.template.ServiceID)
 		},
-		// TXT is what our own name servers answer.
+		// The provider looks up the platform's key in the records that authd serves.
 		LookupTXT: func(_ context.Context, name string) (texts []string, err error) {
 			for _, r := range h.servedRecords("p-dns.test") {
 				if r.Name == name && r.Type == "TXT" {
@@ -57,7 +57,8 @@ func (h *fixture) startProvider() *testProvider {
 	return p
 }
 
-// served is what DNS answers for a platform zone, with whole names.
+// servedRecords returns the records served for a platform zone, with full names and no trailing
+// dot.
 func (h *fixture) servedRecords(apex string) (records []api.RRset) {
 	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
@@ -82,7 +83,7 @@ func TestOneClickAddsRecords(t *testing.T) {
 		}
 		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
 		before := h.GetOneClick(d)
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // a new key
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // rotate the key
 		for _, link := range []string{before.URL, h.GetOneClick(d).URL} {
 			p.added = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
@@ -115,7 +116,7 @@ func TestOneClickNotOfferedOnConflict(t *testing.T) {
 	}
 }
 
-// The platform signs where the customer comes back to, so nobody may choose a stranger's page.
+// The platform signs the return URL, so a caller must not be able to choose a foreign site.
 func TestOneClickRestrictsReturnURL(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -127,7 +128,7 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	for address, want := range map[string]int{
 		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
-		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's
+		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's site
 		"https://crm.initech.example/":          http.StatusUnprocessableEntity,
 		"http://www.acme.example/":              http.StatusUnprocessableEntity,
 		"https://www.acme.example.evil.test/":   http.StatusUnprocessableEntity,
@@ -142,7 +143,8 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 	}
 }
 
-// The customer's DNS says where their provider is. Why nobody answers there may name what only the nodes see.
+// The customer's DNS names the provider's address. The error from contacting it could reveal the
+// nodes' network, so it must appear only in the log.
 func TestOneClickHidesProviderErrors(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -194,8 +196,8 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	}
 }
 
-// The first page that a customer opens must be the final one: it has the link to the DNS provider. The link comes back whenever records
-// are missing.
+// The first page that a customer opens must already have the one-click URL. The URL reappears
+// whenever records are missing.
 func TestSetupPageOffersOneClick(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
@@ -206,7 +208,8 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("%+v", p.template)
 	}
-	// The tenant has asked so much a moment ago that the pre-flight has to wait. It begins as soon as it may, not half a minute later.
+	// The tenant is over its query limit, so the preflight check has to wait. It must start as soon
+	// as the limit allows, and not after the retry delay.
 	acme, _ := h.State().Accounts().Tenant("acme")
 	hourly := domains.QueriesPerChange * acme.ChangeLimit()
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, false, h.Now)
@@ -247,7 +250,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	}
 }
 
-// These requests write several commands. If the cluster refuses one of them, the others must not stay.
+// These requests propose several commands. If one is rejected, the others must not be applied.
 func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.notify.example")

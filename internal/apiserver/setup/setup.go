@@ -22,7 +22,7 @@ import (
 
 type setupResponse struct{ Body api.Setup }
 
-// Register adds the requests.
+// Register adds all operations of this package to routes.
 func (h *API) Register(routes *request.Routes) {
 	h.oneClick.Register(routes)
 	h.linkHandler.Register(routes)
@@ -54,12 +54,13 @@ func (h *API) Register(routes *request.Routes) {
 		})
 }
 
-// AcceptLanguage is what a customer's browser says of their language.
+// AcceptLanguage holds the Accept-Language header of a customer's browser.
 type AcceptLanguage struct {
 	Language string `header:"Accept-Language" example:"de" doc:"The language of the advice and the notes."`
 }
 
-// translate puts the sentences of a reply into the language.
+// translate returns a function that translates the advice and notes in a response into the
+// preferred language.
 func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, error) (*setupResponse, error) {
 	return func(out *setupResponse, err error) (*setupResponse, error) {
 		l := catalog.Negotiate("", in.Language)
@@ -76,7 +77,7 @@ func (in *AcceptLanguage) translate(catalog *i18n.Catalog) func(*setupResponse, 
 		}
 		d.Notes = translateAll(l, d.Notes, d.NotesData)
 		if p := out.Body.Preflight; p != nil {
-			translated := *p // others have the same one
+			translated := *p // the cached value is shared
 			translated.Notes = translateAll(l, p.Notes, p.NotesData)
 			out.Body.Preflight = &translated
 		}
@@ -92,7 +93,7 @@ func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []str
 	return out
 }
 
-// setup is the page of the domain whose link the caller has.
+// showSetup returns the setup page's data for the domain of the caller's link.
 func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	st, link := h.Replica.State(), request.FromContext(ctx).Caller.SetupLink
 	d, ok := st.Domain(link.Domain)
@@ -108,7 +109,8 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok {
 		out.Account, out.FrameAncestors = tenantDisplayName(st, t.ID), strings.Fields(t.FrameAncestors)
 	}
-	if site := request.ParseWebURL(st.Accounts().Appearance().ReturnURL); site != nil { // the platform's own site, for all tenants
+	if site := request.ParseWebURL(st.Accounts().Appearance().ReturnURL); site != nil {
+		// The platform's own site may embed the page for any tenant.
 		if origin := site.Scheme + "://" + site.Host; !slices.Contains(out.FrameAncestors, origin) {
 			out.FrameAncestors = append(out.FrameAncestors, origin)
 		}
@@ -122,11 +124,12 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.OneClickURL = h.oneClick.pageURL(ctx, d, entry.result.Zone, entry.offer)
 	}
 	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, st, d, lastCheck).Ready()
-	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.NoReplyHost = map[string]string{}, "", []api.Key{}, nil, false // the platform's own business
+	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.NoReplyHost = map[string]string{}, "", []api.Key{}, nil, false // internal to the platform
 	return &setupResponse{out}, nil
 }
 
-// seenLately adds what the leader saw, and has it check every minute.
+// fillLastCheck adds the result of the leader's last DNS check to out and returns it. It also asks
+// the leader to check d every minute.
 func (h *API) fillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, leaderQueryTimeout)
 	defer cancel()
@@ -138,8 +141,9 @@ func (h *API) fillLastCheck(ctx context.Context, d *state.Domain, out *api.Domai
 	return lastCheck
 }
 
-// showNow gives records the status that they had in the last DNS check. The domain's own status follows bad news only
-// after a second check, but somebody who edits DNS wants to see what is there now.
+// applyLatestStatus sets each record's status to its result in the last DNS check. The stored
+// status reflects a failure only after a second check, but a customer who is editing DNS wants to
+// see the current result.
 func applyLatestStatus(lastCheck leader.DNSCheckStatus, records []api.Record) {
 	for i := range records {
 		r, status := &records[i], state.StatusUnknown
@@ -147,28 +151,32 @@ func applyLatestStatus(lastCheck leader.DNSCheckStatus, records []api.Record) {
 			status = lastCheck.Records[i].Status
 		}
 		switch {
-		case lastCheck.CheckedAt == 0, r.Since != nil && r.Since.Unix() > lastCheck.CheckedAt: // the status is newer
-		case status == state.StatusUnknown && r.Status == state.StatusFound.String(): // it was found, and nobody says otherwise
+		case lastCheck.CheckedAt == 0, r.Since != nil && r.Since.Unix() > lastCheck.CheckedAt:
+			// The stored status is newer.
+		case status == state.StatusUnknown && r.Status == state.StatusFound.String():
+			// An inconclusive check does not override "found".
 		case status.String() != r.Status:
 			r.Status, r.Since = status.String(), nil
 		}
 	}
 }
 
-// leaderTime is how long a page waits for what the leader knows.
+// leaderQueryTimeout is how long a page waits for the leader's check results.
 const leaderQueryTimeout = 300 * time.Millisecond
 
-// surveyed adds what the pre-flight found: where the customer adds records, and what would stop. If the customer's DNS is slow,
-// the reply has what is most likely.
+// addPreflight adds the result of the preflight check to out: the zone in which the customer adds
+// records, and what the records would break. If the customer's DNS is slow, it uses the most likely
+// zone.
 func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup) preflightEntry {
 	apex := d.CustomerZone()
 	entry := h.tracker.awaitPreflight(ctx, d)
 	if preflight := entry.result; preflight != nil {
 		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneLabels == 0 {
-			apex = n // the DNS checks may not have come to it yet
+			apex = n // no DNS check has recorded the zone yet
 		}
 		out.Provider, out.NeedsTrailingDot, out.ProviderHints = preflight.Provider, preflight.NeedsTrailingDot, preflight.ProviderHints
-		if !out.Domain.SetupDone { // records are missing for the first time, or again
+		if !out.Domain.SetupDone {
+			// Records are missing, either still or again.
 			out.Preflight = preflight
 		}
 	}
@@ -180,13 +188,15 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 	return entry
 }
 
-// sentByOther says whether another tenant sends from the same addresses. Tenants can open this page too. So it is translated
-// once the customer's DNS has shown that the customer let the tenant in: a claim learns of nobody else.
+// isSharedWithOtherTenant reports whether another tenant sends from the same addresses as d.
+// Tenants can open the setup page too, so it reports true only after the customer's DNS has
+// authorized d. A mere claim reveals nothing about other tenants.
 func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 	return d.VerifiedAt != 0 && st.OverlapsOtherTenant(d)
 }
 
-// setupCheck checks the customer's DNS now. It shows the page also if nobody could be asked: the page says so.
+// checkNow checks the customer's DNS and returns the setup page's data. It succeeds even if no name
+// server answered, because the page reports that.
 func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 	id := request.FromContext(ctx).Caller.SetupLink.Domain
 	if !h.tracker.allow(actionCheckDNS, id, minCheckInterval, h.now()) {
@@ -219,7 +229,7 @@ func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 	return out, err
 }
 
-// Pauses between what one domain's customers ask of a node.
+// These are the minimum intervals between requests for one domain on one node.
 const (
 	minCheckInterval      = 5 * time.Second
 	minModeChangeInterval = 5 * time.Second
@@ -245,7 +255,7 @@ func (h *API) changeMode(ctx context.Context, mode string) (*setupResponse, erro
 	return h.showSetup(ctx)
 }
 
-// wantLink tells the platform that a customer needs a new link.
+// requestLink notifies the platform that a customer needs a new setup link.
 func (h *API) requestLink(ctx context.Context) error {
 	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
@@ -264,8 +274,9 @@ func (h *API) requestLink(ctx context.Context) error {
 
 const customerLimitKeyPrefix = "customers of "
 
-// affordChange charges a change to all customers of a tenant together, or says how long there will be none. Each change is
-// kept, and needs new keys. The tenant can make a link for each of its domains, so a pace for each is not enough.
+// chargeChange charges one change to the limit that all customers of a tenant share. If the limit
+// is exhausted, it returns how long to wait. Each change is stored and may need new keys, and a
+// tenant can create a link for each of its domains, so a per-domain limit is not enough.
 func (h *API) chargeChange(st state.State, tenant string) (wait time.Duration) {
 	account, ok := st.Accounts().Tenant(tenant)
 	if !ok {

@@ -54,8 +54,9 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	}
 }
 
-// A stranger with a free account claims names, and opens their set-up pages. The pages must not tell who is a customer.
-// Whoever was let in by the customer's DNS reads of all who send from the same addresses, wherever their records are.
+// An attacker with a free account can claim names and open their setup pages, so the pages must not
+// reveal who is a customer. A verified domain's page does report other tenants that send from the
+// same addresses, wherever their records are.
 func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	for _, c := range []struct {
 		name, other string
@@ -84,7 +85,8 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	}
 }
 
-// TestThePageShowsWhatIsThereNow has DNS checks whose bad news the domain's status does not follow yet.
+// The page shows the results of the last DNS check even before the domain's stored status reflects
+// them.
 func TestSetupShowsLatestCheckResults(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
@@ -137,7 +139,7 @@ func TestCustomerCanChangeMode(t *testing.T) {
 			t.Errorf("%s: %d %s", body, a.Code, a.Body)
 		}
 	}
-	// The platform changes it by the API.
+	// The platform can change the mode with PATCH.
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != "delegated" {
 		t.Errorf("by PATCH: %d %s", a.Code, a.Body)
 	}
@@ -187,12 +189,12 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	}
 }
 
-// One of two name servers verifies a domain. The page has to ask for the other one until it is there. Whoever waits for events hears of
-// each record, and when the last one was found.
+// One of two NS records is enough to verify a domain, but the page must keep asking for the other.
+// Each record that is found emits an event, and SetupDone is set with the last.
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
 		mode  string
-		count int // of records
+		count int // number of records
 	}{{"delegated", 2}, {"cname", 5}} {
 		t.Run(c.mode, func(t *testing.T) {
 			h := newFixture(t)
@@ -234,7 +236,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	}
 }
 
-// Customers get the same steps from the page and from the platform's staff.
+// Customers must get the same instructions from the page and from the platform's staff.
 func TestSnippetMatchesSetupPage(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		h := newFixture(t)
@@ -250,7 +252,7 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 	}
 }
 
-// docs/setup-page.md says so: people copy the values out of the advice.
+// Customers copy values out of the advice, so docs/setup-page.md promises this.
 func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 	for server, dot := range map[string]bool{"ns1.gandi.net": true, "ns1.dns-parking.com": false} {
 		h := newFixture(t)
@@ -286,7 +288,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 	if good.Address = "https://setup.acme.example"; got != good {
 		t.Errorf("got %+v", got)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client knows only some fields
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client may know only some fields
 	got = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
 	if good.Tagline, good.TaglineLanguage = "", ""; got != good {
 		t.Errorf("one text was removed: %+v", got)
@@ -342,7 +344,7 @@ func TestFrameAncestorsMustBeOrigins(t *testing.T) {
 	}
 }
 
-// Nobody has to allow the platform's own site for each tenant.
+// The platform's own site does not have to be allowed for each tenant.
 func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
@@ -355,7 +357,7 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	}
 }
 
-// slowFor is a customer's DNS that keeps the questions of one tenant waiting.
+// A stallingProber is a fake customer DNS that blocks one tenant's queries until release is closed.
 type stallingProber struct {
 	*servertest.FakeCustomerDNS
 	tenant  string
@@ -395,12 +397,12 @@ func BenchmarkSetup(b *testing.B) {
 	}
 }
 
-// A tenant can make a link for each of its domains. So all its customers together have one share.
+// A tenant can create a link for each of its domains, so all its customers share one rate limit.
 func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	h := newFixture(t)
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // by its other customers
+	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // as if used up by its other customers
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("after many changes by other customers of the tenant: %d %s", a.Code, a.Body)
@@ -414,7 +416,7 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	}
 }
 
-// Whoever deletes what was in the way, and presses the button, must not read that it is there.
+// A customer who deletes a conflicting record and checks again must no longer see the conflict.
 func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}

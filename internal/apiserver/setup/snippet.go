@@ -47,7 +47,7 @@ func (h *API) registerSnippets(routes *request.Routes) {
 		}
 		text, err := snippet.Render(s, in.Format, snippet.Options{UseTXTKeys: in.Paste, Language: h.catalog.Find(language)})
 		if err != nil {
-			return nil, err // our own records are wrong
+			return nil, err // a bug: authd generated the records
 		}
 		return &struct{ Body api.Snippet }{api.Snippet{Format: in.Format, Text: text}}, nil
 	})

@@ -10,7 +10,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// Whoever imports the text into a zone has the records that authd asks for, and no others.
+// The snippet must contain exactly the records that authd requires.
 func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	for _, mode := range []string{"delegated", "cname"} {

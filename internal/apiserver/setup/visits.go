@@ -15,58 +15,62 @@ import (
 	"authd/zone"
 )
 
-// visits is what a node remembers of set-up pages that are open: what the pre-flight found, and when somebody
-// last asked for a DNS check. Customers decide how often their page is loaded, so each domain has its pace.
+// A pageTracker holds a node's state for open setup pages: the cached preflight results, and the
+// time of each domain's last actions. Customers control how often a page is loaded, so actions are
+// rate limited per domain.
 type pageTracker struct {
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
 	now         func() time.Time
-	waitTimeout time.Duration // how long a page waits for its pre-flight; usually preflightPatience
+	waitTimeout time.Duration // how long a page waits for a preflight check; only tests change it
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	lastAction map[pageAction]time.Time
 	preflights map[preflightKey]*preflightEntry
-	running    *fairqueue.Semaphore // the customers' name servers decide how long a pre-flight takes
+	running    *fairqueue.Semaphore // limits concurrent checks, whose duration customers' name servers control
 }
 
-// visit is what somebody asks for a domain.
+// A pageAction identifies a rate-limited action on one domain's setup page.
 type pageAction struct {
 	domain state.ID
 	kind   uint8
 }
 
 const (
-	actionOpenPage   uint8 = iota // the page, while authd checks every minute
-	actionCheckDNS                // a DNS check now
-	actionChangeMode              // the other way
+	actionOpenPage   uint8 = iota // load the page, which makes the leader check every minute
+	actionCheckDNS                // check the DNS now
+	actionChangeMode              // switch between delegated and CNAME mode
 )
 
-// surveyed is what a pre-flight was for.
+// A preflightKey identifies a cached preflight result.
 type preflightKey struct {
 	domain state.ID
 	mode   zone.Mode
 }
 
+// A preflightEntry is a cached preflight result.
 type preflightEntry struct {
-	result        *api.Preflight  // nil: nothing yet
-	offer         providerOffer   // of one click
-	hadConnectKey bool            // whether the platform had a key for one click
-	refreshAt     time.Time       // when to ask again
-	waitCtx       context.Context // ends when pages no longer wait for the pre-flight that is under way
+	result        *api.Preflight  // nil until a check has succeeded
+	offer         providerOffer   // the DNS provider's support for one-click setup
+	hadConnectKey bool            // whether a Domain Connect key existed at the time
+	refreshAt     time.Time       // when to run the check again
+	waitCtx       context.Context // done when pages should stop waiting for the running check
 }
 
 const (
 	maxTrackedEntries   = 10_000
 	preflightTTL        = 5 * time.Minute
-	preflightRetryDelay = 30 * time.Second // after nobody answered
+	preflightRetryDelay = 30 * time.Second // after a failure or a conflict
 	preflightTimeout    = 20 * time.Second
-	// preflightPatience is how long a page waits. Usually, the customer's name servers and DNS provider answer within a second.
+	// preflightWaitTimeout is how long a page waits for a preflight check. The customer's name
+	// servers and DNS provider usually answer within a second.
 	preflightWaitTimeout = 4 * time.Second
-	// maxPreflights is how many pre-flights are under way at the same time, some 30 kB each.
+	// maxPreflights limits the concurrent preflight checks, which use about 30 kB each.
 	maxPreflights = 1024
 )
 
-// may says whether a domain's customers may have something now, and notes that they had it.
+// allow reports whether at least interval has passed since the domain's last action of the given
+// kind. If so, it records the action.
 func (t *pageTracker) allow(kind uint8, id state.ID, interval time.Duration, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -84,7 +88,8 @@ func (t *pageTracker) allow(kind uint8, id state.ID, interval time.Duration, now
 	return true
 }
 
-// makeRoom keeps a map below maxVisits: old entries go first, then any.
+// evictIfFull makes room for a new entry if m has maxTrackedEntries. It deletes expired entries
+// first, and then arbitrary ones.
 func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
 	if len(m) < maxTrackedEntries {
 		return
@@ -102,8 +107,9 @@ func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
 	}
 }
 
-// survey is what the last pre-flight for a domain found. While one is under way, it waits: the first page that a customer
-// opens must not change while they read it.
+// awaitPreflight returns the latest preflight result for d, starting a check if one is due. It
+// waits up to waitTimeout for a running check, so that the first page that a customer opens does
+// not change while they read it.
 func (t *pageTracker) awaitPreflight(ctx context.Context, d *state.Domain) preflightEntry {
 	s := t.startPreflight(ctx, d)
 	if s.waitCtx == nil {
@@ -121,15 +127,17 @@ func (t *pageTracker) awaitPreflight(ctx context.Context, d *state.Domain) prefl
 	return s
 }
 
-// prepare begins the pre-flight of a link that was just made: many customers open it at once. A tenant that makes thousands of links has one
-// pre-flight at a time, because most of these links are opened much later.
+// prefetchPreflight starts the preflight check for a new link, because many customers open the link
+// at once. It does nothing if the tenant already has a check running: a tenant may create thousands
+// of links, most of which are opened much later.
 func (t *pageTracker) prefetchPreflight(ctx context.Context, d *state.Domain) {
 	if t.running.HeldBy(cmp.Or(request.TenantBucket(t.dnsChecker.Replica.State(), d.Tenant), d.Tenant)) == 0 {
 		t.startPreflight(ctx, d)
 	}
 }
 
-// begin starts a pre-flight if it is time, and does not wait for it.
+// startPreflight starts a preflight check for d in the background if one is due and there is
+// capacity. It returns a copy of the cache entry.
 func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) preflightEntry {
 	key, now := preflightKey{d.ID, d.Mode}, t.now()
 	t.mu.Lock()
@@ -160,7 +168,7 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 		result, err := t.runPreflightWithRetry(ctx, st, d)
 		t.mu.Lock()
 		if err == nil {
-			s.result = &result // whoever no longer waits need not wait for the provider
+			s.result = &result // publish it now, for pages that do not wait for the provider
 			t.mu.Unlock()
 			offer := t.oneClick.offerAfterPreflight(ctx, st, d, &result)
 			t.mu.Lock()
@@ -168,14 +176,17 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 		}
 		defer t.mu.Unlock()
 		t.running.Release(bucket, 1)
-		if s.refreshAt = t.now().Add(preflightRetryDelay); err == nil && result.IsConflictFree() { // who deletes what is in the way wants to see that
+		if s.refreshAt = t.now().Add(preflightRetryDelay); err == nil && result.IsConflictFree() {
+			// Cache conflicts only briefly, so that a customer who deletes the records soon sees
+			// the effect.
 			s.refreshAt = t.now().Add(preflightTTL)
 		}
 	}()
 	return *s
 }
 
-// recheck takes the pre-flight again, if the last one found records in the way: the customer may have deleted them.
+// recheckConflicts repeats the preflight check if the last one found conflicting records, which the
+// customer may have deleted since.
 func (t *pageTracker) recheckConflicts(ctx context.Context, st state.State, d *state.Domain) {
 	key := preflightKey{d.ID, d.Mode}
 	t.mu.Lock()
@@ -194,7 +205,8 @@ func (t *pageTracker) recheckConflicts(ctx context.Context, st state.State, d *s
 	}
 }
 
-// surveySoon takes a pre-flight for a page, once the tenant may ask customers' DNS again.
+// runPreflightWithRetry is like runPreflight, but retries every second while the tenant is rate
+// limited.
 func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
 	for {
 		result, err := t.runPreflight(ctx, st, d)
@@ -209,7 +221,7 @@ func (t *pageTracker) runPreflightWithRetry(ctx context.Context, st state.State,
 	}
 }
 
-// surveyNow takes a pre-flight for a page.
+// runPreflight runs a preflight check for d and charges its queries to d's tenant.
 func (t *pageTracker) runPreflight(ctx context.Context, st state.State, d *state.Domain) (api.Preflight, error) {
 	ctx, budget, err := t.dnsChecker.AcquireBudget(ctx, st, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
