@@ -21,11 +21,11 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 		h.Tokens["link"] = string(link.Secret)
 		shown := servertest.Decode[api.Setup](h, h.As("link", "GET", "/v1/setup", "")).Appearance
 		if got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); got != shown {
-			t.Errorf("the tenant looks like %+v, and its customers see %+v", got, shown)
+			t.Errorf("tenant's appearance = %+v, want %+v as on the setup page", got, shown)
 		}
 		h.advanceClocks(domains.DefaultSetupLinkTTL)
 		if got := servertest.Decode[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); got != shown {
-			t.Errorf("the page of the expired link looks like %+v", got)
+			t.Errorf("appearance for an expired link = %+v, want %+v", got, shown)
 		}
 		return shown
 	}
@@ -34,7 +34,7 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 		"name": `{"help":"help@acme.example"}`, "address": `{"name":"Acme","address":"https://setup.acme.example"}`, "home": `{"name":"Acme","home":"javascript:x"}`,
 	} {
 		if a := h.Do("PATCH", "/v1/appearance?tenant=acme", change); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
-			t.Errorf("%s: %d %s", change, a.Code, a.Body)
+			t.Errorf("PATCH %s = %d %s, want 422 for field %s", change, a.Code, a.Body, field)
 		}
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
@@ -44,13 +44,13 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	}
 	steps := servertest.Decode[api.Snippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
 	if !strings.Contains(steps.Text, "Acme") || strings.Contains(strings.ToLower(steps.Text), "help@platform") {
-		t.Errorf("the steps are not the tenant's:\n%s", steps.Text)
+		t.Errorf("snippet =\n%s\nwant the tenant's name and not the platform's help address", steps.Text)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":""}`)
 	if shown := customerView(); shown != platformDefault {
-		t.Errorf("without a look of the tenant's own, customers see %+v", shown)
+		t.Errorf("appearance after removing the tenant's = %+v, want %+v", shown, platformDefault)
 	}
 	if a := h.Do("PATCH", "/v1/appearance?tenant=nobody", `{"name":"x"}`); a.Code != http.StatusNotFound {
-		t.Errorf("a tenant that is not there: %d", a.Code)
+		t.Errorf("PATCH for an unknown tenant = %d, want 404", a.Code)
 	}
 }

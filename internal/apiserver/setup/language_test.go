@@ -39,7 +39,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 			r.Header.Set("Content-Type", "application/json")
 			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain
 			if record := d.Records[0]; !strings.HasPrefix(record.Advice, want[0]) || record.AdviceData.Code != advice.Code || record.Remedy == "" || record.Remedy == record.Advice || !strings.HasSuffix(record.Advice, record.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
-				t.Errorf("%s in %q: %+v, notes %q", r.Method, language, record, d.Notes)
+				t.Errorf("%s with language %q: record = %+v, notes = %q, want advice and a note beginning with %q", r.Method, language, record, d.Notes, want)
 			}
 		}
 	}
@@ -51,10 +51,10 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
-		t.Errorf("the link is %s", l.URL)
+		t.Errorf("link URL = %s, want it to end with ?language=pt-BR", l.URL)
 	}
 	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("link with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}
 }
 
@@ -64,7 +64,7 @@ func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("tenant with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}
 	for _, step := range [][3]string{
 		{`{"language":"pt-br"}`, `{}`, "?language=pt-BR"},
@@ -75,7 +75,7 @@ func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
 		l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", step[1]))
 		if !strings.HasSuffix(l.URL, string(l.Secret)+step[2]) {
-			t.Errorf("after %s, a link with %s is %s", step[0], step[1], l.URL)
+			t.Errorf("after tenant patch %s, link with %s = %s, want query %q", step[0], step[1], l.URL, step[2])
 		}
 	}
 }

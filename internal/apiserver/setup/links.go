@@ -113,7 +113,7 @@ func openLink(key [32]byte, st state.State, text string, now time.Time) (request
 func (h *linkHandler) authenticate(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
-		h.Logger.Error("nobody can use a set-up link", "error", err)
+		h.Logger.Error("cannot derive the key for setup links", "error", err)
 		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").WithHeader("Retry-After", "1")
 	}
 	l, d, p := openLink(key, st, text, h.now())

@@ -22,24 +22,24 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.customer.example", "delegated")
 	first, second := h.AddSetupLink(d.ID), h.AddSetupLink(d.ID)
 	if len(first) > 64 || strings.Trim(first, "abcdefghijklmnopqrstuvwxyz234567") != "" {
-		t.Errorf("%s does not survive copying", first)
+		t.Errorf("secret = %s, want at most 64 characters from a-z and 2-7", first)
 	}
 	for _, secret := range []string{first, second} {
 		a := h.RequestSetup(secret)
 		s := servertest.Decode[api.Setup](h, a)
 		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.Account != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.HasOtherAccount {
-			t.Errorf("%d %s", a.Code, a.Body)
+			t.Errorf("GET /v1/setup = %d %s, want 200 for acme's domain %s", a.Code, a.Body, d.ID)
 		}
 	}
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	if a := h.RequestSetup(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeSetupLinkExpired {
-		t.Errorf("an expired link: %d %s", a.Code, a.Body)
+		t.Errorf("expired link = %d %s, want 401 %s", a.Code, a.Body, api.CodeSetupLinkExpired)
 	}
 	if a := h.RequestSetup(h.AddSetupLink(other.ID)); a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Domain.ID != other.ID {
-		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
+		t.Errorf("another tenant's link = %d %s, want 200 for domain %s", a.Code, a.Body, other.ID)
 	}
 	if strings.Contains(h.LogBuffer.String(), first) {
-		t.Error("the log has the secret")
+		t.Error("the log contains the link's secret")
 	}
 }
 
@@ -51,10 +51,10 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 		h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
 	}
 	if a := h.RequestSetup(secret); a.Code != http.StatusOK {
-		t.Errorf("a set-up link: %d %s", a.Code, a.Body)
+		t.Errorf("request with a setup link = %d %s, want 200", a.Code, a.Body)
 	}
 	if a := h.Do("GET", "/v1/cluster", ""); a.Code != http.StatusUnauthorized {
-		t.Errorf("a revoked token: %d %s", a.Code, a.Body)
+		t.Errorf("request with a revoked token = %d %s, want 401", a.Code, a.Body)
 	}
 }
 
@@ -81,12 +81,12 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 		h.SetTime(h.Now.Add(step.after))
 		h.ClusterTime = h.Now.Unix()
 		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || countRequests() != step.want {
-			t.Errorf("%d %s, and %d events, want %d", a.Code, a.Body, countRequests(), step.want)
+			t.Errorf("link request = %d %s with %d events, want 204 with %d", a.Code, a.Body, countRequests(), step.want)
 		}
 	}
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
 		if a := h.As("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
-			t.Errorf("%s %s with an expired link: %d %s", call[0], call[1], a.Code, a.Body)
+			t.Errorf("%s %s with an expired link = %d %s, want %s", call[0], call[1], a.Code, a.Body, api.CodeSetupLinkExpired)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
 		}
 		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestLink != step.canRequest {
-			t.Errorf("with the webhook %s: %d %s", step.webhook, a.Code, a.Body)
+			t.Errorf("expired link with webhook %s = %d %s, want CanRequestLink = %t", step.webhook, a.Code, a.Body, step.canRequest)
 		}
 	}
 }
@@ -124,45 +124,45 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected := func(name, secret string) {
 		t.Helper()
 		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
-			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: GET /v1/setup = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
 		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != wantBody {
-			t.Errorf("%s asks for a new link: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s: POST /v1/setup/link = %d %s, want 401 %s", name, a.Code, a.Body, wantBody)
 		}
 	}
 	good := h.AddSetupLink(d.ID)
 	for i := range len(good) {
 		changed := []byte(good)
 		changed[i] = "ab"[min(1, strings.IndexByte("a", good[i])+1)]
-		checkRejected(fmt.Sprint("character ", i, " is another"), string(changed))
+		checkRejected(fmt.Sprint("character ", i, " changed"), string(changed))
 	}
-	checkRejected("cut short", good[1:])
-	checkRejected("longer", good+"a")
-	checkRejected("a line end", good[:setup.LinkSecretLength-1]+"\n")
-	checkRejected("capitals", strings.ToUpper(good))
-	checkRejected("of no domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
-	checkRejected("the ID alone", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
+	checkRejected("truncated", good[1:])
+	checkRejected("too long", good+"a")
+	checkRejected("trailing newline", good[:setup.LinkSecretLength-1]+"\n")
+	checkRejected("upper case", strings.ToUpper(good))
+	checkRejected("unknown domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
+	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
 	checkRejected("revoked", good)
 	good = h.AddSetupLink(d.ID) // within the same second as the revocation
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
-		t.Errorf("a link after the others were revoked: %d %s", a.Code, a.Body)
+		t.Errorf("link created after a revocation = %d %s, want 200", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	checkRejected("of a domain that moved", good)
+	checkRejected("transferred domain", good)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
-	checkRejected("of a domain that moved, and came back", good)
+	checkRejected("domain transferred and back", good)
 	good = h.AddSetupLink(d.ID)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
-	checkRejected("of a domain that is leaving", good)
+	checkRejected("domain scheduled for deletion", good)
 	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
-		t.Errorf("a link to a domain that is leaving: %d %s", a.Code, a.Body)
+		t.Errorf("new link for a domain scheduled for deletion = %d %s, want 409", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
-	checkRejected("of a domain that is gone", good)
+	checkRejected("deleted domain", good)
 	if !strings.Contains(h.LogBuffer.String(), "no such set-up link") {
-		t.Errorf("the log does not tell of bad links: %s", h.LogBuffer)
+		t.Errorf("log does not mention the invalid links: %s", h.LogBuffer)
 	}
 }
 
@@ -176,15 +176,15 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
 		h.Tokens["link"] = good
 		if a := h.As("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
-			t.Errorf("%s %s: %d %s", call[0], call[1], a.Code, a.Body)
+			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}
 	}
 	if a := h.RequestSetup(other); a.Code != http.StatusOK {
-		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
+		t.Errorf("another tenant's link = %d %s, want 200", a.Code, a.Body)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	if a := h.RequestSetup(good); a.Code != http.StatusOK {
-		t.Errorf("after the tenant was resumed: %d %s", a.Code, a.Body)
+		t.Errorf("link after the suspension ended = %d %s, want 200", a.Code, a.Body)
 	}
 }
 
@@ -193,13 +193,13 @@ func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
 		if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
-			t.Errorf("%s: %d %s", at, a.Code, a.Body)
+			t.Errorf("link expiring at %s = %d %s, want 422 for field expires_at", at, a.Code, a.Body)
 		}
 	}
 	good := h.AddSetupLink(d.ID)
 	h.DerivedKeyErr = errors.New("no root secret")
 	if a := h.RequestSetup(good); a.Code != http.StatusServiceUnavailable {
-		t.Errorf("without the key: %d %s", a.Code, a.Body)
+		t.Errorf("link without the signing key = %d %s, want 503", a.Code, a.Body)
 	}
 }
 
@@ -214,7 +214,7 @@ func FuzzReadLink(f *testing.F) {
 			return
 		}
 		if setup.LinkEncoding.EncodeToString(raw) != text || l.ExpiresAt < 0 {
-			t.Errorf("%q is read as %v", text, l)
+			t.Errorf("ParseLink(%q) = %v, want a canonical encoding and a nonnegative expiry", text, l)
 		}
 	})
 }
@@ -235,7 +235,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 			h.SetTime(trueTime.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {
 				if a := h.RequestSetup(secret); a.Code != want {
-					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, skew, after, a.Code, a.Body)
+					t.Errorf("link %d created with clock skew %s, after %s = %d %s, want %d", i, skew, after, a.Code, a.Body, want)
 				}
 			}
 		}

@@ -189,7 +189,7 @@ func (h *oneClickHandler) queryProvider(ctx context.Context, a domainconnect.App
 // owner of a zone chooses which server the node contacts, and err may reveal the node's network, so
 // only the operator sees it.
 func (h *oneClickHandler) unreachableOffer(s domainconnect.Settings, a domainconnect.ApplyRequest, err error) providerOffer {
-	h.Logger.Info("a customer's DNS provider was not asked for one click", "zone", a.Domain, "error", err)
+	h.Logger.Info("Domain Connect request to a customer's DNS provider failed", "zone", a.Domain, "error", err)
 	return providerOffer{settings: s, detail: "the DNS provider gave no usable Domain Connect answer"}
 }
 
@@ -201,7 +201,7 @@ func (h *oneClickHandler) offerAfterPreflight(ctx context.Context, st state.Stat
 	}
 	k, err := h.loadConnectKey()
 	if err != nil {
-		h.Logger.Error("no customer gets a link to the DNS provider", "error", err)
+		h.Logger.Error("cannot read the Domain Connect key; one-click setup is unavailable", "error", err)
 		return providerOffer{}
 	}
 	a, err := h.newApplication(st, d, k, preflight.Zone)
@@ -239,7 +239,7 @@ func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone str
 	}
 	signed, err := k.signedURL(offer.settings, a, returnURL)
 	if err != nil {
-		h.Logger.Error("a set-up page has no link to the DNS provider", "error", err)
+		h.Logger.Error("cannot sign the one-click URL for a setup page", "error", err)
 	}
 	return signed
 }
@@ -248,7 +248,7 @@ func (h *oneClickHandler) pageURL(ctx context.Context, d *state.Domain, zone str
 func (k connectKey) signedURL(s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string) (string, error) {
 	pair, err := keys.PairFromCompact(k.Public, k.Private)
 	if err != nil {
-		return "", fmt.Errorf("reading the key of Domain Connect: %w", err)
+		return "", fmt.Errorf("parse Domain Connect key: %w", err)
 	}
 	return domainconnect.Key{Host: connectKeyLabel(k.Number), Private: pair.Signer()}.SignedURL(s, a, returnURL)
 }

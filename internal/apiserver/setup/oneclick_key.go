@@ -82,7 +82,7 @@ func (h *oneClickHandler) loadConnectKey() (connectKey, error) {
 	}
 	defer clear(plaintext)
 	if err := json.Unmarshal(plaintext, &k); err != nil {
-		return k, fmt.Errorf("reading the key of Domain Connect: %w", err)
+		return k, fmt.Errorf("decode Domain Connect key: %w", err)
 	}
 	return k, nil
 }
@@ -132,7 +132,7 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 	}
 	pair, err := keys.Generate(rand.Reader, keys.RSA2048)
 	if err != nil {
-		return fmt.Errorf("making a key for Domain Connect: %w", err)
+		return fmt.Errorf("generate Domain Connect key: %w", err)
 	}
 	k.Public, k.Private = pair.Payload(), pair.CompactPrivateKey()
 	texts, err := domainconnect.PublicKeyRecords(pair.Signer().Public())

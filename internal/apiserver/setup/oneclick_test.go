@@ -79,7 +79,7 @@ func TestOneClickAddsRecords(t *testing.T) {
 		}
 		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 		if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
-			t.Errorf("%s: %+v", mode, o)
+			t.Errorf("%s: one-click = %+v, want no URL because the template is unknown", mode, o)
 		}
 		p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
 		before := h.GetOneClick(d)
@@ -98,7 +98,7 @@ func TestOneClickAddsRecords(t *testing.T) {
 				want = append(want, fmt.Sprint(r.Name, r.Type, r.Value))
 			}
 			if !slices.Equal(got, want) || len(want) < 2 {
-				t.Errorf("%s: %s added %q, not %q", mode, link, got, want)
+				t.Errorf("%s: %s added records %q, want %q", mode, link, got, want)
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func TestOneClickNotOfferedOnConflict(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
 	if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
-		t.Errorf("%+v", o)
+		t.Errorf("one-click = %+v, want no URL because records would be deleted", o)
 	}
 }
 
@@ -138,7 +138,7 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 		"javascript:alert(1)":                   http.StatusUnprocessableEntity,
 	} {
 		if a := h.Do("GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return" {
-			t.Errorf("%q: %d %s", address, a.Code, a.Body)
+			t.Errorf("one-click with return URL %q = %d %s, want %d", address, a.Code, a.Body, want)
 		}
 	}
 }
@@ -161,11 +161,11 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 		}
 		o := h.GetOneClick(d)
 		if details[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, host) {
-			t.Errorf("%s: %+v", host, o)
+			t.Errorf("provider at %s: one-click = %+v, want no URL and no mention of the address", host, o)
 		}
 	}
 	if len(details) != 1 || !strings.Contains(h.LogBuffer.String(), "127.0.0.1:1") {
-		t.Errorf("it says %v, and the operator reads %s", details, h.LogBuffer)
+		t.Errorf("details = %v, want a single generic one, with the address in the log: %s", details, h.LogBuffer)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	for i := range 4 {
 		got := servertest.Decode[api.DomainConnect](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
 		if got.Provider != "acme.example" || got.Key != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
-			t.Errorf("%+v", got)
+			t.Errorf("settings = %+v, want provider acme.example with key _dck%d", got, i+1)
 		}
 		var names []string
 		for _, r := range h.servedRecords("p-dns.test") {
@@ -183,7 +183,7 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 			}
 		}
 		if want := []string{fmt.Sprintf("_dck%d.p-dns.test", i), got.Key}; !slices.Equal(names, want[min(1, max(0, 1-i)):]) {
-			t.Errorf("DNS has the keys %q, not %q", names, want)
+			t.Errorf("published keys = %q, want those of %q that were created", names, want)
 		}
 	}
 	for _, bad := range []string{`{}`, `{"provider":""}`, `{"provider":"acme"}`, `{"provider":"a b.example"}`, `{"provider":"` + strings.Repeat("a", 60) + `.example"}`} {
@@ -191,7 +191,7 @@ func TestConnectKeyRotationKeepsPreviousKey(t *testing.T) {
 	}
 	for _, scope := range []string{"read", "tenant:acme", "signer"} {
 		if a := h.As(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
-			t.Errorf("%s: %d", scope, a.Code)
+			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", scope, a.Code)
 		}
 	}
 }
@@ -206,7 +206,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
 	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", "delegated").ID+"/template", ""))
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
-		t.Errorf("%+v", p.template)
+		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
 	}
 	// The tenant is over its query limit, so the preflight check has to wait. It must start as soon
 	// as the limit allows, and not after the retry delay.
@@ -229,7 +229,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if u, err := url.Parse(oneClickURL()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
-		t.Errorf("the first page: %s %v", u, err)
+		t.Errorf("one-click URL = %s, %v, want a redirect back to the page in German", u, err)
 	}
 	id, _ := state.ParseID(d.ID)
 	for _, c := range []struct {
@@ -237,15 +237,15 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 		status  state.RecordStatus
 		offered bool
 	}{
-		{"the records are there", state.StatusFound, false},
-		{"they were deleted", state.StatusMissing, true},
-		{"they are there again", state.StatusFound, false},
-		{"somebody changed them", state.StatusWrong, true},
+		{"records found", state.StatusFound, false},
+		{"records deleted", state.StatusMissing, true},
+		{"records found again", state.StatusFound, false},
+		{"records changed", state.StatusWrong, true},
 	} {
 		command := state.RecordDNSCheck{ID: id, ScopeLabels: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
 		h.MustApply(command)
 		if offered := oneClickURL() != ""; offered != c.offered {
-			t.Errorf("%s: one click is offered: %t", c.name, offered)
+			t.Errorf("%s: one-click offered = %t, want %t", c.name, offered, c.offered)
 		}
 	}
 }
@@ -262,7 +262,7 @@ func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	} {
 		before := h.State().Index()
 		if a := h.Do(r[0], r[1], r[2]); a.Code/100 != 4 || h.State().Index() != before {
-			t.Errorf("%s %s: %d %s; the log went from %d to %d", r[0], r[1], a.Code, a.Body, before, h.State().Index())
+			t.Errorf("%s %s = %d %s with applied index %d, want 4xx and index %d", r[0], r[1], a.Code, a.Body, h.State().Index(), before)
 		}
 	}
 }

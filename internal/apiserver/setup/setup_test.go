@@ -33,24 +33,24 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
 	s := h.GetSetup()
 	if s.Preflight == nil || s.Preflight.Zone != "customer.example" {
-		t.Errorf("the pre-flight on the first page: %+v", s.Preflight)
+		t.Errorf("preflight on the first page = %+v, want zone customer.example", s.Preflight)
 	}
 	if s.Account != "Acme" || s.SendsAs != "customer.example" || s.Zone != "customer.example" ||
 		!slices.Equal(s.Modes, []string{"delegated", "cname"}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
-		t.Errorf("%+v", s)
+		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no labels or pool", s)
 	}
 	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
-		t.Error("nobody checks the customer's DNS")
+		t.Error("opening the page did not request a DNS check")
 	}
 	numRequested := len(h.RequestedChecks)
 	for range 5 {
 		s = h.GetSetup()
 	}
 	if len(h.RequestedChecks) != numRequested {
-		t.Error("each request asks the leader for a DNS check")
+		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedChecks), numRequested)
 	}
 	if s.Provider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
-		t.Errorf("the provider: %q, %+v", s.Provider, s.ProviderHints)
+		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.Provider, s.ProviderHints)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 			h.AddDomain("globex", c.other, "cname")
 			h.ObserveAllRecords(c.other, "globex")
 			if s := h.GetSetup(); s.HasOtherAccount || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
-				t.Errorf("before: %+v\nafter another tenant's domain was verified: %+v", before, s)
+				t.Errorf("claim's page after another tenant's domain was verified:\n%+v\nwant it to reveal nothing, as before:\n%+v", s, before)
 			}
 			h.ObserveAllRecords(c.name, "acme")
 			if s := h.GetSetup(); s.HasOtherAccount != c.overlaps {
-				t.Errorf("both are verified, and the page says of another account: %t", s.HasOtherAccount)
+				t.Errorf("HasOtherAccount with both verified = %t, want %t", s.HasOtherAccount, c.overlaps)
 			}
 		})
 	}
@@ -103,17 +103,17 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 		check leader.DNSCheckStatus
 		want  [2]string
 	}{
-		"one right, one wrong":    {check, [2]string{"found", "wrong"}},
-		"nobody answers":          {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]string{"unknown", "unknown"}},
-		"another kind of records": {other, [2]string{"unknown", "unknown"}},
+		"one right, one wrong":   {check, [2]string{"found", "wrong"}},
+		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]string{"unknown", "unknown"}},
+		"check of other records": {other, [2]string{"unknown", "unknown"}},
 	} {
 		h.Mutex.Lock()
 		h.LastCheck = c.check
 		h.Mutex.Unlock()
 		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == "value") != (r[1].Status == "wrong") {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: records = %+v, want statuses %q, with a fix only for a wrong one", name, r, c.want)
 		} else if unreachable := c.check.UnreachableServers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
-			t.Errorf("%s: the customer reads %q", name, r[0].Advice)
+			t.Errorf("%s: advice = %q, want a referral to the DNS provider = %t", name, r[0].Advice, unreachable)
 		}
 	}
 }
@@ -123,39 +123,39 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
 	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != "cname" || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
-		t.Fatalf("%d %s", a.Code, a.Body)
+		t.Fatalf("mode change = %d %s, want 200 with CNAME records for the same ID", a.Code, a.Body)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
-		t.Errorf("at once again: %d %s", a.Code, a.Body)
+		t.Errorf("immediate second mode change = %d %s, want 429", a.Code, a.Body)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
-		t.Errorf("the same way: %d %s", a.Code, a.Body)
+		t.Errorf("setting the current mode = %d %s, want 200", a.Code, a.Body)
 	}
 	if last := h.Actors[len(h.Actors)-1]; last.ID != "link:"+d.ID {
-		t.Errorf("the audit says that %+v did it", last)
+		t.Errorf("actor = %+v, want link:%s", last, d.ID)
 	}
 	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
 		if a := h.As("link", "PUT", "/v1/setup/way", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
-			t.Errorf("%s: %d %s", body, a.Code, a.Body)
+			t.Errorf("PUT %s = %d %s, want 422 for field %s", body, a.Code, a.Body, field)
 		}
 	}
 	// The platform can change the mode with PATCH.
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != "delegated" {
-		t.Errorf("by PATCH: %d %s", a.Code, a.Body)
+		t.Errorf("mode change by PATCH = %d %s, want 200 in mode delegated", a.Code, a.Body)
 	}
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
-		t.Errorf("with another change: %d %s", a.Code, a.Body)
+		t.Errorf("mode change combined with another = %d %s, want 422 for field mode", a.Code, a.Body)
 	}
 	h.AddDomainWithLink("acme", "whole.example", "cname")
 	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"delegated", "cname"}) {
-		t.Errorf("a registered domain can be set up as %v", s.Modes)
+		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.Modes)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
 	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"cname"}) {
-		t.Errorf("the vendor refuses mail from a name above the delegated one, and the page offers %v", s.Modes)
+		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.Modes)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
-		t.Errorf("the customer delegates a name all the same: %d %s", a.Code, a.Body)
+		t.Errorf("change to a mode that is not offered = %d %s, want 422", a.Code, a.Body)
 	}
 }
 
@@ -166,26 +166,26 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		t.Helper()
 		a := h.As("link", "POST", "/v1/setup/check", "")
 		if a.Code != http.StatusOK {
-			t.Fatalf("%d %s", a.Code, a.Body)
+			t.Fatalf("POST /v1/setup/check = %d %s, want 200", a.Code, a.Body)
 		}
 		return servertest.Decode[api.Setup](h, a)
 	}
 	if s := check(); s.Domain.State != "pending" || s.Domain.Records[0].Status != "missing" || s.Domain.DNSCheck == nil {
-		t.Errorf("nothing is there: %+v", s.Domain)
+		t.Errorf("domain without records = %+v, want it checked and pending with a missing record", s.Domain)
 	}
 	for _, r := range d.Records {
 		h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 	}
 	if s := check(); s.Domain.State != "pending" {
-		t.Error("a second check came at once")
+		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinCheckInterval))
 	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []string{"delegated"}) || s.Preflight != nil {
-		t.Errorf("the records are there: %+v", s)
+		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
 	h.Now, h.DNS.Err = h.Now.Add(setup.MinCheckInterval), fmt.Errorf("time-out")
 	if s := check(); s.Domain.State != "verified" {
-		t.Errorf("nobody can be asked: %+v", s.Domain)
+		t.Errorf("domain after a check without answers = %+v, want it still verified", s.Domain)
 	}
 }
 
@@ -200,7 +200,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 			h := newFixture(t)
 			records := h.AddDomainWithLink("acme", "send.customer.example", c.mode).Records
 			if len(records) != c.count {
-				t.Fatalf("%+v", records)
+				t.Fatalf("records = %+v, want %d", records, c.count)
 			}
 			h.DNS.CNAMEs = map[string]string{}
 			for i, r := range records {
@@ -218,7 +218,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 					}
 				}
 				if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); numEvents != i+1 || d.SetupDone != (i+1 == len(records)) {
-					t.Errorf("%d records are there: %d events, done %t", i+1, numEvents, d.SetupDone)
+					t.Errorf("with %d of %d records, got %d events and SetupDone = %t, want one event per record and done only with all", i+1, len(records), numEvents, d.SetupDone)
 				}
 				for source, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
@@ -228,7 +228,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 						}
 					}
 					if s.Domain.State != "verified" || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
-						t.Errorf("%d records are there: %s says %s, %d found, done %t", i+1, source, s.Domain.State, found, s.Domain.SetupDone)
+						t.Errorf("with %d of %d records, %s has state %s, %d found and SetupDone = %t, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.SetupDone, i+1)
 					}
 				}
 			}
@@ -247,7 +247,7 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
-			t.Errorf("%s: the page has\n%s\nand the API\n%s", mode, want, got)
+			t.Errorf("%s: snippet =\n%s\nwant the page's instructions for customer.example:\n%s", mode, got, want)
 		}
 	}
 }
@@ -261,7 +261,7 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 		s := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
 			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
-				t.Errorf("%s: final_dot is %t, and the customer reads %q", server, s.NeedsTrailingDot, r.Advice)
+				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, r.Advice, dot)
 			}
 		}
 	}
@@ -270,7 +270,7 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 func TestAppearanceIsValidated(t *testing.T) {
 	h := newFixture(t)
 	if a := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.DefaultColor {
-		t.Errorf("before anybody chose: %+v", a)
+		t.Errorf("default appearance = %+v, want name K and color %s", a, setup.DefaultColor)
 	}
 	logo := func(width, height int) string {
 		var b bytes.Buffer
@@ -286,17 +286,17 @@ func TestAppearanceIsValidated(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
 	got := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
 	if good.Address = "https://setup.acme.example"; got != good {
-		t.Errorf("got %+v", got)
+		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client may know only some fields
 	got = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
 	if good.Tagline, good.TaglineLanguage = "", ""; got != good {
-		t.Errorf("one text was removed: %+v", got)
+		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	link := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
 	if url := link["url"].(string); url != "https://setup.acme.example/s/"+link["secret"].(string) {
-		t.Errorf("the link is %s", url)
+		t.Errorf("link URL = %s, want https://setup.acme.example/s/ and the secret", url)
 	}
 	for _, bad := range []struct {
 		field  string
@@ -322,7 +322,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 		a := good
 		bad.change(&a)
 		if r := h.Do("PATCH", "/v1/appearance", servertest.MustJSON(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
-			t.Errorf("%+v: %d %s", a, r.Code, r.Body)
+			t.Errorf("PATCH %+v = %d %s, want 422 for field %s", a, r.Code, r.Body, bad.field)
 		}
 	}
 }
@@ -334,13 +334,13 @@ func TestFrameAncestorsMustBeOrigins(t *testing.T) {
 		"http://acme.example", "https://ACME.example", "https://acme.example:", "https://u@acme.example", "https://acme.example?x", "https://acme.example,b",
 	} {
 		if a := h.Do("PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frames") {
-			t.Errorf("%q: %d %s", bad, a.Code, a.Body)
+			t.Errorf("PATCH with frame ancestor %q = %d %s, want 422 for field frames", bad, a.Code, a.Body)
 		}
 	}
 	good := []string{"https://app.acme.example", "https://app.acme.example:8443", "http://127.0.0.1:3000", "http://localhost:3000"}
 	a := h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": good}))
 	if got := servertest.Decode[api.Tenant](h, a).FrameAncestors; !slices.Equal(got, good) {
-		t.Errorf("frames %q", got)
+		t.Errorf("frame ancestors = %q, want %q", got, good)
 	}
 }
 
@@ -352,7 +352,7 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
 		h.AddDomain(tenant, tenant+".example", "cname")
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
-			t.Errorf("%s: %s", tenant, got)
+			t.Errorf("frame ancestors for %s = %s, want %s", tenant, got, want)
 		}
 	}
 }
@@ -386,7 +386,7 @@ func TestSlowTenantDoesNotStarvePreflights(t *testing.T) {
 		h.GetSetup()
 	}
 	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
-	servertest.Eventually(t, "the pre-flight of another tenant's customer", func() bool { return h.GetSetup().Preflight != nil })
+	servertest.Eventually(t, "the preflight check of another tenant's domain", func() bool { return h.GetSetup().Preflight != nil })
 }
 
 func BenchmarkSetup(b *testing.B) {
@@ -405,14 +405,14 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // as if used up by its other customers
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
-		t.Errorf("after many changes by other customers of the tenant: %d %s", a.Code, a.Body)
+		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
-		t.Errorf("the tenant's own token: %d %s", a.Code, a.Body)
+		t.Errorf("change with the tenant's own token = %d %s, want 201", a.Code, a.Body)
 	}
 	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
-		t.Errorf("a customer of another tenant: %d %s", a.Code, a.Body)
+		t.Errorf("mode change by another tenant's customer = %d %s, want 200", a.Code, a.Body)
 	}
 }
 
@@ -422,12 +422,12 @@ func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
 	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	var s api.Setup
-	servertest.Eventually(t, "the pre-flight", func() bool { s = h.GetSetup(); return s.Preflight != nil })
+	servertest.Eventually(t, "the preflight check", func() bool { s = h.GetSetup(); return s.Preflight != nil })
 	if len(s.Preflight.ConflictingRecords) != 1 {
-		t.Fatalf("the pre-flight: %+v", s.Preflight)
+		t.Fatalf("preflight = %+v, want one conflicting record", s.Preflight)
 	}
 	h.DNS.NS = nil
 	if s = servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", "")); s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
-		t.Errorf("the customer deleted it, and the page says: %+v", s.Preflight)
+		t.Errorf("preflight after the record was deleted = %+v, want no conflicts", s.Preflight)
 	}
 }

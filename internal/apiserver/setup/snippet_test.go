@@ -28,7 +28,7 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 		slices.Sort(got)
 		slices.Sort(want)
 		if !slices.Equal(got, want) || len(want) < 2 {
-			t.Errorf("%s: the text has\n%s\nnot\n%s", mode, strings.Join(got, "\n"), strings.Join(want, "\n"))
+			t.Errorf("%s: snippet has records\n%s\nwant\n%s", mode, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
 }
@@ -38,7 +38,7 @@ func TestSnippetRequiresDomainAccess(t *testing.T) {
 	id := h.AddDomain("acme", "send.initech.example", "delegated").ID
 	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
 		if a := h.As(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
-			t.Errorf("%s: %d, not %d: %s", scope, a.Code, status, a.Body)
+			t.Errorf("GET snippet as %s = %d %s, want %d", scope, a.Code, a.Body, status)
 		}
 	}
 	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
@@ -52,10 +52,10 @@ func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
 	} {
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
 		if text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
-			t.Errorf("%v: %s", step, text)
+			t.Errorf("snippet with tenant language %q and query %q = %s, want prefix %q", step[0], step[1], text, step[2])
 		}
 	}
 	if a := h.Do("GET", "/v1/domains/"+d.ID+"/snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
-		t.Errorf("%d %s", a.Code, a.Body)
+		t.Errorf("snippet in an unknown language = %d %s, want 422 for field language", a.Code, a.Body)
 	}
 }

@@ -11,6 +11,6 @@ func TestPageTrackerSizeIsBounded(t *testing.T) {
 		tracker.allow(actionCheckDNS, [16]byte{byte(i), byte(i >> 8)}, minCheckInterval, now)
 	}
 	if len(tracker.lastAction) > maxTrackedEntries {
-		t.Errorf("%d visits are remembered", len(tracker.lastAction))
+		t.Errorf("tracker has %d entries, want at most %d", len(tracker.lastAction), maxTrackedEntries)
 	}
 }
