@@ -20,24 +20,26 @@ func IsSendingBlocked(v *state.Vendor) bool {
 
 // vendorSilence is for how many seconds nobody hears of a connector that works: it reports each minute, and nodes write that down
 // every two minutes.
-const vendorSilence = 300
+const connectorTimeoutSeconds = 300
 
 // vendorSilent says whether a vendor's connector stopped reporting, so that nobody knows how its domains stand now.
-func vendorSilent(v *state.Vendor, now int64) bool { return now >= v.ReportedAt+vendorSilence }
+func isConnectorUnresponsive(v *state.Vendor, now int64) bool {
+	return now >= v.ReportedAt+connectorTimeoutSeconds
+}
 
-func listVendors(m state.State, now int64) []api.Vendor {
+func listVendors(st state.State, now int64) []api.Vendor {
 	list := []api.Vendor{}
-	for v := range m.Vendors() {
-		counts := countAtVendor(v, now)
-		one := api.Vendor{
+	for v := range st.Vendors() {
+		counts := countDomainsByMailState(v, now)
+		item := api.Vendor{
 			Name: v.Name, ReportedAt: request.UnixTime(v.ReportedAt),
 			Ready: counts[api.MailReady], Waiting: counts[api.MailWaiting], Failed: counts[api.MailFailed], Unknown: counts[api.MailUnknown],
-			ConnectorUnresponsive: vendorSilent(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountSince),
+			ConnectorUnresponsive: isConnectorUnresponsive(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountSince),
 		}
 		if v.Queue.Domains > 0 {
-			one.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.DoneAt)}
+			item.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.DoneAt)}
 		}
-		list = append(list, one)
+		list = append(list, item)
 	}
 	slices.SortFunc(list, func(a, b api.Vendor) int { return cmp.Compare(a.Name, b.Name) })
 	return list
@@ -45,22 +47,22 @@ func listVendors(m state.State, now int64) []api.Vendor {
 
 // VendorTrouble is what concerns all domains of an account, and one that stands there in a way. nil: nothing. A vendor signs on for domains
 // that are ready if it only refuses to talk to the connector.
-func DiagnoseVendor(v *state.Vendor, is state.VendorState, domain string, now int64, who request.Identity) *api.Diagnosis {
-	why := accountTrouble(v, now, who)
+func DiagnoseVendor(v *state.Vendor, vendorState state.VendorState, domain string, now int64, caller request.Identity) *api.Diagnosis {
+	diag := diagnoseAccount(v, now, caller)
 	switch {
-	case why == nil || why.Code != "connector_silent" && is == state.VendorReady && !IsSendingBlocked(v):
+	case diag == nil || diag.Code != "connector_silent" && vendorState == state.VendorReady && !IsSendingBlocked(v):
 		return nil
-	case why.Code == "connector_silent" && is == state.VendorReady:
-		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
-	case why.Code == "connector_silent":
-		why.Message += " So nobody knows whether the vendor signs for " + domain + "."
+	case diag.Code == "connector_silent" && vendorState == state.VendorReady:
+		diag.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
+	case diag.Code == "connector_silent":
+		diag.Message += " So nobody knows whether the vendor signs for " + domain + "."
 	}
-	return why
+	return diag
 }
 
 // accountTrouble is what is wrong with a whole account at a mail vendor: its connector is silent, or it has a problem. nil: nothing.
-func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Diagnosis {
-	if vendorSilent(v, now) {
+func diagnoseAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
+	if isConnectorUnresponsive(v, now) {
 		return request.Diagnosisf("connector_silent", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
 			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	}
@@ -68,15 +70,15 @@ func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Diagn
 	if problem == "" {
 		return nil
 	}
-	about, do := api.DescribeAccountProblem(problem)
+	description, remedy := api.DescribeAccountProblem(problem)
 	if problem == api.ConnectorStopped {
-		do += " " + api.VendorExitAdvice(v.Name)
+		remedy += " " + api.VendorExitAdvice(v.Name)
 	}
-	words := ""
+	detail := ""
 	if v.Account.Message != "" {
-		words = who.RedactDetail(": " + v.Account.Message) // it may name the platform's account
+		detail = caller.RedactDetail(": " + v.Account.Message) // it may name the platform's account
 	}
-	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, do, "The mail vendor %s %s%s.", v.Name, about, words)
+	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
 }
 
 // NoConnector is why nobody gives a mail vendor its keys.
@@ -86,29 +88,29 @@ func NoConnectorDiagnosis(kind string) *api.Diagnosis {
 }
 
 // countAtVendor counts the domains of an account by what mail says of each, as far as that depends on the vendor.
-func countAtVendor(v *state.Vendor, now int64) map[string]int {
+func countDomainsByMailState(v *state.Vendor, now int64) map[string]int {
 	counts := map[string]int{api.MailReady: 0, api.MailWaiting: 0, api.MailFailed: 0, api.MailUnknown: 0}
 	for s := state.VendorReady; s <= state.VendorFailed; s++ {
-		is := s.String()
-		if wrong := DiagnoseVendor(v, s, "", now, request.Identity{}); wrong != nil {
-			is = api.MailFailed
-			if wrong.Code == "connector_silent" {
-				is = api.MailUnknown
+		mailState := s.String()
+		if diag := DiagnoseVendor(v, s, "", now, request.Identity{}); diag != nil {
+			mailState = api.MailFailed
+			if diag.Code == "connector_silent" {
+				mailState = api.MailUnknown
 			}
 		}
-		counts[is] += v.DomainCounts[s]
+		counts[mailState] += v.DomainCounts[s]
 	}
 	return counts
 }
 
 // unattended are the kinds of mail vendors that customers send through, and from which no connector has reported. A pool without
 // domains waits for nobody.
-func unattended(m state.State) (kinds []string) {
+func vendorsWithoutConnector(st state.State) (kinds []string) {
 	hasConnector := map[string]bool{"": true}
-	for v := range m.Vendors() {
+	for v := range st.Vendors() {
 		hasConnector[v.Account.Kind] = true
 	}
-	for p := range m.PlatformConfig().Pools() {
+	for p := range st.PlatformConfig().Pools() {
 		if !hasConnector[p.Vendor] && p.DomainCount() > 0 {
 			kinds, hasConnector[p.Vendor] = append(kinds, p.Vendor), true
 		}
@@ -117,17 +119,17 @@ func unattended(m state.State) (kinds []string) {
 }
 
 // WrongAccounts is what is wrong with whole accounts at mail vendors.
-func VendorAccountIssues(m state.State, now int64) (list []api.Issue) {
-	for _, kind := range unattended(m) {
+func VendorAccountIssues(st state.State, now int64) (list []api.Issue) {
+	for _, kind := range vendorsWithoutConnector(st) {
 		list = append(list, api.Issue{Diagnosis: *NoConnectorDiagnosis(kind), Subject: kind, Urgency: api.UrgencySoon})
 	}
-	for v := range m.Vendors() {
-		if why := accountTrouble(v, now, request.Identity{}); why != nil {
-			w := api.Issue{Diagnosis: *why, Subject: v.Name, Urgency: api.UrgencySoon}
+	for v := range st.Vendors() {
+		if diag := diagnoseAccount(v, now, request.Identity{}); diag != nil {
+			issue := api.Issue{Diagnosis: *diag, Subject: v.Name, Urgency: api.UrgencySoon}
 			if v.Account.Problem == api.AccountSuspended && v.DomainCounts[state.VendorReady] > 0 {
-				w.Urgency = api.UrgencyNow // otherwise, the vendor goes on signing
+				issue.Urgency = api.UrgencyNow // otherwise, the vendor goes on signing
 			}
-			list = append(list, w)
+			list = append(list, issue)
 		}
 	}
 	return list

@@ -13,18 +13,18 @@ import (
 )
 
 // alignment tells mail servers whether a tenant's message would pass DMARC as another tenant.
-type alignment struct {
-	behind func() string // see [API.Behind]
+type alignmentHandler struct {
+	staleReason func() string // see [API.Behind]
 }
 
-func (h *alignment) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *alignmentHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "check-alignment", Method: http.MethodGet, Path: "/v1/alignment", Tags: []string{"Signing"},
 		Summary: "Check whether a tenant may send a message with these sender domains",
 		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. " +
 			"Ask before you accept a tenant's message, and delay the message if no node answers. " +
 			"The domains of all tenants are protected, even if the token is limited to a tenant or to pools.",
-	}, request.AccessSigner, h.check)
+	}, request.AccessSigner, h.checkAlignment)
 }
 
 type alignmentQuery struct {
@@ -33,7 +33,7 @@ type alignmentQuery struct {
 	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Leave it out for the null sender."`
 }
 
-func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {
+func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {
 	var mail state.MailDomains
 	var err error
 	if mail.From, err = zone.ParseMailDomain(in.From); err != nil {
@@ -48,7 +48,7 @@ func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Bod
 
 	// A domain that this node has not heard of would count as unknown, and could be forged.
 	req := request.FromContext(ctx)
-	reason := h.behind()
+	reason := h.staleReason()
 	if _, ok := req.State.PlatformConfig().FirstZone(); !ok {
 		reason = "the cluster has no data yet"
 	}
@@ -75,7 +75,7 @@ func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Bod
 			break
 		}
 		// Mail from the tenant's own pending domain waits for its signature.
-		if _, why := req.State.SigningDomainFor(mail.From, sender); why != state.UnsignedNoDomain {
+		if _, unsigned := req.State.SigningDomainFor(mail.From, sender); unsigned != state.UnsignedNoDomain {
 			out.Result = api.AlignmentOwn
 		}
 	}

@@ -8,12 +8,12 @@ import (
 )
 
 // house is an API with its replica, and what the tests here do with it.
-type house struct{ *servertest.Env }
+type testEnv struct{ *servertest.Env }
 
-func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
+func newTestEnv(t *testing.T, options ...func(*apiserver.Config)) *testEnv {
 	t.Helper()
-	return &house{servertest.New(t, changes...)}
+	return &testEnv{servertest.New(t, options...)}
 }
 
 // in is the same house for a test within its test.
-func (h *house) in(t *testing.T) *house { return &house{h.Env.ForSubtest(t)} }
+func (env *testEnv) forSubtest(t *testing.T) *testEnv { return &testEnv{env.Env.ForSubtest(t)} }

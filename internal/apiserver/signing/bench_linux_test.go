@@ -43,7 +43,7 @@ import (
 
 // signerNode is a node of a cluster of one, with a domain that signs and the secret of a
 // mail server's token. Nothing of it is a fake: journal and key usage are on its disk.
-func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
+func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	b.Helper()
 	must := func(err error) {
 		b.Helper()
@@ -75,15 +75,15 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	for n.Leader() == "" && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
-	domain, apex := benchName(b, "customer.example"), benchName(b, "p-dns.example")
+	domain, apex := mustParseHost(b, "customer.example"), mustParseHost(b, "p-dns.example")
 	id, err := n.Keyring.NewID()
 	must(err)
 	active, _, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)
-	found := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three keys, bounces and links
-	for i := range found.Records {
-		found.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
+	verify := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three keys, bounces and links
+	for i := range verify.Records {
+		verify.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
 	}
 	for _, command := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
@@ -92,7 +92,7 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Active: active},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, EnforcesFrom: true}},
-		found,
+		verify,
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)
@@ -103,7 +103,7 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	return n, secret, c
 }
 
-func benchName(b *testing.B, text string) zone.Name {
+func mustParseHost(b *testing.B, text string) zone.Name {
 	b.Helper()
 	n, err := zone.ParseHost(text)
 	if err != nil {
@@ -112,10 +112,10 @@ func benchName(b *testing.B, text string) zone.Name {
 	return n
 }
 
-func signerHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Config) {
+func newBenchHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Config) {
 	b.Helper()
-	n, secret, c := signerNode(b)
-	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: noSignatures{}, KeyUsage: n.KeyUsage, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
+	n, secret, c := startSigningNode(b)
+	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubSignatures{}, KeyUsage: n.KeyUsage, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
 		Now: time.Now, Catalog: servertest.LoadCatalog(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now)})
 	if err != nil {
 		b.Fatal(err)
@@ -124,79 +124,79 @@ func signerHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Co
 }
 
 type (
-	noSignatures struct{ apiserver.DigestSigner }
-	noLeader     struct{ apiserver.Leader }
+	stubSignatures struct{ apiserver.DigestSigner }
+	stubLeader     struct{ apiserver.Leader }
 )
 
 // nowhere is a reply that nobody reads.
-type nowhere struct {
+type discardResponseWriter struct {
 	header http.Header
 	status int
 }
 
-func (w *nowhere) Header() http.Header         { return w.header }
-func (w *nowhere) WriteHeader(status int)      { w.status = status }
-func (w *nowhere) Write(p []byte) (int, error) { return len(p), nil }
+func (w *discardResponseWriter) Header() http.Header         { return w.header }
+func (w *discardResponseWriter) WriteHeader(status int)      { w.status = status }
+func (w *discardResponseWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // BenchmarkSignerRequest is what GET /v1/dkim/{domain} costs the handler, with the journal,
 // the key usage and the state of a real node, without HTTP and TLS.
 func BenchmarkSignerRequest(b *testing.B) {
-	h, secret, _ := signerHandler(b)
-	r, err := http.NewRequest("GET", signerPath, nil)
+	h, secret, _ := newBenchHandler(b)
+	r, err := http.NewRequest("GET", benchKeyPath, nil)
 	if err != nil {
 		b.Fatal(err)
 	}
 	r.RemoteAddr, r.RequestURI = "192.0.2.7:1234", r.URL.Path
 	r.Header.Set("X-Vault-Token", secret)
 	b.ReportAllocs()
-	before := used(b, syscall.RUSAGE_SELF)
+	before := cpuTime(b, syscall.RUSAGE_SELF)
 	for b.Loop() {
-		w := &nowhere{header: http.Header{}}
+		w := &discardResponseWriter{header: http.Header{}}
 		h.ServeHTTP(w, r)
 		if w.status != http.StatusOK {
 			b.Fatalf("status %d", w.status)
 		}
 	}
-	report(b, used(b, syscall.RUSAGE_SELF)-before)
+	reportCPUTime(b, cpuTime(b, syscall.RUSAGE_SELF)-before)
 }
 
 // BenchmarkSignerRequestOverTLS is the same over HTTP/1.1 and TLS 1.3 on loopback. Another process asks, on connections that
 // are kept, with a request under way on each. Only this process counts.
 func BenchmarkSignerRequestOverTLS(b *testing.B) {
-	if to := os.Getenv(askEnv); to != "" {
-		askForKeys(b, to)
+	if target := os.Getenv(benchClientEnv); target != "" {
+		runBenchClient(b, target)
 		return
 	}
-	h, secret, c := signerHandler(b)
-	askOverTLS(b, h, secret, c)
+	h, secret, c := newBenchHandler(b)
+	benchmarkOverTLS(b, h, secret, c)
 }
 
 // BenchmarkEmptyRequestOverTLS is what Go's HTTP server, TLS and the kernel cost alone: the handler sends as many bytes, and
 // does nothing else.
 func BenchmarkEmptyRequestOverTLS(b *testing.B) {
-	h, secret, c := signerHandler(b)
-	r := httptest.NewRequest(http.MethodGet, signerPath, nil)
+	h, secret, c := newBenchHandler(b)
+	r := httptest.NewRequest(http.MethodGet, benchKeyPath, nil)
 	r.Header.Set("X-Vault-Token", secret)
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	text := w.Body.Bytes()
-	askOverTLS(b, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	benchmarkOverTLS(b, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", strconv.Itoa(len(text)))
 		_, _ = w.Write(text)
 	}), secret, c)
 }
 
 const (
-	askEnv     = "AUTHD_BENCH_ASK" // address, number of requests, token
-	signerPath = "/v1/dkim/customer.example"
+	benchClientEnv = "AUTHD_BENCH_ASK" // address, number of requests, token
+	benchKeyPath   = "/v1/dkim/customer.example"
 )
 
 // askOverTLS lets another process ask b.N times.
-func askOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
+func benchmarkOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
 	b.Helper()
 	s, _ := listenTLS(b, h, c)
 	client := exec.Command(os.Args[0], "-test.run=^$", "-test.bench=^BenchmarkSignerRequestOverTLS$", "-test.benchtime=1x", "-test.cpu=1")
-	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s", askEnv, s.Addresses()[0], b.N, secret))
+	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s", benchClientEnv, s.Addresses()[0], b.N, secret))
 	client.Stderr = os.Stderr
 	out, err := client.StdoutPipe()
 	if err != nil {
@@ -209,11 +209,11 @@ func askOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
 	for lines.Scan() && lines.Text() != "connected" {
 	}
 	b.ResetTimer()
-	before := used(b, syscall.RUSAGE_SELF)
+	before := cpuTime(b, syscall.RUSAGE_SELF)
 	for lines.Scan() && lines.Text() != "done" {
 	}
 	b.StopTimer()
-	report(b, used(b, syscall.RUSAGE_SELF)-before)
+	reportCPUTime(b, cpuTime(b, syscall.RUSAGE_SELF)-before)
 	if _, err := io.Copy(io.Discard, out); err != nil {
 		b.Fatal(err)
 	}
@@ -223,16 +223,16 @@ func askOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
 }
 
 // askForKeys is the other process.
-func askForKeys(b *testing.B, to string) {
+func runBenchClient(b *testing.B, target string) {
 	var address, secret string
 	var n int
-	if _, err := fmt.Sscan(to, &address, &n, &secret); err != nil {
+	if _, err := fmt.Sscan(target, &address, &n, &secret); err != nil {
 		b.Fatal(err)
 	}
 	var conns [32]*tls.Conn
-	var in [len(conns)]*bufio.Reader
-	request := []byte("GET " + signerPath + " HTTP/1.1\r\nHost: node-1\r\nX-Vault-Token: " + secret + "\r\n\r\n")
-	one := func(i int) {
+	var readers [len(conns)]*bufio.Reader
+	request := []byte("GET " + benchKeyPath + " HTTP/1.1\r\nHost: node-1\r\nX-Vault-Token: " + secret + "\r\n\r\n")
+	send := func(i int) {
 		if _, err := conns[i].Write(request); err != nil {
 			b.Fatal(err)
 		}
@@ -243,31 +243,31 @@ func askForKeys(b *testing.B, to string) {
 			b.Fatal(err)
 		}
 		defer conn.Close()
-		conns[i], in[i] = conn, bufio.NewReaderSize(conn, 16<<10)
-		one(i)
-		skipReply(b, in[i])
+		conns[i], readers[i] = conn, bufio.NewReaderSize(conn, 16<<10)
+		send(i)
+		discardResponse(b, readers[i])
 	}
 	fmt.Println("\nconnected")
-	for asked := range n {
-		i := asked % len(conns)
-		if asked >= len(conns) {
-			skipReply(b, in[i])
+	for sent := range n {
+		i := sent % len(conns)
+		if sent >= len(conns) {
+			discardResponse(b, readers[i])
 		}
-		one(i)
+		send(i)
 	}
 	for i := range min(n, len(conns)) {
-		skipReply(b, in[i])
+		discardResponse(b, readers[i])
 	}
 	fmt.Println("\ndone")
 }
 
 // report gives processor time: other than the time of the clock it does not depend on what
 // else the machine does.
-func report(b *testing.B, cost time.Duration) {
+func reportCPUTime(b *testing.B, cost time.Duration) {
 	b.ReportMetric(float64(cost.Nanoseconds())/1000/float64(b.N), "cpu-µs/op")
 }
 
-func used(b *testing.B, who int) time.Duration {
+func cpuTime(b *testing.B, who int) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(who, &u); err != nil {
 		b.Fatal(err)
@@ -275,8 +275,8 @@ func used(b *testing.B, who int) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func skipReply(b *testing.B, in *bufio.Reader) {
-	reply, err := http.ReadResponse(in, nil)
+func discardResponse(b *testing.B, r *bufio.Reader) {
+	reply, err := http.ReadResponse(r, nil)
 	if err != nil || reply.StatusCode != http.StatusOK {
 		b.Fatalf("%+v, %v", reply, err)
 	}

@@ -26,170 +26,170 @@ import (
 const (
 	// feedPause is the least time between two reads of the events, for a client that waits: in a
 	// flood of changes, each client would wake for every one.
-	feedPause = 100 * time.Millisecond
+	minFeedReadInterval = 100 * time.Millisecond
 	// maxFeedEvents bounds the events of one reply. Most concern no key that signs.
-	maxFeedEvents = 20_000
+	maxEventsPerPage = 20_000
 	// feedPath is below /v1/dkim, but no client of HashiCorp Vault's reads it.
 	feedPath = "/v1/dkim/changes"
 )
 
 // signingFeed tells mail servers which keys sign.
-type signingFeed struct {
+type feedHandler struct {
 	*request.ScanLimiter
-	replica Replica
-	uses    KeyUsage
-	now     func() time.Time
-	ended   <-chan struct{} // closed when the server stops
+	replica  Replica
+	usage    KeyUsage
+	now      func() time.Time
+	shutdown <-chan struct{} // closed when the server stops
 }
 
-func (h *signingFeed) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *feedHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "follow-signing", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
 		Summary: "Follow which keys sign: all From: domains first, then each change",
 		Description: "Ask without after, then again and again with next of the last reply, at any node. If there is nothing new, the node waits, " +
 			"and then replies with no items. Each item replaces what was said of its From: domain. 410 says that the changes after that place are not " +
 			"remembered any more: begin again without after. The reply has no private keys: read the document of a From: domain " +
 			"that an item names. If that document has other selectors, the node is behind: ask it again.",
-	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.followSigning)
+	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.followChanges)
 }
 
 // feedPlace is where a client is in the feed.
-type feedPlace struct {
+type feedCursor struct {
 	seq  uint64 // the last event that it knows
 	hash string // the beginning of that event's hash: another history may have another event of that number
 	// walk says which domains are listed before the next event: those that event seq concerns, or all.
-	walk string
-	from state.ID // the first domain that is not listed yet
+	scan   string
+	nextID state.ID // the first domain that is not listed yet
 }
 
 // Walks of a feedPlace.
 const (
-	walkNone  = ""
-	walkFirst = "list"  // all domains that sign
-	walkEvent = "again" // those that the event concerns
+	scanNone    = ""
+	scanInitial = "list"  // all domains that sign
+	scanEvent   = "again" // those that the event concerns
 )
 
 // placeHash is how many digits of an event's hash a place has.
-const placeHash = 12
+const cursorHashLen = 12
 
-func (p feedPlace) String() string {
-	text := strconv.FormatUint(p.seq, 10) + "." + p.hash
-	if p.walk != walkNone {
-		text += "." + p.walk + "." + p.from.String()
+func (c feedCursor) String() string {
+	text := strconv.FormatUint(c.seq, 10) + "." + c.hash
+	if c.scan != scanNone {
+		text += "." + c.scan + "." + c.nextID.String()
 	}
 	return text
 }
 
-func parseFeedPlace(text string) (p feedPlace, ok bool) {
+func parseFeedCursor(text string) (c feedCursor, ok bool) {
 	parts := strings.Split(text, ".")
-	if len(parts) != 2 && len(parts) != 4 || len(parts[1]) != placeHash {
-		return p, false
+	if len(parts) != 2 && len(parts) != 4 || len(parts[1]) != cursorHashLen {
+		return c, false
 	}
 	var err error
-	if p.seq, err = strconv.ParseUint(parts[0], 10, 63); err != nil {
-		return p, false
+	if c.seq, err = strconv.ParseUint(parts[0], 10, 63); err != nil {
+		return c, false
 	}
-	p.hash = parts[1]
+	c.hash = parts[1]
 	if len(parts) == 4 {
-		p.walk = parts[2]
-		if p.from, err = state.ParseID(parts[3]); err != nil || p.walk != walkFirst && p.walk != walkEvent {
-			return p, false
+		c.scan = parts[2]
+		if c.nextID, err = state.ParseID(parts[3]); err != nil || c.scan != scanInitial && c.scan != scanEvent {
+			return c, false
 		}
 	}
-	return p, p.String() == text
+	return c, c.String() == text
 }
 
 // placeAt is the place after an event; false if the machine does not remember it.
-func placeAt(m state.State, seq uint64) (feedPlace, bool) {
-	hash, ok := m.AuditLog().HashAt(seq)
-	return feedPlace{seq: seq, hash: hex.EncodeToString(hash[:])[:placeHash]}, ok
+func cursorAt(st state.State, seq uint64) (feedCursor, bool) {
+	hash, ok := st.AuditLog().HashAt(seq)
+	return feedCursor{seq: seq, hash: hex.EncodeToString(hash[:])[:cursorHashLen]}, ok
 }
 
-func (h *signingFeed) followSigning(ctx context.Context, in *struct {
+func (h *feedHandler) followChanges(ctx context.Context, in *struct {
 	After string `query:"after" maxLength:"100" doc:"next of the last reply. Left out: from the beginning."`
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"For how many seconds the node waits if there is nothing new."`
 	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items."`
 }) (*struct{ Body api.SigningChanges }, error) {
 	req := request.FromContext(ctx)
-	place, err := h.feedStart(ctx, in.After)
+	cursor, err := h.startCursor(ctx, in.After)
 	if err != nil {
 		return nil, err
 	}
-	if current := currentAt(h.replica.State(), place, h.now().Unix()); current != 0 && req.Caller.Scope == accounts.ScopeSigner {
-		h.uses.RecordSignerRequest(req.Caller.Signer, current)
+	if syncedAt := clientSyncedAt(h.replica.State(), cursor, h.now().Unix()); syncedAt != 0 && req.Caller.Scope == accounts.ScopeSigner {
+		h.usage.RecordSignerRequest(req.Caller.Signer, syncedAt)
 	}
-	until := time.Now().Add(time.Duration(in.Wait) * time.Second)
+	deadline := time.Now().Add(time.Duration(in.Wait) * time.Second)
 	for {
-		m := h.replica.State()
-		f := newFeed(m, req.Caller, in.Limit)
-		if place, err = h.readFeed(ctx, f, place); err != nil {
+		st := h.replica.State()
+		f := newFeedPage(st, req.Caller, in.Limit)
+		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
-		out := api.SigningChanges{Items: f.items, Next: place.String(), First: in.After == "", Complete: place.walk != walkFirst}
-		read := time.Now()
-		if len(f.items) > 0 || out.First || f.more {
+		out := api.SigningChanges{Items: f.items, Next: cursor.String(), First: in.After == "", Complete: cursor.scan != scanInitial}
+		readAt := time.Now()
+		if len(f.items) > 0 || out.First || f.hasMore {
 			return &struct{ Body api.SigningChanges }{out}, nil
 		}
-		if !h.awaitNews(ctx, m.Index()+1, read.Add(feedPause), until) {
+		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
 			return &struct{ Body api.SigningChanges }{out}, nil
 		}
 	}
 }
 
 // currentAt is until when a client that asks from a place on knows all changes; 0: it has not read the first list yet.
-func currentAt(m state.State, p feedPlace, now int64) int64 {
-	if p.walk == walkFirst {
+func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
+	if c.scan == scanInitial {
 		return 0
 	}
-	if missed, ok := m.AuditLog().Event(p.seq + 1); ok {
+	if missed, ok := st.AuditLog().Event(c.seq + 1); ok {
 		return missed.Time.Unix()
 	}
 	return now
 }
 
 // readFeed reads a part. Lists wait for their turn, as all long lists do.
-func (h *signingFeed) readFeed(ctx context.Context, f *feed, from feedPlace) (feedPlace, error) {
-	if from.walk != walkNone {
-		done, err := h.Acquire(ctx)
+func (h *feedHandler) readPage(ctx context.Context, f *feedPage, from feedCursor) (feedCursor, error) {
+	if from.scan != scanNone {
+		release, err := h.Acquire(ctx)
 		if err != nil {
 			return from, err
 		}
-		defer done()
+		defer release()
 	}
 	return f.read(from)
 }
 
 // feedStart is the place where a request goes on.
-func (h *signingFeed) feedStart(ctx context.Context, after string) (feedPlace, error) {
+func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
 	if after == "" {
-		m := h.replica.State()
-		head, _ := m.AuditLog().Head()
-		p, _ := placeAt(m, head)
-		p.walk = walkFirst
-		return p, nil
+		st := h.replica.State()
+		head, _ := st.AuditLog().Head()
+		c, _ := cursorAt(st, head)
+		c.scan = scanInitial
+		return c, nil
 	}
-	p, ok := parseFeedPlace(after)
+	c, ok := parseFeedCursor(after)
 	if !ok {
-		return p, feedForgotten() // perhaps a node of another release gave it
+		return c, cursorExpiredError() // perhaps a node of another release gave it
 	}
 	// Another node may have told what this one has not applied yet.
 	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
-	for m := h.replica.State(); ; m = h.replica.State() {
-		if head, _ := m.AuditLog().Head(); p.seq <= head || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
-			return p, nil
+	for st := h.replica.State(); ; st = h.replica.State() {
+		if head, _ := st.AuditLog().Head(); c.seq <= head || h.replica.WaitApplied(ctx, st.Index()+1) != nil {
+			return c, nil
 		}
 	}
 }
 
 // awaitNews waits until an index is applied, and not before the earliest time. False: the time is up.
-func (h *signingFeed) awaitNews(ctx context.Context, index uint64, earliest, until time.Time) bool {
-	if !time.Now().Before(until) {
+func (h *feedHandler) waitForChange(ctx context.Context, index uint64, earliest, deadline time.Time) bool {
+	if !time.Now().Before(deadline) {
 		return false
 	}
-	ctx, cancel := context.WithDeadline(ctx, until)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	news := make(chan bool, 1)
+	applied := make(chan bool, 1)
 	go func() {
 		err := h.replica.WaitApplied(ctx, index)
 		if err == nil {
@@ -198,12 +198,12 @@ func (h *signingFeed) awaitNews(ctx context.Context, index uint64, earliest, unt
 			case <-ctx.Done():
 			}
 		}
-		news <- err == nil
+		applied <- err == nil
 	}()
 	select {
-	case some := <-news:
-		return some
-	case <-h.ended:
+	case ok := <-applied:
+		return ok
+	case <-h.shutdown:
 		return false
 	}
 }

@@ -21,7 +21,7 @@ import (
 
 // TestTheFeedOfManyDomains reads the whole list of From: domains, two for each domain, and then follows one change.
 // AUTHD_FEED=1000000 does it with two million. What it logs is in bench/RESULTS.md.
-func TestTheFeedOfManyDomains(t *testing.T) {
+func TestFeedWithManyDomains(t *testing.T) {
 	domains := 1000
 	if text := os.Getenv("AUTHD_FEED"); text != "" {
 		var err error
@@ -29,14 +29,14 @@ func TestTheFeedOfManyDomains(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	h := newHouse(t)
-	fill(h, domains)
-	ask := func(after string) (part api.SigningChanges, size int) {
-		r := h.MustDo(http.StatusOK, "GET", "/v1/dkim/changes?wait=0&limit=10000&after="+after, "")
-		if err := json.Unmarshal(r.Body.Bytes(), &part); err != nil {
+	env := newTestEnv(t)
+	addManyDomains(env, domains)
+	readPage := func(after string) (page api.SigningChanges, size int) {
+		r := env.MustDo(http.StatusOK, "GET", "/v1/dkim/changes?wait=0&limit=10000&after="+after, "")
+		if err := json.Unmarshal(r.Body.Bytes(), &page); err != nil {
 			t.Fatal(err)
 		}
-		return part, r.Body.Len()
+		return page, r.Body.Len()
 	}
 	heap := func() int64 {
 		runtime.GC()
@@ -44,38 +44,38 @@ func TestTheFeedOfManyDomains(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
 	}
-	before, began := heap(), time.Now()
-	items, bytes, parts, longest, after := 0, 0, 0, time.Duration(0), ""
+	before, start := heap(), time.Now()
+	items, bytes, pages, longest, after := 0, 0, 0, time.Duration(0), ""
 	for {
-		asked := time.Now()
-		part, size := ask(after)
-		longest = max(longest, time.Since(asked))
-		items, bytes, parts, after = items+len(part.Items), bytes+size, parts+1, part.Next
-		if part.Complete {
+		requestStart := time.Now()
+		page, size := readPage(after)
+		longest = max(longest, time.Since(requestStart))
+		items, bytes, pages, after = items+len(page.Items), bytes+size, pages+1, page.Next
+		if page.Complete {
 			break
 		}
 	}
-	took := time.Since(began)
+	elapsed := time.Since(start)
 	t.Logf("%d From: domains in %s and %d parts, the longest %s; %d MB sent; %d KB more on the heap afterwards",
-		items, took.Round(time.Millisecond), parts, longest.Round(time.Millisecond), bytes>>20, (heap()-before)>>10)
+		items, elapsed.Round(time.Millisecond), pages, longest.Round(time.Millisecond), bytes>>20, (heap()-before)>>10)
 	if items != 2*domains {
 		t.Fatalf("%d From: domains, want %d", items, 2*domains)
 	}
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
-	asked := time.Now()
-	part, _ := ask(after)
-	t.Logf("one change after that: %s", time.Since(asked).Round(10*time.Microsecond))
-	if len(part.Items) != 2 {
-		t.Errorf("a new domain is told with %+v", part.Items)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
+	requestStart := time.Now()
+	page, _ := readPage(after)
+	t.Logf("one change after that: %s", time.Since(requestStart).Round(10*time.Microsecond))
+	if len(page.Items) != 2 {
+		t.Errorf("a new domain is told with %+v", page.Items)
 	}
 }
 
 // fill adds many domains that sign, all with one key.
-func fill(h *house, domains int) {
-	h.Helper()
-	active, _, err := h.GenerateInitialKeys(h.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
+func addManyDomains(env *testEnv, domains int) {
+	env.Helper()
+	active, _, err := env.GenerateInitialKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
 	const batch = 1000
 	for begin := 0; begin < domains; begin += batch {
@@ -85,9 +85,9 @@ func fill(h *house, domains int) {
 			registered := fmt.Sprintf("customer-%d.example.", n)
 			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Active: active})
 		}
-		results, _, err := h.Propose(h.Context(), cluster.Actor{ID: "test"}, commands...)
+		results, _, err := env.Propose(env.Context(), cluster.Actor{ID: "test"}, commands...)
 		if err != nil || results[0].Rejection != nil {
-			h.Fatal(err, results[0].Rejection)
+			env.Fatal(err, results[0].Rejection)
 		}
 	}
 }

@@ -20,41 +20,41 @@ import (
 )
 
 // feedReader is a program that follows the feed as docs/signing.md says.
-type feedReader struct {
-	*house
+type feedClient struct {
+	*testEnv
 	token    string
 	after    string
 	known    map[string]api.FromDomainKeys // by tenant and From: domain
 	complete bool
 }
 
-func (h *house) feedReader(access accounts.AccessToken) *feedReader {
-	h.Helper()
-	return &feedReader{house: h, token: h.AddToken(access), known: map[string]api.FromDomainKeys{}}
+func (env *testEnv) newFeedClient(access accounts.AccessToken) *feedClient {
+	env.Helper()
+	return &feedClient{testEnv: env, token: env.AddToken(access), known: map[string]api.FromDomainKeys{}}
 }
 
 // read reads one part, and waits for nothing.
-func (f *feedReader) read(limit int) api.SigningChanges {
+func (f *feedClient) read(limit int) api.SigningChanges {
 	f.Helper()
-	a := f.asked(f.after, fmt.Sprintf("wait=0&limit=%d", limit))
-	if a.Code != http.StatusOK {
-		f.Fatalf("%d %s", a.Code, a.Body)
+	resp := f.get(f.after, fmt.Sprintf("wait=0&limit=%d", limit))
+	if resp.Code != http.StatusOK {
+		f.Fatalf("%d %s", resp.Code, resp.Body)
 	}
-	part := servertest.Decode[api.SigningChanges](f.house, a)
-	if part.First {
+	page := servertest.Decode[api.SigningChanges](f.testEnv, resp)
+	if page.First {
 		f.known = map[string]api.FromDomainKeys{}
 	}
-	for _, i := range part.Items {
+	for _, i := range page.Items {
 		f.known[i.Tenant+" "+i.From] = i
 		if len(i.Selectors) == 0 && i.NoKey == "" {
 			delete(f.known, i.Tenant+" "+i.From)
 		}
 	}
-	f.after, f.complete = part.Next, part.Complete
-	return part
+	f.after, f.complete = page.Next, page.Complete
+	return page
 }
 
-func (f *feedReader) asked(after, query string) servertest.Response {
+func (f *feedClient) get(after, query string) servertest.Response {
 	f.Helper()
 	r := servertest.NewRequest("GET", signing.FeedPath+"?"+query+"&after="+url.QueryEscape(after), "")
 	r.Header.Set("Authorization", "Bearer "+f.token)
@@ -62,20 +62,20 @@ func (f *feedReader) asked(after, query string) servertest.Response {
 }
 
 const (
-	otherSigns    = "mail.other.example: mail.other.example"
-	customerSigns = "send.customer.example: send.customer.example"
+	otherEntry    = "mail.other.example: mail.other.example"
+	customerEntry = "send.customer.example: send.customer.example"
 )
 
 // catchUp reads until there is nothing new, and gives what signs: "tenant from: domain domain". In a house, each domain signs
 // for the registered name above it too; that is checked here.
-func (f *feedReader) catchUp() (signed []string) {
+func (f *feedClient) catchUp() (signed []string) {
 	f.Helper()
-	for parts := 0; ; parts++ {
+	for pages := 0; ; pages++ {
 		before := f.after
-		if part := f.read(1); part.Next == before {
+		if page := f.read(1); page.Next == before {
 			break
 		}
-		if parts > 1000 {
+		if pages > 1000 {
 			f.Fatal("the feed never ends")
 		}
 	}
@@ -89,53 +89,53 @@ func (f *feedReader) catchUp() (signed []string) {
 		}
 		if strings.Count(f.known[key].From, ".") > 1 {
 			signed = append(signed, text)
-		} else if below := f.known[f.known[key].Tenant+" "+f.known[key].Domain]; !slices.Equal(below.Selectors, f.known[key].Selectors) {
-			f.Errorf("%s, and below it signs %+v", text, below)
+		} else if signer := f.known[f.known[key].Tenant+" "+f.known[key].Domain]; !slices.Equal(signer.Selectors, f.known[key].Selectors) {
+			f.Errorf("%s, and below it signs %+v", text, signer)
 		}
 	}
 	return signed
 }
 
-func (f *feedReader) want(when string, want ...string) {
+func (f *feedClient) want(step string, want ...string) {
 	f.Helper()
 	if got := f.catchUp(); !slices.Equal(got, want) || !f.complete {
-		f.Errorf("%s: %q, want %q", when, got, want)
+		f.Errorf("%s: %q, want %q", step, got, want)
 	}
 }
 
 // What a program knows that follows is what the documents with the keys say, after whatever happens.
-func TestFollowersKnowWhatSigns(t *testing.T) {
-	h := newHouse(t)
-	acme := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDelegatedDomain("globex", "mail.other.example")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	f.want("the first list", otherSigns, customerSigns)
+func TestFeedTracksSigningKeys(t *testing.T) {
+	env := newTestEnv(t)
+	acme := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("globex", "mail.other.example")
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	f.want("the first list", otherEntry, customerEntry)
 
-	h.AddDelegatedDomain("acme", "news.third.example")
-	f.want("a new domain", otherSigns, "news.third.example: news.third.example", customerSigns)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	f.want("a tenant is suspended", otherSigns)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	f.want("it is not any more", otherSigns, "news.third.example: news.third.example", customerSigns)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	f.want("the platform signs too", otherSigns, "news.third.example: news.third.example mail.other.example", customerSigns+" mail.other.example")
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
-	f.want("a domain leaves", otherSigns, customerSigns+" mail.other.example")
+	env.AddDelegatedDomain("acme", "news.third.example")
+	f.want("a new domain", otherEntry, "news.third.example: news.third.example", customerEntry)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	f.want("a tenant is suspended", otherEntry)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
+	f.want("it is not any more", otherEntry, "news.third.example: news.third.example", customerEntry)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
+	f.want("the platform signs too", otherEntry, "news.third.example: news.third.example mail.other.example", customerEntry+" mail.other.example")
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
+	f.want("a domain leaves", otherEntry, customerEntry+" mail.other.example")
 
 	old := f.known[" send.customer.example"].Selectors[0].Selector
-	h.ConfirmStandbys(acme.ID)
-	h.AdvanceTime(24 * time.Hour)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+acme.ID+"/rotate", "{}")
+	env.ConfirmStandbys(acme.ID)
+	env.AdvanceTime(24 * time.Hour)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+acme.ID+"/rotate", "{}")
 	f.catchUp()
-	now := f.known[" send.customer.example"].Selectors[0].Selector
-	if doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); now == old || doc.Data.Selector != now {
-		t.Errorf("after a rotation %s signs, the feed says %s, before it was %s", doc.Data.Selector, now, old)
+	current := f.known[" send.customer.example"].Selectors[0].Selector
+	if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); current == old || doc.Data.Selector != current {
+		t.Errorf("after a rotation %s signs, the feed says %s, before it was %s", doc.Data.Selector, current, old)
 	}
 }
 
 // A mail vendor may go on with the key before only after a planned rotation, also hours later.
-func TestVendorsNeverGoOnWithAStolenKey(t *testing.T) {
-	for body, may := range map[string]bool{
+func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
+	for body, mayKeepSigning := range map[string]bool{
 		`{}`: true,
 		`{"emergency":true,"reason":"stolen","old":"retire"}`:                       false,
 		`{"emergency":true,"reason":"stolen","old":"revoke_when_switched"}`:         false,
@@ -143,37 +143,37 @@ func TestVendorsNeverGoOnWithAStolenKey(t *testing.T) {
 	} {
 		for _, mode := range []string{"cname", "delegated"} {
 			t.Run(mode+" "+body, func(t *testing.T) {
-				h := newHouse(t)
-				d := h.AddDomain("acme", "send.customer.example", mode)
-				f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-				h.ConfirmStandbys(d.ID)
-				h.AdvanceTime(24 * time.Hour)
+				env := newTestEnv(t)
+				d := env.AddDomain("acme", "send.customer.example", mode)
+				f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+				env.ConfirmStandbys(d.ID)
+				env.AdvanceTime(24 * time.Hour)
 				old := servertest.SelectorsByStage(d)["active"][0]
 				f.catchUp()
-				sum := f.known[" send.customer.example"].Selectors[0].Checksum
-				if doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != sum {
-					t.Errorf("the feed says the sum %s of %+v", sum, doc.Selectors[0])
+				checksum := f.known[" send.customer.example"].Selectors[0].Checksum
+				if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != checksum {
+					t.Errorf("the feed says the sum %s of %+v", checksum, doc.Selectors[0])
 				}
-				h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
+				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
 				if strings.Contains(body, "store") {
-					h.PublishStandby(d.ID)
-					h.ConfirmStandbys(d.ID)
-					h.AdvanceTime(24 * time.Hour)
-					h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
+					env.PublishStandby(d.ID)
+					env.ConfirmStandbys(d.ID)
+					env.AdvanceTime(24 * time.Hour)
+					env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
 				}
 				for range 2 {
 					f.catchUp()
-					fed := f.known[" send.customer.example"]
-					doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
-					if doc.Selector == old || fed.Selectors[0].Selector != doc.Selector {
-						t.Fatalf("%s signs, the feed says %+v, before it was %s", doc.Selector, fed.Selectors, old)
+					item := f.known[" send.customer.example"]
+					doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
+					if doc.Selector == old || item.Selectors[0].Selector != doc.Selector {
+						t.Fatalf("%s signs, the feed says %+v, before it was %s", doc.Selector, item.Selectors, old)
 					}
-					if listed := slices.Equal(doc.Replaced, []string{sum}); listed != may || !slices.Equal(doc.Replaced, fed.Replaced) {
-						t.Errorf("a vendor may go on with %v, and with %v says the feed; the old key is %s", doc.Replaced, fed.Replaced, sum)
+					if listed := slices.Equal(doc.Replaced, []string{checksum}); listed != mayKeepSigning || !slices.Equal(doc.Replaced, item.Replaced) {
+						t.Errorf("a vendor may go on with %v, and with %v says the feed; the old key is %s", doc.Replaced, item.Replaced, checksum)
 					}
-					h.AdvanceTime(8 * time.Hour)
+					env.AdvanceTime(8 * time.Hour)
 				}
-				h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
+				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
 				if f.catchUp(); len(f.known[" send.customer.example"].Replaced) > 0 {
 					t.Error("a vendor may go on with a key that was stolen after its replacement")
 				}
@@ -183,53 +183,53 @@ func TestVendorsNeverGoOnWithAStolenKey(t *testing.T) {
 }
 
 // Anybody may claim the name of the domain that signs all mail. That does not have all mail servers list all domains again.
-func TestAClaimOfThePlatformsNameBeginsNoList(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDelegatedDomain("globex", "mail.other.example")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("globex", "mail.other.example")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	f.catchUp()
-	h.SetVerification(true)
-	claim := h.AddDomain("acme", "mail.other.example", "cname")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
-	if part := f.read(1000); strings.Contains(part.Next, signing.WalkEvent) {
-		t.Errorf("after a stranger's change, a list begins: %+v", part)
+	env.SetVerification(true)
+	claim := env.AddDomain("acme", "mail.other.example", "cname")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
+	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEvent) {
+		t.Errorf("after a stranger's change, a list begins: %+v", page)
 	}
-	f.want("nothing has changed", otherSigns, customerSigns+" mail.other.example")
+	f.want("nothing has changed", otherEntry, customerEntry+" mail.other.example")
 }
 
 // A domain that signs for the name above it too is told with both names, and both are told when it ends.
-func TestFollowersKnowTheNamesAboveADomain(t *testing.T) {
-	h := newHouse(t)
-	h.SetVerification(true)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+func TestFeedListsParentNames(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetVerification(true)
+	d := env.AddDomain("acme", "send.customer.example", "delegated")
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	f.want("nothing was found")
-	finds := func(status state.RecordStatus, elsewhere bool) {
+	observe := func(status state.RecordStatus, otherTenant bool) {
 		t.Helper()
 		id, err := state.ParseID(d.ID)
 		if err != nil {
 			t.Fatal(err)
 		}
-		note := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, ScopeLabels: 2, PointsToOtherTenant: elsewhere}
-		if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, note); err != nil || results[0].Rejection != nil {
+		check := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, ScopeLabels: 2, PointsToOtherTenant: otherTenant}
+		if results, _, err := env.Propose(context.Background(), cluster.Actor{ID: "test"}, check); err != nil || results[0].Rejection != nil {
 			t.Fatal(err, results)
 		}
 	}
-	finds(state.StatusFound, false)
-	f.want("verified", customerSigns)
+	observe(state.StatusFound, false)
+	f.want("verified", customerEntry)
 	if _, above := f.known[" customer.example"]; !above || len(f.known) != 2 {
 		t.Errorf("verified: %+v", f.known)
 	}
-	finds(state.StatusMissing, false)
-	finds(state.StatusMissing, true)
+	observe(state.StatusMissing, false)
+	observe(state.StatusMissing, true)
 	f.want("lost")
-	f.wantNoKey("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
+	f.checkNoKey("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
 }
 
 // wantNoKey checks what a program that follows does with mail From: names that have an item and no key.
-func (f *feedReader) wantNoKey(when string, want map[string]string) {
+func (f *feedClient) checkNoKey(step string, want map[string]string) {
 	f.Helper()
 	f.catchUp()
 	got := map[string]string{}
@@ -239,131 +239,131 @@ func (f *feedReader) wantNoKey(when string, want map[string]string) {
 		}
 	}
 	if !maps.Equal(got, want) {
-		f.Errorf("%s: %v, want %v", when, got, want)
+		f.Errorf("%s: %v, want %v", step, got, want)
 	}
 }
 
 // Programs that write files for mail servers learn from the feed which mail waits, and which mail nobody may sign although a
 // name above it signs.
-func TestFollowersKnowWhatToDoWithoutAKey(t *testing.T) {
-	h := newHouse(t)
-	h.AddDomain("globex", "parent.example.test", "cname")
-	h.AddDomain("acme", "team.parent.example.test", "cname")
-	h.SetVerification(true)
-	h.AddDomain("globex", "send.new.example", "delegated")
-	early := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDomain("globex", "parent.example.test", "cname")
+	env.AddDomain("acme", "team.parent.example.test", "cname")
+	env.SetVerification(true)
+	env.AddDomain("globex", "send.new.example", "delegated")
+	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	waiting := map[string]string{"send.new.example": "delay", "new.example": "delay"}
-	early.wantNoKey("the first list", waiting)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	late := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	bulk := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
-	silenced := maps.Clone(waiting)
-	silenced["team.parent.example.test"] = "refuse"
-	early.wantNoKey("suspended", silenced)
-	late.wantNoKey("the first list after that", silenced)
-	bulk.wantNoKey("of another pool", map[string]string{"team.parent.example.test": "refuse"})
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	for _, f := range []*feedReader{early, late} {
-		f.wantNoKey("resumed", waiting)
+	early.checkNoKey("the first list", waiting)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
+	suspended := maps.Clone(waiting)
+	suspended["team.parent.example.test"] = "refuse"
+	early.checkNoKey("suspended", suspended)
+	late.checkNoKey("the first list after that", suspended)
+	bulk.checkNoKey("of another pool", map[string]string{"team.parent.example.test": "refuse"})
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
+	for _, f := range []*feedClient{early, late} {
+		f.checkNoKey("resumed", waiting)
 	}
-	bulk.wantNoKey("of another pool, resumed", map[string]string{})
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	early.wantNoKey("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
-	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.new.example", "")
-	early.wantNoKey("the new customer left", map[string]string{})
+	bulk.checkNoKey("of another pool, resumed", map[string]string{})
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	early.checkNoKey("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.new.example", "")
+	early.checkNoKey("the new customer left", map[string]string{})
 }
 
 // Mail servers whose requests name the tenant are told whose mail each From: domain is for, and nobody is told of
 // what is not theirs.
-func TestFollowersAreToldOfTheirOwnDomainsAlone(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDelegatedDomain("globex", "mail.other.example")
-	all := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	acme := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	globex := h.feedReader(accounts.AccessToken{Scope: "tenant:globex"})
-	bulk := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
-	all.want("all", "acme "+customerSigns, "globex "+otherSigns)
-	acme.want("one tenant", customerSigns)
-	globex.want("a tenant's own token", otherSigns)
+func TestFeedRespectsTokenLimits(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("globex", "mail.other.example")
+	all := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner})
+	acme := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	globex := env.newFeedClient(accounts.AccessToken{Scope: "tenant:globex"})
+	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
+	all.want("all", "acme "+customerEntry, "globex "+otherEntry)
+	acme.want("one tenant", customerEntry)
+	globex.want("a tenant's own token", otherEntry)
 	bulk.want("another pool")
 
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
-	if part := acme.read(10); len(part.Items) > 0 {
-		t.Errorf("acme is told of %+v", part.Items)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
+	if page := acme.read(10); len(page.Items) > 0 {
+		t.Errorf("acme is told of %+v", page.Items)
 	}
-	bulk.want("a domain came into the pool", otherSigns)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	all.want("moved", "globex "+otherSigns, "globex "+customerSigns)
+	bulk.want("a domain came into the pool", otherEntry)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	all.want("moved", "globex "+otherEntry, "globex "+customerEntry)
 	acme.want("moved away")
-	globex.want("moved here", otherSigns, customerSigns)
+	globex.want("moved here", otherEntry, customerEntry)
 }
 
-func TestAFollowerWaitsForNews(t *testing.T) {
-	h := newHouse(t)
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+func TestFeedLongPollWaitsForChange(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	f.want("nothing")
-	h.OnWaitApplied = func() {
-		h.OnWaitApplied = nil
-		h.AddDelegatedDomain("acme", "send.customer.example")
+	env.OnWaitApplied = func() {
+		env.OnWaitApplied = nil
+		env.AddDelegatedDomain("acme", "send.customer.example")
 	}
-	if part := servertest.Decode[api.SigningChanges](h, f.asked(f.after, "wait=20")); len(part.Items) != 2 || part.Items[0].From != "send.customer.example" {
-		t.Errorf("%+v", part)
+	if page := servertest.Decode[api.SigningChanges](env, f.get(f.after, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
+		t.Errorf("%+v", page)
 	}
-	time.AfterFunc(10*time.Millisecond, h.Handler.CloseStreams)
-	if a := f.asked(f.after, "wait=20"); a.Code != http.StatusOK {
-		t.Errorf("when the node stops: %d %s", a.Code, a.Body)
+	time.AfterFunc(10*time.Millisecond, env.Handler.CloseStreams)
+	if resp := f.get(f.after, "wait=20"); resp.Code != http.StatusOK {
+		t.Errorf("when the node stops: %d %s", resp.Code, resp.Body)
 	}
 }
 
 // A place that this history does not have is never taken for one that it has.
-func TestAPlaceInTheFeedThatIsGone(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
+func TestFeedRejectsUnknownCursor(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	f.catchUp()
 	number, hash, _ := strings.Cut(f.after, ".")
 	other := strings.Map(func(r rune) rune { return map[bool]rune{true: '1', false: '0'}[r == '0'] }, hash)
 	for after, status := range map[string]int{
-		number + "." + other:             http.StatusGone,
-		"1." + hash:                      http.StatusGone,
-		"x":                              http.StatusGone,
-		number:                           http.StatusGone,
-		"0" + f.after:                    http.StatusGone,
-		f.after + ".list":                http.StatusGone,
-		f.after + ".all." + h.domainID(): http.StatusGone,
-		f.after + ".list.x":              http.StatusGone,
+		number + "." + other:                    http.StatusGone,
+		"1." + hash:                             http.StatusGone,
+		"x":                                     http.StatusGone,
+		number:                                  http.StatusGone,
+		"0" + f.after:                           http.StatusGone,
+		f.after + ".list":                       http.StatusGone,
+		f.after + ".all." + env.firstDomainID(): http.StatusGone,
+		f.after + ".list.x":                     http.StatusGone,
 	} {
-		if a := f.asked(after, "wait=0"); a.Code != status || a.Problem.Field != "after" {
-			t.Errorf("%s: %d %s, want %d", after, a.Code, a.Body, status)
+		if resp := f.get(after, "wait=0"); resp.Code != status || resp.Problem.Field != "after" {
+			t.Errorf("%s: %d %s, want %d", after, resp.Code, resp.Body, status)
 		}
 	}
-	var image strings.Builder
-	if err := h.State().WriteSnapshot(&image); err != nil {
+	var snapshot strings.Builder
+	if err := env.State().WriteSnapshot(&snapshot); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := h.Restore(context.Background(), cluster.Actor{ID: "test"}, strings.NewReader(image.String()), cluster.RestoreOptions{}); err != nil {
+	if _, err := env.Restore(context.Background(), cluster.Actor{ID: "test"}, strings.NewReader(snapshot.String()), cluster.RestoreOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	if a := f.asked(f.after, "wait=0"); a.Code != http.StatusGone {
-		t.Errorf("after a restore: %d %s", a.Code, a.Body)
+	if resp := f.get(f.after, "wait=0"); resp.Code != http.StatusGone {
+		t.Errorf("after a restore: %d %s", resp.Code, resp.Body)
 	}
 
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: f.token, Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: f.token, Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for part, err := range c.FollowSigningChanges(t.Context(), f.after) {
-		if err != nil || !part.First || !part.Complete || len(part.Items) != 2 {
-			t.Errorf("the client begins anew: %+v %v", part, err)
+	for page, err := range c.FollowSigningChanges(t.Context(), f.after) {
+		if err != nil || !page.First || !page.Complete || len(page.Items) != 2 {
+			t.Errorf("the client begins anew: %+v %v", page, err)
 		}
 		break
 	}
 }
 
-func (h *house) domainID() string {
-	for d := range h.State().Domains(state.ID{}) {
+func (env *testEnv) firstDomainID() string {
+	for d := range env.State().Domains(state.ID{}) {
 		return d.ID.String()
 	}
 	return ""

@@ -11,12 +11,12 @@ import (
 	"authd/keys"
 )
 
-func TestOpenKeysAreFoundByAllThatTheyWereSealedFor(t *testing.T) {
-	o := newOpenKeys()
+func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
+	cache := newKeyCache()
 	id := state.ID{1}
 	k := keys.Key{ID: 1, Sealed: []byte("sealed")}
-	o.put(id, &k, released{PEM: "key"})
-	if one, ok := o.get(id, &k); !ok || one.PEM != "key" {
+	cache.put(id, &k, decryptedKey{PEM: "key"})
+	if got, ok := cache.get(id, &k); !ok || got.PEM != "key" {
 		t.Fatalf("%t", ok)
 	}
 	for name, other := range map[string]struct {
@@ -28,47 +28,47 @@ func TestOpenKeysAreFoundByAllThatTheyWereSealedFor(t *testing.T) {
 		"sealed anew":               {id, keys.Key{ID: 1, Sealed: []byte("resealed")}},
 		"revoked":                   {id, keys.Key{ID: 1}},
 	} {
-		if _, ok := o.get(other.id, &other.key); ok {
+		if _, ok := cache.get(other.id, &other.key); ok {
 			t.Errorf("%s has the key", name)
 		}
 	}
 }
 
-func TestOpenKeysAreBoundedAndForgotten(t *testing.T) {
-	o := newOpenKeys()
-	for i := range maxOpen + 10 {
-		o.put(state.ID{}, &keys.Key{ID: uint32(i + 1), Sealed: []byte(strconv.Itoa(i))}, released{})
+func TestKeyCacheEvictsAndSweeps(t *testing.T) {
+	cache := newKeyCache()
+	for i := range maxCachedKeys + 10 {
+		cache.put(state.ID{}, &keys.Key{ID: uint32(i + 1), Sealed: []byte(strconv.Itoa(i))}, decryptedKey{})
 	}
-	if len(o.keys) != maxOpen {
-		t.Errorf("%d keys are open, at most %d may be", len(o.keys), maxOpen)
+	if len(cache.keys) != maxCachedKeys {
+		t.Errorf("%d keys are open, at most %d may be", len(cache.keys), maxCachedKeys)
 	}
-	o.sweep()
-	last := keys.Key{ID: maxOpen + 10, Sealed: []byte(strconv.Itoa(maxOpen + 9))}
-	o.get(state.ID{}, &last)
-	o.sweep()
-	if len(o.keys) != 1 {
-		t.Errorf("%d keys are open after a time in which one was asked for", len(o.keys))
+	cache.sweep()
+	last := keys.Key{ID: maxCachedKeys + 10, Sealed: []byte(strconv.Itoa(maxCachedKeys + 9))}
+	cache.get(state.ID{}, &last)
+	cache.sweep()
+	if len(cache.keys) != 1 {
+		t.Errorf("%d keys are open after a time in which one was asked for", len(cache.keys))
 	}
-	o.sweep()
-	if len(o.keys) != 0 || o.armed {
-		t.Errorf("%d keys are open that nobody asks for", len(o.keys))
+	cache.sweep()
+	if len(cache.keys) != 0 || cache.sweepScheduled {
+		t.Errorf("%d keys are open that nobody asks for", len(cache.keys))
 	}
 }
 
 // The text that is kept is never that of a document that says something else.
-func TestDocumentOfKeysIsWrittenAnewWhenItChanges(t *testing.T) {
-	o, q := newOpenKeys(), signingQuestion{"mta", "", "customer.example"}
+func TestReplyCacheReencodesChangedDocument(t *testing.T) {
+	cache, q := newKeyCache(), replyCacheKey{"mta", "", "customer.example"}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
-	first := o.encode(before, q, &doc, nil)
-	if o.reply(before, q) != first || o.reply(after, q) != nil || o.reply(after, signingQuestion{"other", "", q.from}) != nil {
+	first := cache.putReply(before, q, &doc, nil)
+	if cache.getReply(before, q) != first || cache.getReply(after, q) != nil || cache.getReply(after, replyCacheKey{"other", "", q.from}) != nil {
 		t.Error("a reply is kept for another state, or for another token")
 	}
-	if same := o.encode(after, q, &doc, nil); &same.body[0] != &first.body[0] {
+	if same := cache.putReply(after, q, &doc, nil); &same.body[0] != &first.body[0] {
 		t.Error("the same document is written twice")
 	}
-	for what, change := range map[string]func(*api.SigningDocument){
+	for name, change := range map[string]func(*api.SigningDocument){
 		"another host for bounces": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
 		"unverifiable":             func(s *api.SigningDocument) { s.Unverifiable = true },
 		"another selector": func(s *api.SigningDocument) {
@@ -77,8 +77,8 @@ func TestDocumentOfKeysIsWrittenAnewWhenItChanges(t *testing.T) {
 	} {
 		other := doc
 		change(&other)
-		if got, want := string(o.encode(after, q, &other, nil).body), string(bytes.TrimSpace(request.EncodeJSON(other))); got != want {
-			t.Errorf("%s: %s, want %s", what, got, want)
+		if got, want := string(cache.putReply(after, q, &other, nil).body), string(bytes.TrimSpace(request.EncodeJSON(other))); got != want {
+			t.Errorf("%s: %s, want %s", name, got, want)
 		}
 	}
 }

@@ -11,12 +11,12 @@ import (
 
 // TestKeyIsOpenedOnceAndEachReleaseWrittenDown, and what may not sign any more is not given
 // because it was open.
-func TestKeyIsOpenedOnceAndEachReleaseWrittenDown(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
+func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	get := func() api.VaultSigningReply {
 		t.Helper()
-		return servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
+		return servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
 	}
 	first := get()
 	for range 2 {
@@ -24,26 +24,26 @@ func TestKeyIsOpenedOnceAndEachReleaseWrittenDown(t *testing.T) {
 			t.Error("an open key differs")
 		}
 	}
-	if h.NumKeyOpens != 1 || len(h.KeyReads) != 3 || len(h.KeyUsageLog) != 3 {
-		t.Errorf("opened %d times, written down %d times, noted %d times", h.NumKeyOpens, len(h.KeyReads), len(h.KeyUsageLog))
+	if env.NumKeyOpens != 1 || len(env.KeyReads) != 3 || len(env.KeyUsageLog) != 3 {
+		t.Errorf("opened %d times, written down %d times, noted %d times", env.NumKeyOpens, len(env.KeyReads), len(env.KeyUsageLog))
 	}
-	h.KeyReadErr = errors.New("disk full")
-	if a := h.Do("GET", "/v1/dkim/send.customer.example", ""); a.Code == http.StatusOK {
+	env.KeyReadErr = errors.New("disk full")
+	if resp := env.Do("GET", "/v1/dkim/send.customer.example", ""); resp.Code == http.StatusOK {
 		t.Error("an open key leaves though that cannot be written down")
 	}
-	h.KeyReadErr = nil
+	env.KeyReadErr = nil
 
-	h.ConfirmStandbys(d.ID)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	if after := get(); after.Data.Key == first.Data.Key || h.NumKeyOpens != 2 {
-		t.Errorf("after a rotation the old key is given: %t; opened %d times", after.Data.Key == first.Data.Key, h.NumKeyOpens)
+	env.ConfirmStandbys(d.ID)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	if after := get(); after.Data.Key == first.Data.Key || env.NumKeyOpens != 2 {
+		t.Errorf("after a rotation the old key is given: %t; opened %d times", after.Data.Key == first.Data.Key, env.NumKeyOpens)
 	}
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
-	if a := h.Do("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); a.Code != http.StatusNotFound {
-		t.Errorf("a revoked key is given: %d", a.Code)
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
+	if resp := env.Do("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); resp.Code != http.StatusNotFound {
+		t.Errorf("a revoked key is given: %d", resp.Code)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	if a := h.Do("GET", "/v1/dkim/send.customer.example", ""); a.Code != http.StatusNotFound {
-		t.Errorf("a suspended tenant's key is given: %d", a.Code)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	if resp := env.Do("GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusNotFound {
+		t.Errorf("a suspended tenant's key is given: %d", resp.Code)
 	}
 }

@@ -23,7 +23,7 @@ import (
 // TestSecretsAreNeverPrintedNorLogged: every type that holds a private key, a
 // key-encryption key or the text of a token, whatever it is printed with. Bodies
 // of requests and replies carry theirs in JSON, since that is how they travel.
-func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
+func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 	pair := keystest.Pair(0)
 	kek := [32]byte{}
 	_, _ = rand.Read(kek[:])
@@ -31,7 +31,7 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 	if err := os.WriteFile(file, []byte("1 "+base64.StdEncoding.EncodeToString(kek[:])+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	opened, err := keys.OpenKEKFile(file)
+	fileKEKs, err := keys.OpenKEKFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,14 +39,14 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 	pem := api.SecretString(pair.PKCS8())
 	secret := api.SecretString("authd_" + base64.RawURLEncoding.EncodeToString(kek[:]))
 	for name, c := range map[string]struct {
-		value   any
-		travels bool
+		value  any
+		inJSON bool
 	}{
 		"a pair":                {pair, false},
 		"a pair by value":       {*pair, false},
 		"pairs":                 {map[string]*keys.Pair{"k1": pair}, false},
 		"a KEK store in memory": {keys.NewMemoryKEKs(kek), false},
-		"a KEK store of a file": {opened, false},
+		"a KEK store of a file": {fileKEKs, false},
 		"a join token":          {join, false},
 		"join tokens":           {[]cluster.JoinToken{join}, false},
 		"a secret":              {secret, true},
@@ -55,7 +55,7 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 		"an import":             {api.ImportItem{NewDomain: api.NewDomain{Keys: []api.NewKey{{PrivateKey: pem}}}}, true},
 		"a signing document":    {api.VaultSigningReply{Data: api.SigningDocument{Key: pem, Selectors: []api.SigningKey{{Key: pem}}}}, true},
 		"a key's document":      {api.KeyDocument{SigningKey: api.SigningKey{Key: pem}}, true},
-		"a key on its way":      {released{api.SigningKey{Key: pem}, pem}, true},
+		"a key on its way":      {decryptedKey{api.SigningKey{Key: pem}, pem}, true},
 		"a CA":                  {api.ClusterCA{Key: pem}, true},
 		"a token":               {api.CreatedToken{Token: secret}, true},
 		"an invitation":         {api.CreatedInvitation{Token: api.SecretString(join.Text())}, true},
@@ -68,13 +68,13 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 		fmt.Fprintln(&out, fmt.Errorf("with %v: %w", c.value, fmt.Errorf("about %s", c.value)))
 		if text, err := json.Marshal(c.value); err != nil {
 			t.Errorf("%s: %v", name, err)
-		} else if !c.travels {
+		} else if !c.inJSON {
 			slog.New(slog.NewJSONHandler(&out, nil)).With("with", c.value).Info("it", "value", c.value)
 			out.Write(text)
-		} else if held := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.Text())); !held {
+		} else if hasSecret := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.Text())); !hasSecret {
 			t.Errorf("%s does not travel: %.80s", name, text)
 		}
-		for _, secret := range append(forms(pair.CompactPrivateKey()), append(forms(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {
+		for _, secret := range append(printedEncodings(pair.CompactPrivateKey()), append(printedEncodings(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {
 			if strings.Contains(out.String(), secret) || strings.Contains(strings.ToLower(out.String()), hex.EncodeToString([]byte(secret))) {
 				t.Errorf("%s shows its secret as %.20q…", name, secret)
 			}
@@ -83,7 +83,7 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 }
 
 // forms are the ways in which bytes may be printed.
-func forms(b []byte) []string {
+func printedEncodings(b []byte) []string {
 	list := fmt.Sprint(b)
 	return []string{
 		string(b), hex.EncodeToString(b), strings.ToUpper(hex.EncodeToString(b)), new(big.Int).SetBytes(b).String(), list[1 : len(list)-1],

@@ -22,137 +22,137 @@ import (
 // would give the key to another token. So a thief who takes such a mail server can sign until the token is revoked, and no longer.
 
 // maxBehind is for how long a node signs that does not know the newest changes, such as revoked tokens.
-const maxBehind = 10 * time.Second
+const maxSigningStaleness = 10 * time.Second
 
 // signatures sign mail for mail servers without keys.
-type signatures struct {
-	*documents
-	made    func(ctx context.Context, who string, private, digest []byte) ([]byte, error)
-	current func(context.Context) time.Time // when this node last knew all changes
+type signatureHandler struct {
+	*keyHandler
+	signDigest   func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
+	lastCaughtUp func(context.Context) time.Time // when this node last knew all changes
 
-	mu     sync.Mutex        // guards what follows
-	minute int64             // the minute that is counted, since 1970
-	sent   map[string]uint32 // how many signatures were asked for in it, by token
+	mu           sync.Mutex        // guards what follows
+	minute       int64             // the minute that is counted, since 1970
+	countByToken map[string]uint32 // how many signatures were asked for in it, by token
 }
 
-func (h *signatures) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *signatureHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "sign-mail", Method: http.MethodPost, Path: "/v1/signatures", Tags: []string{"Signing"},
 		Summary: "Sign the digest of a message, for mail servers without private keys",
 		Description: "For a token with keys=nodes. GET /v1/dkim/{domain} says which selectors sign. Any node that was up to date within the last ten seconds can sign. " +
 			"409 means that the key does not sign any more: read the selectors again.",
 	}, request.AccessSigner, h.sign)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-signed-mail", Method: http.MethodGet, Path: "/v1/tokens/{id}/signatures", Tags: []string{"Signing"},
 		Summary: "List what nodes signed for a token whose mail servers have no keys",
-	}, request.AccessRead, h.listSigned)
+	}, request.AccessRead, h.listSignatureCounts)
 }
 
-func (h *signatures) listSigned(ctx context.Context, in *struct {
+func (h *signatureHandler) listSignatureCounts(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
 }) (*struct{ Body api.SignatureCountList }, error) {
-	m, made := request.FromContext(ctx).State, int64(0)
-	if t, ok := m.Accounts().Token(in.ID); ok {
-		made = t.CreatedAt
+	st, createdAt := request.FromContext(ctx).State, int64(0)
+	if t, ok := st.Accounts().Token(in.ID); ok {
+		createdAt = t.CreatedAt
 	}
-	list, silent := h.uses.SignatureCounts(ctx, in.ID, made)
-	out := api.SignatureCountList{Items: make([]api.SignatureCount, 0, len(list)), UnreachableNodes: append([]string{}, silent...)}
+	list, unreachable := h.usage.SignatureCounts(ctx, in.ID, createdAt)
+	out := api.SignatureCountList{Items: make([]api.SignatureCount, 0, len(list)), UnreachableNodes: append([]string{}, unreachable...)}
 	for _, s := range list {
-		one := api.SignatureCount{ID: s.Domain.String(), Signatures: s.Signatures, LastAt: request.UnixTime(s.LastSignedAt)}
-		if d, ok := m.Domain(s.Domain); ok {
-			one.Domain = d.Name.Host()
+		item := api.SignatureCount{ID: s.Domain.String(), Signatures: s.Signatures, LastAt: request.UnixTime(s.LastSignedAt)}
+		if d, ok := st.Domain(s.Domain); ok {
+			item.Domain = d.Name.Host()
 		}
-		out.Items = append(out.Items, one)
+		out.Items = append(out.Items, item)
 	}
 	return &struct{ Body api.SignatureCountList }{out}, nil
 }
 
 // mayHave counts a signature, and says whether a token may have one more in this minute.
-func (h *signatures) mayHave(t *accounts.AccessToken) bool {
+func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if now := h.now().Unix() / 60; now != h.minute {
-		h.minute, h.sent = now, map[string]uint32{}
+		h.minute, h.countByToken = now, map[string]uint32{}
 	}
-	h.sent[t.ID]++
-	return t.MaxSignaturesPerMinute == 0 || h.sent[t.ID] <= t.MaxSignaturesPerMinute
+	h.countByToken[t.ID]++
+	return t.MaxSignaturesPerMinute == 0 || h.countByToken[t.ID] <= t.MaxSignaturesPerMinute
 }
 
-func (h *signatures) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
+func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
 	req := request.FromContext(ctx)
 	if !req.Caller.SignsRemotely() {
 		return nil, request.Forbidden("", "this token gets private keys (GET /v1/dkim/{domain}), so its mail servers sign themselves. Nodes sign only for a token with keys=nodes")
 	}
-	key, private, err := h.allowed(ctx, req, &in.Body)
+	key, private, err := h.authorize(ctx, req, &in.Body)
 	if err != nil {
 		return nil, err
 	}
-	if !h.mayHave(req.Caller.Token) {
+	if !h.allowSignature(req.Caller.Token) {
 		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this node makes %d signatures a minute for your token: try again in the next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
 	}
-	signature, err := h.made(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
+	signature, err := h.signDigest(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
 	if errors.Is(err, keys.ErrBusy) {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "", "%s: ask another one", err).WithHeader("Retry-After", "1")
 	}
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := h.allowed(ctx, req, &in.Body); err != nil { // it was revoked while the signature waited for its turn
+	if _, _, err := h.authorize(ctx, req, &in.Body); err != nil { // it was revoked while the signature waited for its turn
 		return nil, err
 	}
-	h.uses.RecordSignature(key.domain, key.key, req.Caller.Signer)
+	h.usage.RecordSignature(key.domain, key.key, req.Caller.Signer)
 	return &struct{ Body api.SignResponse }{api.SignResponse{Signature: signature}}, nil
 }
 
 // allowed finds the key, if the token may use it now.
-func (h *signatures) allowed(ctx context.Context, req *request.Request, in *api.SignRequest) (key givenKey, private api.SecretString, err error) {
-	if known := h.current(ctx); time.Since(known) > maxBehind {
+func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, in *api.SignRequest) (key keyRef, private api.SecretString, err error) {
+	if caughtUpAt := h.lastCaughtUp(ctx); time.Since(caughtUpAt) > maxSigningStaleness {
 		since := "since it started"
-		if !known.IsZero() {
-			since = "for " + time.Since(known).Round(time.Second).String()
+		if !caughtUpAt.IsZero() {
+			since = "for " + time.Since(caughtUpAt).Round(time.Second).String()
 		}
 		return key, "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been up to date %s, so it may not know which tokens were revoked: ask another node", since)
 	}
 	if err := req.Reauthenticate(h.replica.State(), h.now()); err != nil {
 		return key, "", err
 	}
-	return h.keyFor(req, in)
+	return h.findKey(req, in)
 }
 
 // keyFor finds the key that signs, as GET /v1/dkim/{domain} does.
-func (h *signatures) keyFor(req *request.Request, in *api.SignRequest) (given givenKey, private api.SecretString, err error) {
+func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (ref keyRef, private api.SecretString, err error) {
 	if len(in.Digest) != sha256.Size {
-		return given, "", request.Invalid("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
+		return ref, "", request.Invalid("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
 	}
 	sender, ok := req.Caller.SenderFor(in.Tenant)
 	if !ok {
-		return given, "", request.Forbidden("", "%s", senderless)
+		return ref, "", request.Forbidden("", "%s", noSenderDetail)
 	}
 	n, err := zone.ParseMailDomain(in.From)
 	if err != nil {
-		return given, "", request.Invalid("from", "%s", err)
+		return ref, "", request.Invalid("from", "%s", err)
 	}
 	d, _ := req.State.SigningDomainFor(n, sender)
-	if own, rewrites := senderName(req, req.State, sender); d == nil && rewrites && own.Domain != nil && own.Name == n {
-		d = own.Domain // the message has that name in From: already
+	if fallback, hasFallback := fallbackForSender(req, req.State, sender); d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
+		d = fallback.Domain // the message has that name in From: already
 	}
-	signers := []*state.Domain{d}
+	candidates := []*state.Domain{d}
 	if d != nil {
-		signers = append(signers, alsoSigning(req.State, req.Caller, d))
+		candidates = append(candidates, cosigningDomain(req.State, req.Caller, d))
 	}
-	for _, d := range signers {
+	for _, d := range candidates {
 		if d == nil {
 			continue
 		}
-		k, ok := readable(d, d.Ring(), in.Selector, h.now().Unix())
+		k, ok := fetchableKey(d, d.Ring(), in.Selector, h.now().Unix())
 		if !ok || d.Name.Host() != in.Domain {
 			continue
 		}
-		one, err := h.openedKey(req, d, &k)
+		decrypted, err := h.authorizeAndDecrypt(req, d, &k)
 		if errors.Is(err, errKeyDenied) {
-			return given, "", request.Forbidden("", "%s", err)
+			return ref, "", request.Forbidden("", "%s", err)
 		}
-		return givenKey{domain: d.ID, key: k.ID}, one.PEM, err
+		return keyRef{domain: d.ID, key: k.ID}, decrypted.PEM, err
 	}
-	return given, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.Truncate(in.Selector), request.Truncate(in.Domain), n.Host())
+	return ref, "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.Truncate(in.Selector), request.Truncate(in.Domain), n.Host())
 }

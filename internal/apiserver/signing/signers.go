@@ -19,28 +19,28 @@ import (
 )
 
 // signers are the mail servers.
-type signers struct {
+type signerHandler struct {
 	*request.Writer
-	uses      KeyUsage
-	endedUses func(context.Context) ([]leader.RevokedKeyUse, bool)
-	now       func() time.Time
+	usage          KeyUsage
+	revokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
+	now            func() time.Time
 }
 
-func (h *signers) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *signerHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "report-keys-in-use", Method: http.MethodPost, Path: "/v1/signers/{name}/in-use", Tags: []string{"Signing"},
 		Summary: "A mail server says which keys it signs with",
 		Description: "A mail server that gets its keys from files signs with an old key until it reloads them. From its first request with the header " +
 			api.SignerHeader + ", authd goes by what it says here, not by which keys it fetched: an old key is revoked when no server uses it any more, and " +
 			"after the pool's emergency_wait at the latest in an emergency. Any node takes the report, also without a quorum. What a mail vendor " +
 			"says of its domains is replicated, so that needs a quorum if it is new.",
-	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.keysInUse)
-	request.Register(to, huma.Operation{
+	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.reportKeyUsage)
+	request.Register(routes, huma.Operation{
 		OperationID: "list-signers", Method: http.MethodGet, Path: "/v1/signers", Tags: []string{"Signing"},
 		Summary:     "List the mail servers, and how far behind each of them is",
 		Description: "From all nodes. A mail server is in the list for a week after its last request. Those with a tenant's own token are left out.",
 	}, request.AccessRead, h.listSigners)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "forget-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
 		Summary: "Forget a mail vendor whose account is gone",
 		Description: "What a mail vendor last said counts until it says something else: an old key that it has is not revoked by a planned rotation. After this, " +
@@ -53,56 +53,56 @@ func (h *signers) Register(to *request.Routes) {
 const SignerTimeoutSeconds int64 = 600
 
 // signersListed is for how long a mail server is listed after its last request.
-const signersListed = 7 * 24 * time.Hour
+const signerListRetention = 7 * 24 * time.Hour
 
-func (h *signers) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
-	return &struct{ Body api.SignerList }{h.among(ctx, h.sightings(ctx), func(s keyusage.Signer) bool { return s.Tenant == "" })}, nil
+func (h *signerHandler) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
+	return &struct{ Body api.SignerList }{h.filterSigners(ctx, h.collectActivity(ctx), func(s keyusage.Signer) bool { return s.Tenant == "" })}, nil
 }
 
 // Sightings are what the nodes have seen of all mail servers.
 type SignerActivity struct {
-	servers []keyusage.SignerStatus
-	silent  []string // nodes that did not say
-	ended   []leader.RevokedKeyUse
-	known   bool // the leader has said what ended
+	signers          []keyusage.SignerStatus
+	unreachableNodes []string // nodes that did not say
+	revokedUses      []leader.RevokedKeyUse
+	revokedUsesKnown bool // the leader has said what ended
 }
 
-func (h *signers) sightings(ctx context.Context) (out SignerActivity) {
+func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity) {
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	var both sync.WaitGroup
-	both.Go(func() { out.servers, out.silent = h.uses.Signers(ctx) })
-	both.Go(func() { out.ended, out.known = h.endedUses(ctx) })
-	both.Wait()
+	var wg sync.WaitGroup
+	wg.Go(func() { out.signers, out.unreachableNodes = h.usage.Signers(ctx) })
+	wg.Go(func() { out.revokedUses, out.revokedUsesKnown = h.revokedKeyUses(ctx) })
+	wg.Wait()
 	return out
 }
 
 // among lists the mail servers that somebody asks about.
-func (h *signers) among(ctx context.Context, all SignerActivity, of func(keyusage.Signer) bool) api.SignerList {
-	m := request.FromContext(ctx).State
-	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(m, h.now().Unix()), UnreachableNodes: request.SortedUnion(all.silent, nil), OldKeysKnown: all.known}
-	for _, s := range all.servers {
-		if !of(s.Signer) {
+func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivity, include func(keyusage.Signer) bool) api.SignerList {
+	st := request.FromContext(ctx).State
+	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), OldKeysKnown: activity.revokedUsesKnown}
+	for _, s := range activity.signers {
+		if !include(s.Signer) {
 			continue
 		}
 		view := api.SignerStatus{Signer: request.FromContext(ctx).Caller.ViewSigner(s.Signer), LastRequestAt: request.UnixTime(s.LastSeenAt), SyncedAt: request.UnixTimeOrNil(s.SyncedAt)}
-		if token, ok := m.Accounts().Token(s.Signer.Token); ok {
+		if token, ok := st.Accounts().Token(s.Signer.Token); ok {
 			view.TokenNote = token.Note
 			view.TokenValid = token.ExpiresAt == 0 || token.ExpiresAt > h.now().Unix()
 		} else if s.Signer.Token == request.LocalActorID { // the agent on a node
 			view.TokenValid = true
 		}
-		if i := slices.IndexFunc(all.ended, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
-			view.OldKeys, view.OldKeysSince = all.ended[i].NumKeys, request.UnixTimeOrNil(all.ended[i].Since)
+		if i := slices.IndexFunc(activity.revokedUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
+			view.OldKeys, view.OldKeysSince = activity.revokedUses[i].NumKeys, request.UnixTimeOrNil(activity.revokedUses[i].Since)
 		}
-		if view.OldKeys > 0 || h.now().Sub(view.LastRequestAt) < signersListed {
+		if view.OldKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
 			out.Items = append(out.Items, view)
 		}
 	}
 	return out
 }
 
-func (h *signers) keysInUse(ctx context.Context, in *struct {
+func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"64" example:"mx-1" doc:"What the mail server calls itself: letters, digits, dots, hyphens and underscores."`
 	Body api.KeyUsageReport
 }) (*struct{ Body api.KeyUsageResponse }, error) {
@@ -117,14 +117,14 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 	if in.Body.Account != nil {
 		kind = in.Body.Account.Kind
 	}
-	notVendor := speaksForVendor(req, in.Name, kind)
-	if notVendor != nil && (in.Body.Queue != nil || in.Body.Account != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.Vendor != nil })) {
-		return nil, notVendor
+	vendorErr := authorizeVendorReport(req, in.Name, kind)
+	if vendorErr != nil && (in.Body.Queue != nil || in.Body.Account != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainKeyUsage) bool { return d.Vendor != nil })) {
+		return nil, vendorErr
 	}
-	by := keyusage.Signer{Token: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
-	may := newFeed(req.State, req.Caller, 0)
+	signer := keyusage.Signer{Token: req.Caller.ID, Name: in.Name, Tenant: req.Caller.Tenant}
+	access := newFeedPage(req.State, req.Caller, 0)
 	report := newVendorReport(req, in.Name, &in.Body)
-	if notVendor == nil {
+	if vendorErr == nil {
 		report.Token = req.Caller.ID
 	}
 	out := api.KeyUsageResponse{Unknown: []string{}}
@@ -136,12 +136,12 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 		}
 		known := false
 		for _, d := range req.State.DomainsNamed(n) {
-			atVendor := notVendor == nil && report.before(d).State != state.VendorRemoved // the domain may be in another pool since
-			if may.sender.Allows(d) || may.platform[fromOf{n, d.Tenant}] || atVendor {
+			atVendor := vendorErr == nil && report.previous(d).State != state.VendorRemoved // the domain may be in another pool since
+			if access.sender.Allows(d) || access.cosigners[tenantDomain{n, d.Tenant}] || atVendor {
 				known = true
-				h.noteInUse(d, item.Selectors, by)
-				if notVendor == nil {
-					report.add(d, item)
+				h.recordKeyUsage(d, item.Selectors, signer)
+				if vendorErr == nil {
+					report.addDomain(d, item)
 				}
 			}
 		}
@@ -149,35 +149,35 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 			out.Unknown = append(out.Unknown, item.Domain)
 		}
 	}
-	if err := h.noteVendor(ctx, report); err != nil {
+	if err := h.recordVendorReport(ctx, report); err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.KeyUsageResponse }{out}, nil
 }
 
 // noteInUse notes for each key that mail servers may have whether one signs with it. It may still sign with a revoked one.
-func (h *signers) noteInUse(d *state.Domain, selectors []string, by keyusage.Signer) {
+func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, signer keyusage.Signer) {
 	for _, k := range d.Ring().Keys {
 		switch {
 		case k.PublicOnly || k.Stage == keys.Standby:
 		case slices.Contains(selectors, d.Selector(k)):
-			h.uses.RecordDelivery(d.ID, k.ID, by)
+			h.usage.RecordDelivery(d.ID, k.ID, signer)
 		default:
-			h.uses.RecordKeyDropped(d.ID, k.ID, by)
+			h.usage.RecordKeyDropped(d.ID, k.ID, signer)
 		}
 	}
 }
 
 // mayGet says whether a mail server's token gets keys of a domain. A token that is not there any more counts: its mail server
 // needs another one.
-func mayGet(m state.State, s keyusage.Signer, d *state.Domain) bool {
-	if _, vendor := m.Vendor(s.Name); vendor {
+func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool {
+	if _, isVendor := st.Vendor(s.Name); isVendor {
 		return false // it is an agent, which gives the keys to somebody else
 	}
-	access, ok := m.Accounts().Token(s.Token)
+	token, ok := st.Accounts().Token(s.Token)
 	if !ok {
 		return s.Tenant == "" || s.Tenant == d.Tenant
 	}
-	who := request.Identity{Scope: access.Scope, Token: access}
-	return state.TokenSender(access).Allows(d) && canSign(m, who, d)
+	caller := request.Identity{Scope: token.Scope, Token: token}
+	return state.TokenSender(token).Allows(d) && canSign(st, caller, d)
 }

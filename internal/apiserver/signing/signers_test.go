@@ -20,12 +20,12 @@ import (
 	"authd/internal/leader"
 )
 
-func TestMailServerSaysWhichKeysItUses(t *testing.T) {
-	h := newHouse(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.AddDelegatedDomain("globex", "mail.other.example")
-	token := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+func TestKeyUsageReportIsRecorded(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("globex", "mail.other.example")
+	token := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,57 +33,57 @@ func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	noted, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{
+	usage, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{
 		{Domain: "send.customer.example", Selectors: []string{keys.Selector}},
 		{Domain: "mail.other.example", Selectors: []string{"x"}},
 		{Domain: "gone.example", Selectors: []string{}},
 	}})
-	if err != nil || !slices.Equal(noted.Unknown, []string{"mail.other.example", "gone.example"}) {
-		t.Errorf("%+v %v", noted, err)
+	if err != nil || !slices.Equal(usage.Unknown, []string{"mail.other.example", "gone.example"}) {
+		t.Errorf("%+v %v", usage, err)
 	}
 	if _, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
 		t.Error(err)
 	}
-	of := d.ID + "/1"
-	for i, want := range []string{of + " to mx-1", of + " to mx-1", of + " dropped by mx-1"} {
-		if i >= len(h.KeyUsageLog) || !strings.HasPrefix(h.KeyUsageLog[i], want) {
-			t.Errorf("noted %q, want %q at %d", h.KeyUsageLog, want, i)
+	keyID := d.ID + "/1"
+	for i, want := range []string{keyID + " to mx-1", keyID + " to mx-1", keyID + " dropped by mx-1"} {
+		if i >= len(env.KeyUsageLog) || !strings.HasPrefix(env.KeyUsageLog[i], want) {
+			t.Errorf("noted %q, want %q at %d", env.KeyUsageLog, want, i)
 		}
 	}
 }
 
 // The list has each mail server with its last request, the changes that it knows, and the keys that it should not have.
-func TestMailServersAreListed(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Note: "outbound"})
+func TestListSigners(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Note: "outbound"})
 	f.read(1)
-	if len(h.RecordedSigners) != 1 || slices.Collect(maps.Values(h.RecordedSigners))[0] != 0 {
-		t.Errorf("before it has the first list: %v", h.RecordedSigners)
+	if len(env.RecordedSigners) != 1 || slices.Collect(maps.Values(env.RecordedSigners))[0] != 0 {
+		t.Errorf("before it has the first list: %v", env.RecordedSigners)
 	}
 	f.catchUp()
-	known := slices.Collect(maps.Values(h.RecordedSigners))[0]
-	if now := h.Now.Unix(); known != now {
-		t.Errorf("it knows the changes until %d, and it is %d", known, now)
+	syncedAt := slices.Collect(maps.Values(env.RecordedSigners))[0]
+	if now := env.Now.Unix(); syncedAt != now {
+		t.Errorf("it knows the changes until %d, and it is %d", syncedAt, now)
 	}
-	h.AdvanceTime(time.Hour)
-	h.AddDelegatedDomain("acme", "news.customer.example")
+	env.AdvanceTime(time.Hour)
+	env.AddDelegatedDomain("acme", "news.customer.example")
 	f.read(1)
-	if again := slices.Collect(maps.Values(h.RecordedSigners))[0]; again < known+3600 {
-		t.Errorf("it knew the changes until the last one, an hour after %d, and not until %d", known, again)
+	if again := slices.Collect(maps.Values(env.RecordedSigners))[0]; again < syncedAt+3600 {
+		t.Errorf("it knew the changes until the last one, an hour after %d, and not until %d", syncedAt, again)
 	}
 
-	now := h.Now.Unix()
-	one := slices.Collect(maps.Keys(h.RecordedSigners))[0]
-	old, gone, long := keyusage.Signer{Token: "revoked", Name: "mx-2"}, keyusage.Signer{Token: "x", Name: "mx-3"}, keyusage.Signer{Token: "x", Name: "mx-4"}
+	now := env.Now.Unix()
+	active := slices.Collect(maps.Keys(env.RecordedSigners))[0]
+	old, expired, expiredWithOldKey := keyusage.Signer{Token: "revoked", Name: "mx-2"}, keyusage.Signer{Token: "x", Name: "mx-3"}, keyusage.Signer{Token: "x", Name: "mx-4"}
 	const week = 7 * 24 * 3600
-	h.SignerStatuses = []keyusage.SignerStatus{
-		{Signer: one, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, SyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
+	env.SignerStatuses = []keyusage.SignerStatus{
+		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, SyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
 		{Signer: keyusage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerActivity: keyusage.SignerActivity{LastSeenAt: now}},
-		{Signer: gone, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: long, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
+		{Signer: expired, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: expiredWithOldKey, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
 	}
-	h.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: long, NumKeys: 1, Since: now - 300}}
-	list := servertest.Decode[api.SignerList](h, h.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
+	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
+	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
 	if len(list.Items) != 3 || !list.OldKeysKnown {
 		t.Fatalf("%+v", list)
 	}
@@ -94,53 +94,53 @@ func TestMailServersAreListed(t *testing.T) {
 	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.OldKeys != 3 || second.OldKeysSince.Unix() != now-300 {
 		t.Errorf("%+v", second)
 	}
-	if a := h.As("signer", "GET", "/v1/signers", ""); a.Code != http.StatusForbidden {
-		t.Errorf("a mail server reads the list: %d", a.Code)
+	if resp := env.As("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
+		t.Errorf("a mail server reads the list: %d", resp.Code)
 	}
 }
 
-func TestReportsOfMailServersThatMakeNoSense(t *testing.T) {
-	h := newHouse(t)
+func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
+	env := newTestEnv(t)
 	const path = "/v1/signers/mx-1/in-use"
-	many := strings.TrimSuffix(strings.Repeat(`{"domain":"a.example","selectors":[]},`, 1001), ",")
-	for what, c := range map[string]struct {
+	tooMany := strings.TrimSuffix(strings.Repeat(`{"domain":"a.example","selectors":[]},`, 1001), ",")
+	for name, c := range map[string]struct {
 		path, body, field string
 		status            int
 	}{
 		"a name with a space": {"/v1/signers/mx%201/in-use", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
 		"no domain name":      {path, `{"items":[{"domain":"a..b","selectors":[]}]}`, "items", http.StatusUnprocessableEntity},
-		"too many domains":    {path, fmt.Sprintf(`{"items":[%s]}`, many), "items", http.StatusUnprocessableEntity},
+		"too many domains":    {path, fmt.Sprintf(`{"items":[%s]}`, tooMany), "items", http.StatusUnprocessableEntity},
 		"selectors left out":  {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},
 		"no JSON":             {path, `{`, "", http.StatusBadRequest},
 	} {
-		if a := h.As("signer", "POST", c.path, c.body); a.Code != c.status || !strings.Contains(a.Problem.Field, c.field) {
-			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		if resp := env.As("signer", "POST", c.path, c.body); resp.Code != c.status || !strings.Contains(resp.Problem.Field, c.field) {
+			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
 		}
 	}
 	r := servertest.NewRequest("GET", signing.FeedPath+"?wait=0", "")
-	r.Header.Set("Authorization", "Bearer "+h.Tokens["signer"])
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["signer"])
 	r.Header.Set(api.SignerHeader, "mx 1")
-	if a := h.Send(r); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != api.SignerHeader {
-		t.Errorf("a header with a space: %d %s", a.Code, a.Body)
+	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != api.SignerHeader {
+		t.Errorf("a header with a space: %d %s", resp.Code, resp.Body)
 	}
 }
 
 // A tenant's own mail servers are told apart from the platform's, whatever they call themselves.
-func TestMailServersOfATenantAreItsOwn(t *testing.T) {
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", "send.customer.example")
+func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	r := httptest.NewRequest("GET", "/v1/dkim/send.customer.example", nil)
-	r.Header.Set("Authorization", "Bearer "+h.AddToken(accounts.AccessToken{Scope: "tenant:acme"}))
+	r.Header.Set("Authorization", "Bearer "+env.AddToken(accounts.AccessToken{Scope: "tenant:acme"}))
 	r.Header.Set(api.SignerHeader, "mx-1")
-	who, bad := request.Authenticate(h.State(), r, h.Now)
-	if bad != nil || who.Signer.Name != "mx-1" || who.Signer.Tenant != "acme" {
-		t.Errorf("%+v %v", who.Signer, bad)
+	caller, err := request.Authenticate(env.State(), r, env.Now)
+	if err != nil || caller.Signer.Name != "mx-1" || caller.Signer.Tenant != "acme" {
+		t.Errorf("%+v %v", caller.Signer, err)
 	}
 	platform := keyusage.Signer{Token: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
-	if shown := who.ViewSigner(platform); shown.Address != "" || shown.Token != "" {
-		t.Errorf("a tenant reads %+v", shown)
+	if view := caller.ViewSigner(platform); view.Address != "" || view.Token != "" {
+		t.Errorf("a tenant reads %+v", view)
 	}
-	if shown := who.ViewSigner(who.Signer); shown.Name != "mx-1" || shown.Token != who.ID {
-		t.Errorf("a tenant's own mail server is %+v", shown)
+	if view := caller.ViewSigner(caller.Signer); view.Name != "mx-1" || view.Token != caller.ID {
+		t.Errorf("a tenant's own mail server is %+v", view)
 	}
 }

@@ -40,7 +40,7 @@ type API struct {
 	// OpenKey decrypts a key. Release writes down who gets one, and Sign signs a digest in a process of its own.
 	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
 	RecordKeyRead func(auditlog.KeyRead) error
-	Sign          func(ctx context.Context, who string, private, digest []byte) ([]byte, error)
+	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
 
 	// EndedUses are the keys that mail servers use although they ended. See leader.Leader.
 	RevokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
@@ -62,31 +62,35 @@ type KeyUsage interface {
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
 	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
 	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
-	SignatureCounts(ctx context.Context, token string, made int64) (list []keyusage.SignatureCount, silent []string)
-	RecordSignerRequest(s keyusage.Signer, current int64)
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, silent []string)
+	SignatureCounts(ctx context.Context, token string, createdAt int64) (list []keyusage.SignatureCount, unreachable []string)
+	RecordSignerRequest(s keyusage.Signer, syncedAt int64)
+	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
 
 // Register adds the operations.
-func (h *API) Register(to *request.Routes) {
-	documents := &documents{
-		replica: h.Replica, give: h.RecordKeyRead, openKey: h.OpenKey, uses: h.KeyUsage, behind: h.StaleReason, open: newOpenKeys(),
-		rewrites: &rewrites{Writer: h.Writer, keyed: h.GenerateInitialKeys, now: h.Now}, now: h.Now, logger: h.Writer.Logger,
+func (a *API) Register(routes *request.Routes) {
+	keyServer := &keyHandler{
+		replica: a.Replica, recordRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, staleReason: a.StaleReason, cache: newKeyCache(),
+		fallbacks: &fallbackCreator{Writer: a.Writer, assignKeys: a.GenerateInitialKeys, now: a.Now}, now: a.Now, logger: a.Writer.Logger,
 	}
-	documents.Register(to)
-	(&signatures{documents: documents, made: h.Sign, current: h.LastCaughtUp}).Register(to)
-	(&signingFeed{h.ScanLimiter, h.Replica, h.KeyUsage, h.Now, h.Shutdown}).Register(to)
-	(&alignment{behind: h.StaleReason}).Register(to)
-	h.signers().Register(to)
-	(&vendorRecords{Writer: h.Writer, customers: h.CustomerDNS, now: h.Now}).Register(to)
+	keyServer.Register(routes)
+	(&signatureHandler{keyHandler: keyServer, signDigest: a.Sign, lastCaughtUp: a.LastCaughtUp}).Register(routes)
+	(&feedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
+	(&alignmentHandler{staleReason: a.StaleReason}).Register(routes)
+	a.newSignerHandler().Register(routes)
+	(&vendorRecordHandler{Writer: a.Writer, customerDNS: a.CustomerDNS, now: a.Now}).Register(routes)
 }
 
-func (h *API) signers() *signers { return &signers{h.Writer, h.KeyUsage, h.RevokedKeyUses, h.Now} }
+func (a *API) newSignerHandler() *signerHandler {
+	return &signerHandler{a.Writer, a.KeyUsage, a.RevokedKeyUses, a.Now}
+}
 
 // Sightings asks all nodes about mail servers.
-func (h *API) SignerActivity(ctx context.Context) SignerActivity { return h.signers().sightings(ctx) }
+func (a *API) SignerActivity(ctx context.Context) SignerActivity {
+	return a.newSignerHandler().collectActivity(ctx)
+}
 
 // Signers lists the mail servers that get the keys of a domain.
-func (h *API) SignersForDomain(ctx context.Context, all SignerActivity, m state.State, d *state.Domain) api.SignerList {
-	return h.signers().among(ctx, all, func(s keyusage.Signer) bool { return mayGet(m, s, d) })
+func (a *API) SignersForDomain(ctx context.Context, activity SignerActivity, st state.State, d *state.Domain) api.SignerList {
+	return a.newSignerHandler().filterSigners(ctx, activity, func(s keyusage.Signer) bool { return signerServesDomain(st, s, d) })
 }

@@ -14,47 +14,47 @@ import (
 )
 
 // addImported adds a verified domain that signs with an imported key under the selector "old".
-func (h *house) addImported(tenant, domain, pool string, key int) {
-	h.Helper()
+func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
+	env.Helper()
 	k := api.NewKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
 	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: "delegated", Pool: pool, Keys: []api.NewKey{k}}
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(h.T, in))
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(env.T, in))
 }
 
 // usesKey reports whether any route gives the caller the key of d= domain, or a signature with it,
 // for mail from the domain from.
-func (h *house) usesKey(caller, tenant, from, domain, selector string) bool {
-	h.Helper()
+func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) bool {
+	env.Helper()
 	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
-		if a := h.As(caller, "GET", path, ""); a.Code == http.StatusOK {
-			for _, k := range servertest.Decode[api.VaultSigningReply](h, a).Data.Selectors {
+		if resp := env.As(caller, "GET", path, ""); resp.Code == http.StatusOK {
+			for _, k := range servertest.Decode[api.VaultSigningReply](env, resp).Data.Selectors {
 				if k.Domain == domain && k.Selector == selector && k.Key != "" {
 					return true
 				}
 			}
 		}
 	}
-	if from == domain && strings.Contains(h.As(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
+	if from == domain && strings.Contains(env.As(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
 		return true
 	}
 	digest := sha256.Sum256([]byte("a message"))
 	in := api.SignRequest{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
-	return h.As(caller, "POST", "/v1/signatures", servertest.MustJSON(h.T, in)).Code == http.StatusOK
+	return env.As(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
-func TestWhoCanUseWhichKey(t *testing.T) {
-	h := newHouse(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
-	own := h.AddDelegatedDomain("acme", "send.customer.example")
-	other := h.AddDelegatedDomain("globex", "send.other.example")
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	platform := h.AddDelegatedDomain("house", "mail.platform.example")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
-	h.addImported("acme", "send.imported.example", "default", 0)
+func TestKeyAccessByTokenScope(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	own := env.AddDelegatedDomain("acme", "send.customer.example")
+	other := env.AddDelegatedDomain("globex", "send.other.example")
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := env.AddDelegatedDomain("house", "mail.platform.example")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	env.addDomainWithImportedKey("acme", "send.imported.example", "default", 0)
 
 	selector := func(name string) string {
-		d := h.DomainByName(name)
+		d := env.DomainByName(name)
 		return d.Selector(d.Ring().SigningKeys()[0])
 	}
 	uses := []struct{ name, tenant, from, domain string }{
@@ -63,7 +63,7 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 		{"platform", "acme", own.Domain, platform.Domain},
 		{"imported", "acme", "send.imported.example", "send.imported.example"},
 	}
-	if d := h.DomainByName(own.Domain); h.State().CanUseKey(nil, d, &d.Ring().SigningKeys()[0]) {
+	if d := env.DomainByName(own.Domain); env.State().CanUseKey(nil, d, &d.Ring().SigningKeys()[0]) {
 		t.Error("CanUseKey(nil) = true, want false")
 	}
 	const signer = accounts.ScopeSigner
@@ -84,35 +84,35 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
 		{accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}}, ""},
 	} {
-		for _, onNodes := range []bool{false, true} {
+		for _, remote := range []bool{false, true} {
 			token := c.token
-			token.RemoteSigningOnly = onNodes && token.Scope == signer
-			h.Tokens["caller"] = h.AddToken(token)
+			token.RemoteSigningOnly = remote && token.Scope == signer
+			env.Tokens["caller"] = env.AddToken(token)
 			for _, u := range uses {
-				what := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, onNodes, u.name)
+				desc := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, remote, u.name)
 				want := strings.Contains(c.want, u.name)
-				if got := h.usesKey("caller", u.tenant, u.from, u.domain, selector(u.domain)); got != want {
-					t.Errorf("%s: usable through the API = %v, want %v", what, got, want)
+				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, selector(u.domain)); got != want {
+					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
 				}
-				d := h.DomainByName(u.domain)
-				if got := h.State().CanUseKey(&token, d, &d.Ring().SigningKeys()[0]); got != want {
-					t.Errorf("%s: CanUseKey = %v, want %v", what, got, want)
+				d := env.DomainByName(u.domain)
+				if got := env.State().CanUseKey(&token, d, &d.Ring().SigningKeys()[0]); got != want {
+					t.Errorf("%s: CanUseKey = %v, want %v", desc, got, want)
 				}
 			}
 		}
 	}
 }
 
-func TestLimitedSignerIsToldWhyItGetsNoImportedKey(t *testing.T) {
+func TestWithheldImportedKeyHasReason(t *testing.T) {
 	const domain = "send.imported.example"
-	h := newHouse(t)
-	h.addImported("acme", domain, "default", 0)
-	feed := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	env := newTestEnv(t)
+	env.addDomainWithImportedKey("acme", domain, "default", 0)
+	feed := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	feed.catchUp()
 	if item := feed.known[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
-	doc := h.GetSigningKeys("signer", "/v1/dkim/"+domain)
+	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)
 	if !doc.Imported || len(doc.Selectors) > 0 || doc.DKIMAligns || !strings.Contains(doc.Reason, "authd rotate "+domain) {
 		t.Errorf("document = %+v, want no keys and the remedy", doc)
 	}
@@ -120,25 +120,25 @@ func TestLimitedSignerIsToldWhyItGetsNoImportedKey(t *testing.T) {
 
 // Several tenants can verify the same name. Only the one that had it when an admin chose it signs
 // for the pool.
-func TestAlsoSignsNeverReachesAnotherTenantsKey(t *testing.T) {
+func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	const name, from = "platform.example", "send.customer.example"
-	h := newHouse(t)
-	h.AddDelegatedDomain("acme", from)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
-	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	platform := h.AddDomain("house", name, "cname")
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", from)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := env.AddDomain("house", name, "cname")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
 	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
-	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
 
 	token := accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Pools: []string{"default"}}
-	h.Tokens["caller"] = h.AddToken(token)
-	d := h.DomainByName(name)
+	env.Tokens["caller"] = env.AddToken(token)
+	d := env.DomainByName(name)
 	k := d.Ring().SigningKeys()[0]
-	if h.usesKey("caller", "acme", from, name, d.Selector(k)) || h.State().CanUseKey(&token, d, &k) {
+	if env.canUseKey("caller", "acme", from, name, d.Selector(k)) || env.State().CanUseKey(&token, d, &k) {
 		t.Errorf("a token for the pool default can use the key of %s of the tenant %s", name, d.Tenant)
 	}
 }

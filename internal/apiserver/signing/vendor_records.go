@@ -34,37 +34,37 @@ func VendorUsesOwnKeys(vendor string) bool { return slices.Contains(state.Vendor
 const (
 	// usualKeys is for how many registered domains a node takes new keys from a token within a day, or removes some, before staff have to allow more. With many
 	// domains in the token's pools, it is one in usualShare.
-	usualKeys, usualShare = 100, 50
-	keysDay               = 24 * time.Hour
+	minKeyChangeLimit, keyChangeLimitDivisor = 100, 50
+	keyChangePeriod                          = 24 * time.Hour
 )
 
 // vendorRecords publishes what mail vendors want.
-type vendorRecords struct {
+type vendorRecordHandler struct {
 	*request.Writer
-	customers dnscheck.Prober // nil: this node cannot ask
-	now       func() time.Time
+	customerDNS dnscheck.Prober // nil: this node cannot ask
+	now         func() time.Time
 
-	mu    sync.Mutex                   // guards what follows
-	since time.Time                    // when the count began
-	keyed map[string]map[keyedFor]bool // by token: for whom it changed keys
+	mu             sync.Mutex                             // guards what follows
+	periodStart    time.Time                              // when the count began
+	changedByToken map[string]map[tenantRegistration]bool // by token: for whom it changed keys
 }
 
-func (h *vendorRecords) Register(to *request.Routes) {
-	request.Register(to, huma.Operation{
+func (h *vendorRecordHandler) Register(routes *request.Routes) {
+	request.Register(routes, huma.Operation{
 		OperationID: "put-vendor-records", Method: http.MethodPut, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Publish the records that a mail vendor wants for a domain",
 		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
 			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
 			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
-	}, request.AccessVendor, h.put)
-	request.Register(to, huma.Operation{
+	}, request.AccessVendor, h.putRecords)
+	request.Register(routes, huma.Operation{
 		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Remove the records of a mail vendor from a domain",
-	}, request.AccessAdmin, h.drop)
-	request.Register(to, huma.Operation{
+	}, request.AccessAdmin, h.deleteRecords)
+	request.Register(routes, huma.Operation{
 		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
 		Summary: "Let a mail vendor's connector publish any number of new keys for a day",
-	}, request.AccessAdmin, h.allow)
+	}, request.AccessAdmin, h.liftKeyChangeLimit)
 }
 
 // VendorPath names a mail vendor and a domain.
@@ -73,7 +73,7 @@ type VendorPath struct {
 	Domain string `path:"domain" maxLength:"254" example:"mail.customer.example"`
 }
 
-func (h *vendorRecords) put(ctx context.Context, in *struct {
+func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 	VendorPath
 	request.WaitParam
 	Body api.VendorRecords
@@ -88,28 +88,28 @@ func (h *vendorRecords) put(ctx context.Context, in *struct {
 	if err := req.Reauthenticate(h.Replica.State(), h.now()); err != nil {
 		return nil, err
 	}
-	if err := speaksForVendor(req, in.Name, req.Caller.Token.Vendor); err != nil {
+	if err := authorizeVendorReport(req, in.Name, req.Caller.Token.Vendor); err != nil {
 		return nil, err
 	}
-	d, err := signedFor(req, in.Domain)
+	d, err := findVendorDomain(req, in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	sets, risky, err := changedRecords(d, req.Caller.Token.Vendor, in.Body.Items)
+	sets, changesKey, err := changedRecords(d, req.Caller.Token.Vendor, in.Body.Items)
 	if err != nil {
 		return nil, err
 	}
 	if d.Mode == zone.ModeCNAME {
-		return nil, h.putBehind(ctx, in.WaitParam, in.Name, d, in.Body.Items)
+		return nil, h.putWildcardKey(ctx, in.WaitParam, in.Name, d, in.Body.Items)
 	}
-	if takesLastKey(d, req.Caller.Token.Vendor, sets) {
+	if removesLastKey(d, req.Caller.Token.Vendor, sets) {
 		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 { // another node may still lack them
 		return nil, h.WaitIfRequested(ctx, in.WaitParam, req.State.Index(), questionsFor(d, in.Body.Items)...)
 	}
-	if risky {
-		if err := h.mayChangeKey(ctx, in.Name, d); err != nil {
+	if changesKey {
+		if err := h.checkKeyChangeLimit(ctx, in.Name, d); err != nil {
 			return nil, err
 		}
 	}
@@ -120,14 +120,14 @@ func (h *vendorRecords) put(ctx context.Context, in *struct {
 // putBehind publishes the key of a mail vendor behind the customer's *._domainkey. That answers any selector with one key. Vendors name the key
 // that signs first. If somebody has the vendor make another one, the vendor wants to see it before it signs with it. So the first key stays, and
 // goes on signing, for as long as the vendor names it.
-func (h *vendorRecords) putBehind(ctx context.Context, w request.WaitParam, vendor string, d *state.Domain, items []api.VendorRecord) error {
-	var texts, selectors []string
+func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.WaitParam, vendor string, d *state.Domain, items []api.VendorRecord) error {
+	var payloads, selectors []string
 	for _, item := range items {
 		if _, err := keys.ParsePublic(item.Value); item.Type == zone.TypeTXT.String() && err == nil {
-			texts, selectors = append(texts, item.Value), append(selectors, item.Name) // as it is: the vendor may compare the text
+			payloads, selectors = append(payloads, item.Value), append(selectors, item.Name) // as it is: the vendor may compare the text
 		}
 	}
-	if len(texts) == 0 {
+	if len(payloads) == 0 {
 		return nil
 	}
 	r, ok := d.WildcardRecord()
@@ -139,10 +139,10 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.WaitParam, vend
 	}
 	ring := d.Ring()
 	switch k, used := ring.KeyBySelector(d.SlotLabel(r)); {
-	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(texts, k.Payload):
+	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(payloads, k.Payload):
 		return h.WaitIfRequested(ctx, w, request.FromContext(ctx).State.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
 	case used && k.PublicOnly && k.Stage != keys.Revoked: // the vendor has forgotten it
-		if err := h.mayChangeKey(ctx, vendor, d); err != nil {
+		if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
 			return err
 		}
 		if _, err := h.Write(ctx, w, "the mail vendor "+vendor+" has another key", state.RevokeKey{Domain: d.ID, Selector: k.Selector}); err != nil {
@@ -151,15 +151,15 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.WaitParam, vend
 	case used && k.Stage == keys.Active:
 		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "authd's own key signs at the selector where %s needs its key: authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
 	}
-	if err := h.mayChangeKey(ctx, vendor, d); err != nil {
+	if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
 		return err
 	}
-	public, err := keys.ParsePublic(texts[0])
+	public, err := keys.ParsePublic(payloads[0])
 	if err != nil {
 		return request.Invalid("items", "%s", err)
 	}
 	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.ImportKey{Domain: d.ID, Material: keys.Material{
-		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: texts[0], PublicOnly: true, Imported: true,
+		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: payloads[0], PublicOnly: true, Imported: true,
 	}})
 	return err
 }
@@ -167,9 +167,9 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.WaitParam, vend
 // checkWildcard returns an error if the vendor cannot find its key at host through r, the domain's
 // wildcard. A domain that is about to move to the vendor is still in a pool that may not ask for
 // the record. In that case only the customer's DNS can show that the customer agreed to it.
-func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *state.Domain, r state.CustomerRecord, host string) error {
-	has, err := dnscheck.HasRecordAt(ctx, h.customers, request.FromContext(ctx).State, d, r, host)
-	if has || err != nil && d.NeedsWildcard() {
+func (h *vendorRecordHandler) checkWildcard(ctx context.Context, vendor string, d *state.Domain, r state.CustomerRecord, host string) error {
+	found, err := dnscheck.HasRecordAt(ctx, h.customerDNS, request.FromContext(ctx).State, d, r, host)
+	if found || err != nil && d.NeedsWildcard() {
 		return nil
 	}
 	problem := "the customer's DNS lacks"
@@ -184,7 +184,7 @@ func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *sta
 }
 
 // signedFor finds the domain with a name in the pools of a vendor's token.
-func signedFor(r *request.Request, text string) (*state.Domain, error) {
+func findVendorDomain(r *request.Request, text string) (*state.Domain, error) {
 	n, err := request.ParseHost("domain", text)
 	if err != nil {
 		return nil, err
@@ -196,16 +196,16 @@ func signedFor(r *request.Request, text string) (*state.Domain, error) {
 }
 
 // takesLastKey says whether a change leaves a domain without any key of its vendor.
-func takesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
+func removesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	isKey := func(s zone.RRset) bool {
 		return len(s.Data) > 0 && s.Type == zone.TypeTXT && state.IsVendorRecord(vendor, d, s)
 	}
-	stays := func(s zone.RRset) bool { return isKey(s) && !platform.ContainsRRset(sets, s) }
-	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, stays) && !slices.ContainsFunc(sets, isKey)
+	isKeptKey := func(s zone.RRset) bool { return isKey(s) && !platform.ContainsRRset(sets, s) }
+	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, isKeptKey) && !slices.ContainsFunc(sets, isKey)
 }
 
 // changedRecords are the records that differ from those of the domain. risky: one of them is a key that the domain did not have, or is removed.
-func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, risky bool, err error) {
+func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, changesKey bool, err error) {
 	for i, item := range items {
 		field := request.IndexedField("items", i)
 		path := platform.RecordPath{Name: item.Name, Type: item.Type}
@@ -215,7 +215,7 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 		}
 		if item.Value == "" {
 			if platform.ContainsRRset(d.Records, set) {
-				sets, risky = append(sets, set), true
+				sets, changesKey = append(sets, set), true
 			}
 			continue
 		}
@@ -234,10 +234,10 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
 		}) {
-			sets, risky = append(sets, set), risky || isKey
+			sets, changesKey = append(sets, set), changesKey || isKey
 		}
 	}
-	return sets, risky, nil
+	return sets, changesKey, nil
 }
 
 // questionsFor asks DNS for records that changedRecords has accepted.
@@ -252,62 +252,62 @@ func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Questi
 
 // mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
 // connector changes a key until they allow it.
-func (h *vendorRecords) mayChangeKey(ctx context.Context, name string, d *state.Domain) error {
+func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name string, d *state.Domain) error {
 	req, now := request.FromContext(ctx), h.now()
 	if v, ok := req.State.Vendor(name); ok && v.UnlimitedKeysUntil > now.Unix() {
 		return nil
 	}
-	waits := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
+	errLimit := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
 	for v := range req.State.Vendors() {
 		if v.Account.Problem == api.AccountTooManyKeys {
-			return waits
+			return errLimit
 		}
 	}
-	usual := 0
+	limit := 0
 	for _, pool := range req.Caller.ActsFor.Pools {
 		if p, ok := req.State.PlatformConfig().Pool(pool); ok {
-			usual += p.DomainCount() / usualShare
+			limit += p.DomainCount() / keyChangeLimitDivisor
 		}
 	}
-	if h.count(req.Caller.ID, d, now) <= max(usual, usualKeys) {
+	if h.countKeyChange(req.Caller.ID, d, now) <= max(limit, minKeyChangeLimit) {
 		return nil
 	}
 	account := state.VendorAccount{Kind: req.Caller.Token.Vendor, Problem: api.AccountTooManyKeys}
 	if _, err := h.Write(ctx, request.WaitParam{}, "", state.RecordVendorStatus{Name: name, Token: req.Caller.ID, Account: &account}); err != nil {
 		return err
 	}
-	return waits
+	return errLimit
 }
 
 // keyedFor is a registered domain of a tenant. A tenant may have hundreds of names below one, and must not use up what others need.
-type keyedFor struct {
+type tenantRegistration struct {
 	tenant     string
 	registered zone.Name
 }
 
 // count adds a domain to those whose keys a token changed on this day.
-func (h *vendorRecords) count(token string, d *state.Domain, now time.Time) int {
+func (h *vendorRecordHandler) countKeyChange(token string, d *state.Domain, now time.Time) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if now.Sub(h.since) >= keysDay {
-		h.since, h.keyed = now, map[string]map[keyedFor]bool{}
+	if now.Sub(h.periodStart) >= keyChangePeriod {
+		h.periodStart, h.changedByToken = now, map[string]map[tenantRegistration]bool{}
 	}
-	if h.keyed[token] == nil {
-		h.keyed[token] = map[keyedFor]bool{}
+	if h.changedByToken[token] == nil {
+		h.changedByToken[token] = map[tenantRegistration]bool{}
 	}
-	h.keyed[token][keyedFor{d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name)}] = true
-	return len(h.keyed[token])
+	h.changedByToken[token][tenantRegistration{d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name)}] = true
+	return len(h.changedByToken[token])
 }
 
-func (h *vendorRecords) allow(ctx context.Context, in *struct {
+func (h *vendorRecordHandler) liftKeyChangeLimit(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"64" example:"postmark"`
 	request.ReasonParam
 }) (*struct{}, error) {
-	v, err := reported(request.FromContext(ctx).State, in.Name)
+	v, err := findVendor(request.FromContext(ctx).State, in.Name)
 	if err != nil {
 		return nil, err
 	}
-	c := state.RecordVendorStatus{Name: in.Name, UnlimitedKeysUntil: h.now().Add(keysDay).Unix()}
+	c := state.RecordVendorStatus{Name: in.Name, UnlimitedKeysUntil: h.now().Add(keyChangePeriod).Unix()}
 	if v.Account.Problem == api.AccountTooManyKeys {
 		c.Account = &state.VendorAccount{Kind: v.Account.Kind}
 	}
@@ -316,28 +316,28 @@ func (h *vendorRecords) allow(ctx context.Context, in *struct {
 }
 
 // reported finds a mail vendor whose connector has reported.
-func reported(m state.State, name string) (*state.Vendor, error) {
-	if v, ok := m.Vendor(name); ok {
+func findVendor(st state.State, name string) (*state.Vendor, error) {
+	if v, ok := st.Vendor(name); ok {
 		return v, nil
 	}
 	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Truncate(name))
 }
 
 // drop removes what a vendor's connector published. Another account at the same vendor may still need its records.
-func (h *vendorRecords) drop(ctx context.Context, in *struct {
+func (h *vendorRecordHandler) deleteRecords(ctx context.Context, in *struct {
 	VendorPath
 	request.ReasonParam
 }) (*struct{}, error) {
-	m := request.FromContext(ctx).State
-	d, err := request.FindDomain(m, request.FromContext(ctx).Caller, in.Domain)
+	st := request.FromContext(ctx).State
+	d, err := request.FindDomain(st, request.FromContext(ctx).Caller, in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	v, err := reported(m, in.Name)
+	v, err := findVendor(st, in.Name)
 	if err != nil {
 		return nil, err
 	}
-	for other := range m.VendorStatuses(d) {
+	for other := range st.VendorStatuses(d) {
 		if other != v && other.Account.Kind == v.Account.Kind {
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
 		}

@@ -14,20 +14,20 @@ import (
 )
 
 // vendorStates are those that a connector may report.
-var vendorStates = map[string]state.VendorState{api.VendorReady: state.VendorReady, api.VendorWaiting: state.VendorWaiting, api.VendorFailed: state.VendorFailed}
+var reportableVendorStates = map[string]state.VendorState{api.VendorReady: state.VendorReady, api.VendorWaiting: state.VendorWaiting, api.VendorFailed: state.VendorFailed}
 
 // vendorReport is what a report of keys in use says of a mail vendor.
 type vendorReport struct {
 	state.RecordVendorStatus
-	m      state.State
+	st     state.State
 	sender state.Sender
 	vendor *state.Vendor // nil: nobody has heard of it
 }
 
 func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) *vendorReport {
-	m := req.State
-	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, m: m, sender: req.Caller.ActsFor}
-	r.vendor, _ = m.Vendor(name)
+	st := req.State
+	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, st: st, sender: req.Caller.ActsFor}
+	r.vendor, _ = st.Vendor(name)
 	if q := in.Queue; q != nil {
 		r.Queue = &state.VendorQueue{Domains: uint32(q.Domains), DoneAt: max(q.DoneAt.Unix(), 0)}
 	}
@@ -38,7 +38,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 		} else if a.Problem == api.AccountTooManyKeys {
 			r.Account.Problem = ""
 		} else if a.Problem != "" {
-			r.Account.Message = plainReason(a.Message)
+			r.Account.Message = sanitizeReason(a.Message)
 		}
 	}
 	return r
@@ -46,31 +46,31 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 
 // add takes what is said of one name. The vendor has it once, and several tenants may have claimed it. So that counts for the
 // domain that signs as this name, and for one that the vendor had before, such as one that is leaving.
-func (r *vendorReport) add(d *state.Domain, item *api.DomainKeyUsage) {
-	before := r.before(d)
-	if before.State == state.VendorRemoved {
+func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
+	prev := r.previous(d)
+	if prev.State == state.VendorRemoved {
 		if item.Vendor == nil {
 			return // it is a mail server
 		}
-		if signs := r.m.BestSigningDomain(d.Name, r.sender); signs == nil || signs.ID != d.ID {
+		if signing := r.st.BestSigningDomain(d.Name, r.sender); signing == nil || signing.ID != d.ID {
 			return
 		}
 	}
-	reported := state.VendorReport{Keys: keysNamed(d, item)}
+	reported := state.VendorReport{Keys: reportedKeyIDs(d, item)}
 	switch {
 	case item.Vendor != nil:
-		reported.State, reported.Reason = vendorStates[item.Vendor.State], plainReason(item.Vendor.Reason)
+		reported.State, reported.Reason = reportableVendorStates[item.Vendor.State], sanitizeReason(item.Vendor.Reason)
 	case len(item.Selectors) > 0:
-		reported.State, reported.Reason = before.State, before.Reason
+		reported.State, reported.Reason = prev.State, prev.Reason
 	}
-	same := func(o state.VendorDomainReport) bool { return o.Domain == d.ID }
-	r.Domains = append(slices.DeleteFunc(r.Domains, same), state.VendorDomainReport{Domain: d.ID, VendorReport: reported})
+	isSameDomain := func(o state.VendorDomainReport) bool { return o.Domain == d.ID }
+	r.Domains = append(slices.DeleteFunc(r.Domains, isSameDomain), state.VendorDomainReport{Domain: d.ID, VendorReport: reported})
 }
 
-func (r *vendorReport) before(d *state.Domain) (reported state.VendorReport) {
-	for v, at := range r.m.VendorStatuses(d) {
+func (r *vendorReport) previous(d *state.Domain) (reported state.VendorReport) {
+	for v, status := range r.st.VendorStatuses(d) {
 		if v == r.vendor {
-			return at.VendorReport
+			return status.VendorReport
 		}
 	}
 	return reported
@@ -78,10 +78,10 @@ func (r *vendorReport) before(d *state.Domain) (reported state.VendorReport) {
 
 // keysNamed are the keys that mail servers may have, and that a report names. A new key may have the selector of a stolen one, so
 // the sum counts too.
-func keysNamed(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
+func reportedKeyIDs(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 	for _, k := range d.Ring().Keys {
-		named := slices.Contains(in.Selectors, d.Selector(k)) && (len(in.Checksums) == 0 || slices.Contains(in.Checksums, api.KeyChecksum(publicHalf(k.Payload))))
-		if !k.PublicOnly && (k.Stage == keys.Active || k.Stage == keys.Retired) && named {
+		isReported := slices.Contains(in.Selectors, d.Selector(k)) && (len(in.Checksums) == 0 || slices.Contains(in.Checksums, api.KeyChecksum(publicKeyTag(k.Payload))))
+		if !k.PublicOnly && (k.Stage == keys.Active || k.Stage == keys.Retired) && isReported {
 			ids = append(ids, k.ID)
 		}
 	}
@@ -90,22 +90,22 @@ func keysNamed(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 }
 
 // plainReason is a vendor's words in one line, cut to what is kept.
-func plainReason(text string) string {
+func sanitizeReason(text string) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(c rune) bool { return c < ' ' || c == 0x7f }), " ")
 	return strings.ToValidUTF8(text[:min(len(text), state.MaxVendorReasonLen)], "")
 }
 
 // noteVendor keeps what is new in a report.
-func (h *signers) noteVendor(ctx context.Context, r *vendorReport) error {
-	news, is := r.m.DiffVendorReport(r.RecordVendorStatus, h.now().Unix())
-	if !is {
+func (h *signerHandler) recordVendorReport(ctx context.Context, r *vendorReport) error {
+	diff, changed := r.st.DiffVendorReport(r.RecordVendorStatus, h.now().Unix())
+	if !changed {
 		return nil
 	}
-	_, err := h.Write(ctx, request.WaitParam{}, "", news)
+	_, err := h.Write(ctx, request.WaitParam{}, "", diff)
 	return err
 }
 
-func (h *signers) forgetVendor(ctx context.Context, in *struct {
+func (h *signerHandler) forgetVendor(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"64" example:"ses-eu-west-1"`
 	request.WaitParam
 	request.ReasonParam
@@ -119,7 +119,7 @@ func (h *signers) forgetVendor(ctx context.Context, in *struct {
 //
 // All customers' mail may depend on the account. So a token that is limited to a tenant speaks for no account. A token that is limited to pools
 // speaks for accounts at the vendors of these pools, but not for one that another token has reported, if that token is for more.
-func speaksForVendor(r *request.Request, name, kind string) error {
+func authorizeVendorReport(r *request.Request, name, kind string) error {
 	if !r.Caller.CanAccessTenant("") {
 		return request.Forbidden("vendor", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
 	}
@@ -127,30 +127,30 @@ func speaksForVendor(r *request.Request, name, kind string) error {
 	if r.Caller.ActsFor.AnyPool {
 		return nil
 	}
-	var own []string
+	var kinds []string
 	if r.Caller.Scope == accounts.ScopeVendor {
-		own = []string{r.Caller.Token.Vendor}
+		kinds = []string{r.Caller.Token.Vendor}
 	} else {
 		for _, id := range pools {
-			if pool, ok := r.State.PlatformConfig().Pool(id); ok && pool.Vendor != "" && !slices.Contains(own, pool.Vendor) {
-				own = append(own, pool.Vendor)
+			if pool, ok := r.State.PlatformConfig().Pool(id); ok && pool.Vendor != "" && !slices.Contains(kinds, pool.Vendor) {
+				kinds = append(kinds, pool.Vendor)
 			}
 		}
 	}
-	if len(own) == 0 {
+	if len(kinds) == 0 {
 		return request.Forbidden("vendor", "no mail vendor sends for the pools of this token. If one does: authd pool set %s --vendor VENDOR", pools[0])
 	}
 	v, known := r.State.Vendor(name)
 	switch {
-	case known && !slices.Contains(own, v.Account.Kind):
-		return request.Forbidden("name", "%s is an account at %s, and this token is for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(own, " and "))
-	case (kind != "" || !known) && !slices.Contains(own, kind):
-		return request.Forbidden("account.kind", "this token is for %s", strings.Join(own, " and "))
+	case known && !slices.Contains(kinds, v.Account.Kind):
+		return request.Forbidden("name", "%s is an account at %s, and this token is for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(kinds, " and "))
+	case (kind != "" || !known) && !slices.Contains(kinds, kind):
+		return request.Forbidden("account.kind", "this token is for %s", strings.Join(kinds, " and "))
 	case !known:
 		return nil
 	}
-	if by, valid := r.State.Accounts().Token(v.Token); valid && !r.Caller.ActsFor.Covers(state.TokenSender(by)) {
-		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", by.ID, name, by.ID)
+	if reporter, valid := r.State.Accounts().Token(v.Token); valid && !r.Caller.ActsFor.Covers(state.TokenSender(reporter)) {
+		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", reporter.ID, name, reporter.ID)
 	}
 	return nil
 }
