@@ -11,18 +11,21 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// This file has the platform's accounts at mail vendors. All customers' mail may depend on one.
+// This file diagnoses the platform's accounts at mail vendors. The mail of all customers may depend
+// on a single account.
 
-// MayNotSend says whether a vendor takes no mail from the account, whatever the domain.
+// IsSendingBlocked reports whether the vendor rejects all mail from the account v, because the
+// account is suspended or in a sandbox.
 func IsSendingBlocked(v *state.Vendor) bool {
 	return v.Account.Problem == api.AccountSuspended || v.Account.Problem == api.AccountSandbox
 }
 
-// vendorSilence is for how many seconds nobody hears of a connector that works: it reports each minute, and nodes write that down
-// every two minutes.
+// connectorTimeoutSeconds is how long a connector may go without a recorded report before it counts
+// as unresponsive. A connector reports every minute, and nodes record that every two minutes.
 const connectorTimeoutSeconds = 300
 
-// vendorSilent says whether a vendor's connector stopped reporting, so that nobody knows how its domains stand now.
+// isConnectorUnresponsive reports whether v's connector has stopped reporting, which leaves the
+// state of its domains unknown.
 func isConnectorUnresponsive(v *state.Vendor, now int64) bool {
 	return now >= v.ReportedAt+connectorTimeoutSeconds
 }
@@ -45,8 +48,9 @@ func listVendors(st state.State, now int64) []api.Vendor {
 	return list
 }
 
-// VendorTrouble is what concerns all domains of an account, and one that stands there in a way. nil: nothing. A vendor signs on for domains
-// that are ready if it only refuses to talk to the connector.
+// DiagnoseVendor returns the account-wide problem that affects domain, whose state at the vendor v
+// is vendorState, or nil if there is none. A domain that is ready is not affected if the vendor
+// only rejects the connector's requests, because the vendor keeps signing for it.
 func DiagnoseVendor(v *state.Vendor, vendorState state.VendorState, domain string, now int64, caller request.Identity) *api.Diagnosis {
 	diag := diagnoseAccount(v, now, caller)
 	switch {
@@ -60,7 +64,8 @@ func DiagnoseVendor(v *state.Vendor, vendorState state.VendorState, domain strin
 	return diag
 }
 
-// accountTrouble is what is wrong with a whole account at a mail vendor: its connector is silent, or it has a problem. nil: nothing.
+// diagnoseAccount returns the problem of a vendor account as a whole, or nil if there is none.
+// Either the connector is unresponsive or it has reported a problem.
 func diagnoseAccount(v *state.Vendor, now int64, caller request.Identity) *api.Diagnosis {
 	if isConnectorUnresponsive(v, now) {
 		return request.Diagnosisf("connector_silent", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
@@ -76,18 +81,21 @@ func diagnoseAccount(v *state.Vendor, now int64, caller request.Identity) *api.D
 	}
 	detail := ""
 	if v.Account.Message != "" {
-		detail = caller.RedactDetail(": " + v.Account.Message) // it may name the platform's account
+		// The vendor's message may name the platform's account.
+		detail = caller.RedactDetail(": " + v.Account.Message)
 	}
 	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, remedy, "The mail vendor %s %s%s.", v.Name, description, detail)
 }
 
-// NoConnector is why nobody gives a mail vendor its keys.
+// NoConnectorDiagnosis returns the diagnosis for a mail vendor that gets no keys because no
+// connector has reported for it.
 func NoConnectorDiagnosis(kind string) *api.Diagnosis {
 	return request.Diagnosisf("no_connector", api.ResponsibleOperator, "Start the connector: docs/vendors.md, Start the connector.",
 		"Customers send through the mail vendor %s, and no connector has reported from there. So nobody gives the vendor their keys.", kind)
 }
 
-// countAtVendor counts the domains of an account by what mail says of each, as far as that depends on the vendor.
+// countDomainsByMailState counts the domains of the account v by mail state, considering only the
+// conditions that depend on the vendor.
 func countDomainsByMailState(v *state.Vendor, now int64) map[string]int {
 	counts := map[string]int{api.MailReady: 0, api.MailWaiting: 0, api.MailFailed: 0, api.MailUnknown: 0}
 	for s := state.VendorReady; s <= state.VendorFailed; s++ {
@@ -103,8 +111,8 @@ func countDomainsByMailState(v *state.Vendor, now int64) map[string]int {
 	return counts
 }
 
-// unattended are the kinds of mail vendors that customers send through, and from which no connector has reported. A pool without
-// domains waits for nobody.
+// vendorsWithoutConnector returns the kinds of mail vendor that a pool sends through but for which
+// no connector has reported. It ignores pools without domains.
 func vendorsWithoutConnector(st state.State) (kinds []string) {
 	hasConnector := map[string]bool{"": true}
 	for v := range st.Vendors() {
@@ -118,7 +126,7 @@ func vendorsWithoutConnector(st state.State) (kinds []string) {
 	return kinds
 }
 
-// WrongAccounts is what is wrong with whole accounts at mail vendors.
+// VendorAccountIssues returns the issues that affect whole accounts at mail vendors.
 func VendorAccountIssues(st state.State, now int64) (list []api.Issue) {
 	for _, kind := range vendorsWithoutConnector(st) {
 		list = append(list, api.Issue{Diagnosis: *NoConnectorDiagnosis(kind), Subject: kind, Urgency: api.UrgencySoon})
@@ -127,7 +135,8 @@ func VendorAccountIssues(st state.State, now int64) (list []api.Issue) {
 		if diag := diagnoseAccount(v, now, request.Identity{}); diag != nil {
 			issue := api.Issue{Diagnosis: *diag, Subject: v.Name, Urgency: api.UrgencySoon}
 			if v.Account.Problem == api.AccountSuspended && v.DomainCounts[state.VendorReady] > 0 {
-				issue.Urgency = api.UrgencyNow // otherwise, the vendor goes on signing
+				// With any other problem, the vendor keeps signing.
+				issue.Urgency = api.UrgencyNow
 			}
 			list = append(list, issue)
 		}

@@ -12,9 +12,10 @@ import (
 	"authd/zone"
 )
 
-// alignment tells mail servers whether a tenant's message would pass DMARC as another tenant.
+// An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
+// tenant.
 type alignmentHandler struct {
-	staleReason func() string // see [API.Behind]
+	staleReason func() string // see [API.StaleReason]
 }
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
@@ -46,7 +47,7 @@ func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuer
 		}
 	}
 
-	// A domain that this node has not heard of would count as unknown, and could be forged.
+	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
 	reason := h.staleReason()
 	if _, ok := req.State.PlatformConfig().FirstZone(); !ok {

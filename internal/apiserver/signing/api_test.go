@@ -7,7 +7,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// house is an API with its replica, and what the tests here do with it.
+// A testEnv is a [servertest.Env] with this package's test helpers.
 type testEnv struct{ *servertest.Env }
 
 func newTestEnv(t *testing.T, options ...func(*apiserver.Config)) *testEnv {
@@ -15,5 +15,5 @@ func newTestEnv(t *testing.T, options ...func(*apiserver.Config)) *testEnv {
 	return &testEnv{servertest.New(t, options...)}
 }
 
-// in is the same house for a test within its test.
+// forSubtest returns the same environment, reporting failures to the subtest t.
 func (env *testEnv) forSubtest(t *testing.T) *testEnv { return &testEnv{env.Env.ForSubtest(t)} }

@@ -41,8 +41,8 @@ import (
 	"authd/zone"
 )
 
-// signerNode is a node of a cluster of one, with a domain that signs and the secret of a
-// mail server's token. Nothing of it is a fake: journal and key usage are on its disk.
+// startSigningNode starts a real single-node cluster with one signing domain. It returns the node,
+// a signer token and the node's TLS configuration. The audit log and key usage are written to disk.
 func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	b.Helper()
 	must := func(err error) {
@@ -81,7 +81,7 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	active, _, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)
-	verify := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three keys, bounces and links
+	verify := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three DKIM records, the bounce host and the tracking host
 	for i := range verify.Records {
 		verify.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
 	}
@@ -128,7 +128,7 @@ type (
 	stubLeader     struct{ apiserver.Leader }
 )
 
-// nowhere is a reply that nobody reads.
+// A discardResponseWriter is an [http.ResponseWriter] that keeps only the header and status.
 type discardResponseWriter struct {
 	header http.Header
 	status int
@@ -138,8 +138,8 @@ func (w *discardResponseWriter) Header() http.Header         { return w.header }
 func (w *discardResponseWriter) WriteHeader(status int)      { w.status = status }
 func (w *discardResponseWriter) Write(p []byte) (int, error) { return len(p), nil }
 
-// BenchmarkSignerRequest is what GET /v1/dkim/{domain} costs the handler, with the journal,
-// the key usage and the state of a real node, without HTTP and TLS.
+// BenchmarkSignerRequest measures the handler of GET /v1/dkim/{domain} on a real node, including
+// the audit log and key usage but not HTTP or TLS.
 func BenchmarkSignerRequest(b *testing.B) {
 	h, secret, _ := newBenchHandler(b)
 	r, err := http.NewRequest("GET", benchKeyPath, nil)
@@ -160,8 +160,9 @@ func BenchmarkSignerRequest(b *testing.B) {
 	reportCPUTime(b, cpuTime(b, syscall.RUSAGE_SELF)-before)
 }
 
-// BenchmarkSignerRequestOverTLS is the same over HTTP/1.1 and TLS 1.3 on loopback. Another process asks, on connections that
-// are kept, with a request under way on each. Only this process counts.
+// BenchmarkSignerRequestOverTLS measures GET /v1/dkim/{domain} over HTTP/1.1 and TLS 1.3 on
+// loopback. A separate process keeps one request in flight on each of its persistent connections.
+// Only the server's CPU time is counted.
 func BenchmarkSignerRequestOverTLS(b *testing.B) {
 	if target := os.Getenv(benchClientEnv); target != "" {
 		runBenchClient(b, target)
@@ -171,8 +172,8 @@ func BenchmarkSignerRequestOverTLS(b *testing.B) {
 	benchmarkOverTLS(b, h, secret, c)
 }
 
-// BenchmarkEmptyRequestOverTLS is what Go's HTTP server, TLS and the kernel cost alone: the handler sends as many bytes, and
-// does nothing else.
+// BenchmarkEmptyRequestOverTLS measures the baseline cost of net/http, TLS and the kernel. Its
+// handler only writes a reply of the same size as a key document.
 func BenchmarkEmptyRequestOverTLS(b *testing.B) {
 	h, secret, c := newBenchHandler(b)
 	r := httptest.NewRequest(http.MethodGet, benchKeyPath, nil)
@@ -187,11 +188,11 @@ func BenchmarkEmptyRequestOverTLS(b *testing.B) {
 }
 
 const (
-	benchClientEnv = "AUTHD_BENCH_ASK" // address, number of requests, token
+	benchClientEnv = "AUTHD_BENCH_ASK" // holds the address, number of requests and token
 	benchKeyPath   = "/v1/dkim/customer.example"
 )
 
-// askOverTLS lets another process ask b.N times.
+// benchmarkOverTLS serves h over TLS while a client process sends b.N requests.
 func benchmarkOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
 	b.Helper()
 	s, _ := listenTLS(b, h, c)
@@ -222,7 +223,7 @@ func benchmarkOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config
 	}
 }
 
-// askForKeys is the other process.
+// runBenchClient runs in the client process and sends the requests that target describes.
 func runBenchClient(b *testing.B, target string) {
 	var address, secret string
 	var n int
@@ -238,7 +239,7 @@ func runBenchClient(b *testing.B, target string) {
 		}
 	}
 	for i := range conns {
-		conn, err := tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}) // it is on loopback
+		conn, err := tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}) // loopback only
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -261,8 +262,8 @@ func runBenchClient(b *testing.B, target string) {
 	fmt.Println("\ndone")
 }
 
-// report gives processor time: other than the time of the clock it does not depend on what
-// else the machine does.
+// reportCPUTime reports the CPU time per operation, which unlike wall time does not depend on the
+// machine's load.
 func reportCPUTime(b *testing.B, cost time.Duration) {
 	b.ReportMetric(float64(cost.Nanoseconds())/1000/float64(b.N), "cpu-µs/op")
 }

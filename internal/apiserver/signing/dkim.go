@@ -19,14 +19,14 @@ import (
 	"authd/keys"
 )
 
-// keyRequest is a request whose reply has private keys.
+// A keyRequest is a request whose reply contains private keys.
 type keyRequest struct {
 	*request.Request
-	delivered   []keyRef // those in the reply
-	hasWithheld bool     // one that belongs there is not
+	delivered   []keyRef // the private keys in the reply
+	hasWithheld bool     // a key that belongs in the reply was left out
 }
 
-// documents give mail servers the keys that sign now.
+// A keyHandler serves the current signing keys to mail servers.
 type keyHandler struct {
 	replica     Replica
 	recordRead  func(auditlog.KeyRead) error
@@ -64,26 +64,27 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	h.registerVault(routes)
 }
 
-// senderOf says whose domains may sign for a request, or refuses it.
+// resolveSender returns the sender whose domains may sign for r. If r identifies no permitted
+// sender, it writes an error response and returns false.
 func (h *keyHandler) resolveSender(w http.ResponseWriter, r *http.Request) (s state.Sender, ok bool) {
 	tenant := r.PathValue("tenant")
 	if s, ok = request.FromContext(r.Context()).Caller.SenderFor(tenant); !ok && tenant != "" {
-		api.WriteVaultErrors(w, http.StatusNotFound) // other tenants do not exist for it
+		api.WriteVaultErrors(w, http.StatusNotFound) // do not reveal that other tenants exist
 	} else if !ok {
 		api.WriteVaultErrors(w, http.StatusForbidden, noSenderDetail)
 	}
 	return s, ok
 }
 
-// senderless is the reply to a request that does not say who is sending.
+// noSenderDetail is the error message for a request that does not identify the sending tenant.
 const noSenderDetail = api.CodeNoSender + ": this request does not say who is sending, and a stranger's mail must not get a customer's signature: " +
 	"use /v1/tenants/TENANT/dkim/DOMAIN, or a signer's token that is limited to one tenant. If your mail servers let each tenant use only its own From: domains, make the token with authd token create --checks-from"
 
-// reasonAwaited is the reason in a document without keys.
+// reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the customer's DNS does not have the domain's records"
 
-// noSigner tells a mail server that it can refuse a message: nobody may sign it. A node that may not know the newest
-// domains does not say so.
+// writeNoSigner replies that no domain signs for the requested name, which allows the mail server
+// to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
 	if reason := h.staleReason(); reason != "" {
 		w.Header().Set("Retry-After", "5")
@@ -102,17 +103,16 @@ func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identit
 	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigner+": no domain here signs for this name")
 }
 
-// mailHosts adds the hosts for bounces and links that work now. SPF is for the bounce host, so it aligns if
-// that is the customer's (RFC 7489 section 3.1.2).
+// setMailHosts sets the bounce and tracking hosts that currently work for d. SPF is checked against
+// the bounce host, so it aligns if that host is in the customer's domain (RFC 7489, section 3.1.2).
 func setMailHosts(out *api.SigningDocument, d *state.Domain) {
 	if out.BounceHost, out.SPFAligns = d.EffectiveHost(state.PurposeBounce); out.SPFAligns && d.SendingTenant != "" {
-		out.BounceHost = d.Name.Host() // its DMARC policy is strict
+		out.BounceHost = d.Name.Host() // a fallback domain's DMARC policy requires strict alignment
 	}
 	out.TrackingHost, _ = d.EffectiveHost(state.PurposeTracking)
 }
 
-// sign fills the document of a domain that signs: its keys, and the hosts to use. since is when the latest of the keys
-// began to sign.
+// fillDocument fills in out with the signing keys of d, the hosts to use, and their alignment.
 func (h *keyHandler) fillDocument(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
 	out.Domain = d.Name.Host()
 	ring := d.Ring()
@@ -132,23 +132,27 @@ func (h *keyHandler) fillDocument(req *keyRequest, out *api.SigningDocument, d *
 	return nil
 }
 
-// alsoSign adds the key of the platform's own domain, if the pool has one: complaints about mail go to the owner of a domain that signs it.
+// addCosigningKeys adds the keys of the pool's cosigning domain, if it has one. Receivers send
+// complaints about a message to the owners of the domains that signed it.
 func (h *keyHandler) addCosigningKeys(req *keyRequest, out *api.SigningDocument, d *state.Domain) {
 	cosigner := cosigningDomain(req.State, req.Caller, d)
 	if cosigner == nil || len(out.Selectors) == 0 {
 		return
 	}
 	for _, k := range cosigner.Ring().SigningKeys() {
-		if key, err := h.deliverKey(req, cosigner, k); err == nil { // signingKey logged it: the customer's signature counts more
+		if key, err := h.deliverKey(req, cosigner, k); err == nil {
+			// A missing cosignature must not block the customer's signature, so errors are ignored.
+			// deliverKey logs them.
 			out.Selectors = append(out.Selectors, key.SigningKey)
 		}
 	}
 }
 
-// fill adds the keys that sign. It returns an error if there are some and none can be opened.
+// addSigningKeys adds the signing keys in ring to out. It returns an error if there are keys but
+// none can be delivered.
 //
-// If the token may not use one of them, fill adds none and sets the reason. Otherwise a domain with
-// an imported RSA key would sign only with Ed25519, which most receivers ignore.
+// If the token may not use one of them, addSigningKeys adds none and sets the reason. Otherwise a
+// domain with an imported RSA key would sign only with Ed25519, which most receivers ignore.
 func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d *state.Domain, ring keys.Ring) error {
 	signing := ring.SigningKeys()
 	for i := range signing {
@@ -171,21 +175,22 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 		out.Selectors = append(out.Selectors, key.SigningKey)
 	}
 	if len(out.Selectors) > 0 {
-		return nil // a signer of one algorithm is better than none
+		return nil // signing with one algorithm is better than not signing
 	}
 	return lastErr
 }
 
-// released is a key as it leaves this node.
+// A decryptedKey is a private key in the formats that signers receive.
 type decryptedKey struct {
 	api.SigningKey
 	PEM api.SecretString `json:"-"`
 }
 
-// errKeyDenied is wrapped by the error that openedKey returns if the caller may not use the key.
+// errKeyDenied is wrapped by the error that authorizeAndDecrypt returns if the caller may not use
+// the key.
 var errKeyDenied = errors.New("this token may not use the key")
 
-// keyDenied returns the reason and the remedy for a token that may not use k.
+// keyDeniedError returns the reason and the remedy for a token that may not use k.
 func keyDeniedError(d *state.Domain, k *keys.Key) error {
 	if !k.Imported {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, d.Selector(*k), d.Name.Host())
@@ -194,18 +199,19 @@ func keyDeniedError(d *state.Domain, k *keys.Key) error {
 		"Replace the key (authd rotate %[3]s), or use a signer token without such a limit", errKeyDenied, d.Selector(*k), d.Name.Host())
 }
 
-// canSign reports whether who may use every key with which d signs now. It only shapes lists:
-// openedKey enforces the policy.
+// canSign reports whether caller may use every current signing key of d. It only filters lists;
+// [keyHandler.authorizeAndDecrypt] enforces the policy.
 func canSign(st state.State, caller request.Identity, d *state.Domain) bool {
 	return !slices.ContainsFunc(d.Ring().SigningKeys(), func(k keys.Key) bool { return !caller.CanUseKey(st, d, &k) })
 }
 
-// signsWithImported reports whether a key that signs now was imported.
+// signsWithImportedKey reports whether any current signing key in ring was imported.
 func signsWithImportedKey(ring keys.Ring) bool {
 	return slices.ContainsFunc(ring.SigningKeys(), func(k keys.Key) bool { return k.Imported })
 }
 
-// signingKey opens one key for the maker of a request, and has it written down.
+// deliverKey decrypts k for the caller of req and records the delivery. A caller that signs
+// remotely gets the key without its private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (key decryptedKey, err error) {
 	defer func() { req.hasWithheld = req.hasWithheld || err != nil }()
 	key, err = h.authorizeAndDecrypt(req.Request, d, &k)
@@ -216,7 +222,8 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 		h.logger.Error("opening a signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
 		return decryptedKey{}, err
 	}
-	if req.Caller.SignsRemotely() { // it stays here
+	if req.Caller.SignsRemotely() {
+		// The private key stays on this node.
 		key.Key, key.PEM = "", ""
 		return key, nil
 	}
@@ -228,7 +235,8 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 	return key, nil
 }
 
-// release writes down who gets a key. Every private key that leaves a node does so after this.
+// recordDelivery records that the caller of req receives the key k. It must succeed before any
+// private key leaves the node.
 func (h *keyHandler) recordDelivery(req *request.Request, k keyRef) error {
 	err := h.recordRead(auditlog.KeyRead{
 		Token: req.Caller.ID, Source: req.Caller.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
@@ -241,8 +249,8 @@ func (h *keyHandler) recordDelivery(req *request.Request, k keyRef) error {
 	return nil
 }
 
-// openedKey decrypts k, a key of d, if the caller of req may use it. It is the only place that
-// opens a key, whether for export or for a signature on this node.
+// authorizeAndDecrypt decrypts k, a key of d, if the caller of req may use it. It is the only place
+// that decrypts a key, whether for export or for a signature on this node.
 func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, k *keys.Key) (decryptedKey, error) {
 	if !req.Caller.CanUseKey(req.State, d, k) {
 		return decryptedKey{}, keyDeniedError(d, k)
@@ -266,7 +274,7 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 	return out, nil
 }
 
-// unreadable is the reply where there are keys and none could be given.
+// writeKeyError writes the response for a domain that has keys, none of which could be delivered.
 func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	if errors.Is(err, errKeyDenied) {
 		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
@@ -281,7 +289,7 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	api.WriteVaultErrors(w, http.StatusInternalServerError, "this node cannot open the domain's keys; its log says why")
 }
 
-// publicHalf is the p= of a key record.
+// publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.
 func publicKeyTag(payload string) string {
 	for tag := range strings.SplitSeq(payload, ";") {
 		if p, ok := strings.CutPrefix(strings.TrimSpace(tag), "p="); ok {
@@ -291,12 +299,13 @@ func publicKeyTag(payload string) string {
 	return ""
 }
 
-// alsoSigning is the platform's own domain that signs the mail of a domain too; nil: there is none, or the token does not get its keys.
+// cosigningDomain returns the platform's domain that adds a second signature to d's mail. It
+// returns nil if there is none or if caller may not use its keys.
 func cosigningDomain(st state.State, caller request.Identity, d *state.Domain) *state.Domain {
 	pool, ok := st.PlatformConfig().Pool(d.Pool)
 	if !ok || pool.CosigningDomain == d.Name || !caller.ActsFor.AnyTenant {
 		return nil
 	}
-	cosigner, _ := st.CosigningDomain(pool) // if there is none, the pool's warnings say so
+	cosigner, _ := st.CosigningDomain(pool) // a missing domain is reported in the pool's warnings
 	return cosigner
 }

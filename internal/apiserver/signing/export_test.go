@@ -1,6 +1,6 @@
 package signing
 
-// What the tests outside this package see of its inside.
+// Constants exported for the external tests.
 const (
 	FeedPath          = feedPath
 	KeyChangePeriod   = keyChangePeriod

@@ -16,24 +16,26 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// Mail servers follow which keys sign. A node remembers nothing of them: a reply says where it ended
-// (feedPlace), and any node goes on from there.
+// The feed lets mail servers follow changes to signing keys. Nodes keep no state about clients:
+// each reply contains a [feedCursor], from which any node can continue.
 //
-// The list of all From: domains is a walk through the domains by ID, in pages. What happens meanwhile
-// is in the events since the list began, so nothing is missed. A few events concern many domains at
-// once, for example that a tenant is suspended. They begin another walk.
+// The initial list of all From: domains is a paginated scan of the domains in ID order. Changes
+// during the scan are delivered afterwards, from the events since the scan began, so none is
+// missed. A few events, such as the suspension of a tenant, affect many domains and start another
+// scan.
 
 const (
-	// feedPause is the least time between two reads of the events, for a client that waits: in a
-	// flood of changes, each client would wake for every one.
+	// minFeedReadInterval is the minimum time between two reads of the audit log for a waiting
+	// client. Without it, a flood of changes would wake every client for every change.
 	minFeedReadInterval = 100 * time.Millisecond
-	// maxFeedEvents bounds the events of one reply. Most concern no key that signs.
+	// maxEventsPerPage limits the events examined for one reply. Most events do not affect signing
+	// keys.
 	maxEventsPerPage = 20_000
-	// feedPath is below /v1/dkim, but no client of HashiCorp Vault's reads it.
+	// feedPath is below /v1/dkim, but is not part of the Vault-compatible API.
 	feedPath = "/v1/dkim/changes"
 )
 
-// signingFeed tells mail servers which keys sign.
+// A feedHandler serves the feed of changes to signing keys.
 type feedHandler struct {
 	*request.ScanLimiter
 	replica  Replica
@@ -53,23 +55,26 @@ func (h *feedHandler) Register(routes *request.Routes) {
 	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.followChanges)
 }
 
-// feedPlace is where a client is in the feed.
+// A feedCursor is a client's position in the feed.
 type feedCursor struct {
-	seq  uint64 // the last event that it knows
-	hash string // the beginning of that event's hash: another history may have another event of that number
-	// walk says which domains are listed before the next event: those that event seq concerns, or all.
+	seq uint64 // sequence number of the last event that the client has seen
+	// hash is a prefix of that event's hash. It detects a different history that has another event
+	// with the same number.
+	hash string
+	// scan selects the domains to list before the next event: none, all, or those affected by event
+	// seq.
 	scan   string
-	nextID state.ID // the first domain that is not listed yet
+	nextID state.ID // first domain that the scan has not listed yet
 }
 
-// Walks of a feedPlace.
+// Values of feedCursor.scan.
 const (
 	scanNone    = ""
 	scanInitial = "list"  // all domains that sign
-	scanEvent   = "again" // those that the event concerns
+	scanEvent   = "again" // the domains affected by the cursor's event
 )
 
-// placeHash is how many digits of an event's hash a place has.
+// cursorHashLen is the number of hex digits of an event's hash in a cursor.
 const cursorHashLen = 12
 
 func (c feedCursor) String() string {
@@ -99,7 +104,8 @@ func parseFeedCursor(text string) (c feedCursor, ok bool) {
 	return c, c.String() == text
 }
 
-// placeAt is the place after an event; false if the machine does not remember it.
+// cursorAt returns the cursor that follows event seq. It returns false if st no longer retains that
+// event.
 func cursorAt(st state.State, seq uint64) (feedCursor, bool) {
 	hash, ok := st.AuditLog().HashAt(seq)
 	return feedCursor{seq: seq, hash: hex.EncodeToString(hash[:])[:cursorHashLen]}, ok
@@ -136,7 +142,8 @@ func (h *feedHandler) followChanges(ctx context.Context, in *struct {
 	}
 }
 
-// currentAt is until when a client that asks from a place on knows all changes; 0: it has not read the first list yet.
+// clientSyncedAt returns the Unix time up to which a client at cursor c has seen all changes, or 0
+// if it has not finished the initial list.
 func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
 	if c.scan == scanInitial {
 		return 0
@@ -147,7 +154,8 @@ func clientSyncedAt(st state.State, c feedCursor, now int64) int64 {
 	return now
 }
 
-// readFeed reads a part. Lists wait for their turn, as all long lists do.
+// readPage reads one page into f and returns the next cursor. A scan first waits for the scan
+// limiter, like every other long list.
 func (h *feedHandler) readPage(ctx context.Context, f *feedPage, from feedCursor) (feedCursor, error) {
 	if from.scan != scanNone {
 		release, err := h.Acquire(ctx)
@@ -159,7 +167,8 @@ func (h *feedHandler) readPage(ctx context.Context, f *feedPage, from feedCursor
 	return f.read(from)
 }
 
-// feedStart is the place where a request goes on.
+// startCursor returns the cursor from which a request continues. An empty after starts the initial
+// list.
 func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
 	if after == "" {
 		st := h.replica.State()
@@ -170,9 +179,9 @@ func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor
 	}
 	c, ok := parseFeedCursor(after)
 	if !ok {
-		return c, cursorExpiredError() // perhaps a node of another release gave it
+		return c, cursorExpiredError() // it may come from a node of another release
 	}
-	// Another node may have told what this one has not applied yet.
+	// The cursor may come from a node that is ahead of this one, so wait to catch up.
 	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
 	for st := h.replica.State(); ; st = h.replica.State() {
@@ -182,7 +191,8 @@ func (h *feedHandler) startCursor(ctx context.Context, after string) (feedCursor
 	}
 }
 
-// awaitNews waits until an index is applied, and not before the earliest time. False: the time is up.
+// waitForChange waits until index is applied and the time earliest has passed. It returns false if
+// the deadline passes, ctx ends or the server stops before index is applied.
 func (h *feedHandler) waitForChange(ctx context.Context, index uint64, earliest, deadline time.Time) bool {
 	if !time.Now().Before(deadline) {
 		return false

@@ -19,8 +19,9 @@ import (
 	"authd/zone"
 )
 
-// TestTheFeedOfManyDomains reads the whole list of From: domains, two for each domain, and then follows one change.
-// AUTHD_FEED=1000000 does it with two million. What it logs is in bench/RESULTS.md.
+// TestFeedWithManyDomains reads the whole initial list, which has two From: domains per domain, and
+// then follows one change. Set AUTHD_FEED=1000000 to list two million. bench/RESULTS.md records the
+// logged results.
 func TestFeedWithManyDomains(t *testing.T) {
 	domains := 1000
 	if text := os.Getenv("AUTHD_FEED"); text != "" {
@@ -70,7 +71,7 @@ func TestFeedWithManyDomains(t *testing.T) {
 	}
 }
 
-// fill adds many domains that sign, all with one key.
+// addManyDomains adds the given number of signing domains, which all share one key.
 func addManyDomains(env *testEnv, domains int) {
 	env.Helper()
 	active, _, err := env.GenerateInitialKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
@@ -81,7 +82,7 @@ func addManyDomains(env *testEnv, domains int) {
 	for begin := 0; begin < domains; begin += batch {
 		var commands []state.Command
 		for n := begin; n < min(begin+batch, domains); n++ {
-			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // others are drawn below
+			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // generated IDs are lower
 			registered := fmt.Sprintf("customer-%d.example.", n)
 			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Active: active})
 		}

@@ -15,22 +15,22 @@ import (
 	"authd/zone"
 )
 
-// feed reads one part of what a client follows, from one machine.
+// A feedPage builds one page of the feed for one client, from a single version of the state.
 type feedPage struct {
 	st        state.State
 	caller    request.Identity
-	sender    state.Sender // who.madeFor
-	perTenant bool         // the client's requests for keys name the tenant
+	sender    state.Sender // caller.ActsFor
+	perTenant bool         // the client names the tenant in its key requests
 	limit     int
-	// platform are the domains of the platform's own that sign all mail of a pool too, if the client gets their keys.
+	// cosigners holds the pools' cosigning domains whose keys the client may use.
 	cosigners map[tenantDomain]bool
 
-	seen    map[tenantDomain]bool // what the part has already
+	seen    map[tenantDomain]bool // the names already in items
 	items   []api.FromDomainKeys
-	hasMore bool // there is more to read at once
+	hasMore bool // the next page can be read without waiting
 }
 
-// fromOf is a From: domain, of one tenant's mail or of all.
+// A tenantDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is empty.
 type tenantDomain struct {
 	name   zone.Name
 	tenant string
@@ -48,7 +48,7 @@ func newFeedPage(st state.State, caller request.Identity, limit int) *feedPage {
 	return f
 }
 
-// read gives the place behind what it read.
+// read fills the page starting at cursor c and returns the cursor of the next page.
 func (f *feedPage) read(c feedCursor) (feedCursor, error) {
 	if current, known := cursorAt(f.st, c.seq); !known || current.hash != c.hash {
 		return c, cursorExpiredError()
@@ -63,11 +63,12 @@ func (f *feedPage) read(c feedCursor) (feedCursor, error) {
 		}
 		if f.affectsManyDomains(e) {
 			if len(f.items) > 0 {
-				f.hasMore = true // what was before it is told first
+				f.hasMore = true // deliver the earlier items first
 				break
 			}
 			if d := f.st.ExistingFallback(e.Tenant); d != nil && f.sender.Allows(d) {
-				f.addNamesUpTo(d.Name, d.Name, d.Tenant) // it is a domain of the platform's own tenant
+				// The fallback domain belongs to the platform's tenant, so the scan would miss it.
+				f.addNamesUpTo(d.Name, d.Name, d.Tenant)
 			}
 			c, _ = cursorAt(f.st, e.Seq)
 			c.scan = scanEvent
@@ -88,7 +89,7 @@ func cursorExpiredError() *request.Error {
 	return request.Errorf(http.StatusGone, api.CodeGone, "after", "the changes after this position are not remembered here: start over without after")
 }
 
-// concernsMany says whether an event may change what signs for many domains.
+// affectsManyDomains reports whether e may change the signing keys of many domains.
 func (f *feedPage) affectsManyDomains(e *audit.Event) bool {
 	switch e.Type {
 	case "tenant.suspended", "tenant.resumed":
@@ -106,8 +107,8 @@ func (f *feedPage) affectsManyDomains(e *audit.Event) bool {
 	return false
 }
 
-// changesSigning says whether a domain's event may change which keys sign. New types count, until
-// somebody adds them here.
+// mayChangeSigning reports whether a domain event of the given type may change which keys sign. It
+// returns true for any type that is not listed here.
 func mayChangeSigning(eventType string) bool {
 	switch eventType {
 	case "domain.link_added", "domain.links_revoked", "domain.records_changed",
@@ -117,20 +118,20 @@ func mayChangeSigning(eventType string) bool {
 	return true
 }
 
-// event tells what signs now for the names that an event concerns.
+// addEvent adds the current signing keys of the names that e affects.
 func (f *feedPage) addEvent(e *audit.Event) {
 	if e.DomainID == "" || !mayChangeSigning(e.Type) || !f.caller.CanAccessTenant(e.Tenant) {
 		return
 	}
 	name, err := zone.ParseHost(e.Domain)
 	if err != nil {
-		return // the machine wrote it: a domain's name always parses
+		return // unreachable: the state machine writes only valid names
 	}
 	f.addNamesUpTo(name, f.highestAffectedName(e, name), e.Tenant)
 }
 
-// top is the highest name for which an event may change what signs. What the domain signed for before, nobody
-// knows any more, but it was no higher than the registrable domain.
+// highestAffectedName returns the highest ancestor of name whose signing keys e may have changed.
+// The domain's previous signing scope is unknown, but it was no higher than the registrable domain.
 func (f *feedPage) highestAffectedName(e *audit.Event, name zone.Name) zone.Name {
 	id, err := state.ParseID(e.DomainID)
 	if d, ok := f.st.Domain(id); err == nil && ok && name.In(d.RegisteredDomain) {
@@ -145,7 +146,8 @@ func (f *feedPage) highestAffectedName(e *audit.Event, name zone.Name) zone.Name
 	return name
 }
 
-// walk lists domains from a place on.
+// scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns
+// the next cursor.
 func (f *feedPage) scanDomains(c feedCursor) feedCursor {
 	scanned := 0
 	for d := range f.domainsToScan(c) {
@@ -155,7 +157,9 @@ func (f *feedPage) scanDomains(c feedCursor) feedCursor {
 		}
 		scanned++
 		switch {
-		case !f.caller.CanAccessTenant(d.Tenant): // its pool does not matter: see IsSilenced
+		case !f.caller.CanAccessTenant(d.Tenant):
+			// Check only the tenant, because a suspension blocks a name in every pool. See
+			// [state.State.IsBlockedBySuspension].
 		case c.scan == scanEvent:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
@@ -166,7 +170,7 @@ func (f *feedPage) scanDomains(c feedCursor) feedCursor {
 	return c
 }
 
-// concerned walks the domains that a walk is about, from its place on.
+// domainsToScan returns the domains that remain in the scan at cursor c.
 func (f *feedPage) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
 	e, ok := f.st.AuditLog().Event(c.seq)
 	if ok && c.scan == scanEvent && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasCosigningDomain(e.Tenant) {
@@ -178,7 +182,7 @@ func (f *feedPage) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
 	return f.st.Domains(c.nextID)
 }
 
-// hasPlatform says whether a tenant has a domain that signs the mail of others too.
+// hasCosigningDomain reports whether tenant owns a domain that cosigns the mail of other tenants.
 func (f *feedPage) hasCosigningDomain(tenant string) bool {
 	for p := range f.cosigners {
 		if p.tenant == tenant {
@@ -188,7 +192,8 @@ func (f *feedPage) hasCosigningDomain(tenant string) bool {
 	return false
 }
 
-// list tells the names that a domain signs for, or will. Where another one signs, the name is listed with that one.
+// addDomain adds the names for which d signs or will sign. A name for which another domain signs is
+// listed with that domain.
 func (f *feedPage) addDomain(d *state.Domain) {
 	for n, top := d.Name, d.ExpectedSigningScope(d.RegisteredDomain); ; n = n.Parent() {
 		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKey != "" {
@@ -200,7 +205,7 @@ func (f *feedPage) addDomain(d *state.Domain) {
 	}
 }
 
-// tell tells what signs for a name and for the names above it up to another.
+// addNamesUpTo adds items for n and its ancestors, up to and including top.
 func (f *feedPage) addNamesUpTo(n, top zone.Name, tenant string) {
 	for ; ; n = n.Parent() {
 		f.addItem(n, tenant, f.itemFor(n, tenant))
@@ -210,14 +215,16 @@ func (f *feedPage) addNamesUpTo(n, top zone.Name, tenant string) {
 	}
 }
 
-// feedItem is an item with the domain that signs; nil: none.
+// A feedItem is an item of the feed together with the domain that signs for it, which is nil if
+// there is none.
 type feedItem struct {
 	api.FromDomainKeys
 	signingDomain *state.Domain
 }
 
-// item is what there is to say about mail From: a name. A domain above it also signs for it, but that follows from that
-// domain's own item. To say it here too would be wrong after that domain's next rotation, which is told with its own name alone.
+// itemFor returns the item for mail whose From: domain is n. It omits the keys of a parent domain
+// that also signs for n. Clients derive those from the parent's item, and a copy would become stale
+// at the parent's next rotation, which is announced only under the parent's name.
 func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
 	sender := f.sender
 	if f.perTenant {
@@ -250,7 +257,7 @@ func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
 	return item
 }
 
-// add tells an item, once in a part.
+// addItem adds item to the page, unless the page already has an item for n and tenant.
 func (f *feedPage) addItem(n zone.Name, tenant string, item feedItem) {
 	if !f.perTenant {
 		tenant = ""
@@ -261,7 +268,8 @@ func (f *feedPage) addItem(n zone.Name, tenant string, item feedItem) {
 	}
 }
 
-// atVendors is what the connectors of mail vendors said last of a domain.
+// vendorKeys returns the status and keys of d as last reported by each vendor's connector. It
+// returns nil if the caller is limited to a tenant.
 func (f *feedPage) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
 	if !f.caller.CanAccessTenant("") {
 		return nil
@@ -297,7 +305,8 @@ func signingSelector(d *state.Domain, k keys.Key) api.SigningSelector {
 	return api.SigningSelector{Selector: d.Selector(k), Domain: d.Name.Host(), Algorithm: algorithm, Checksum: api.KeyChecksum(publicKeyTag(k.Payload))}
 }
 
-// replacedOf are the sums of the keys of a domain with which a mail vendor may go on.
+// replacedKeyChecksums returns the checksums of d's replaced keys with which a mail vendor may keep
+// signing.
 func replacedKeyChecksums(d *state.Domain) (list []string) {
 	ring := d.Ring()
 	for _, k := range ring.Keys {

@@ -19,12 +19,12 @@ import (
 	"authd/internal/apiserver/signing"
 )
 
-// feedReader is a program that follows the feed as docs/signing.md says.
+// A feedClient follows the feed as docs/signing.md describes.
 type feedClient struct {
 	*testEnv
 	token    string
 	after    string
-	known    map[string]api.FromDomainKeys // by tenant and From: domain
+	known    map[string]api.FromDomainKeys // keyed by tenant and From: domain
 	complete bool
 }
 
@@ -33,7 +33,7 @@ func (env *testEnv) newFeedClient(access accounts.AccessToken) *feedClient {
 	return &feedClient{testEnv: env, token: env.AddToken(access), known: map[string]api.FromDomainKeys{}}
 }
 
-// read reads one part, and waits for nothing.
+// read reads and applies one page without waiting for changes.
 func (f *feedClient) read(limit int) api.SigningChanges {
 	f.Helper()
 	resp := f.get(f.after, fmt.Sprintf("wait=0&limit=%d", limit))
@@ -66,8 +66,9 @@ const (
 	customerEntry = "send.customer.example: send.customer.example"
 )
 
-// catchUp reads until there is nothing new, and gives what signs: "tenant from: domain domain". In a house, each domain signs
-// for the registered name above it too; that is checked here.
+// catchUp reads to the end of the feed and returns the signed names as "tenant from: domain
+// domain". In these tests each domain also signs for its registered parent; catchUp checks those
+// entries and omits them.
 func (f *feedClient) catchUp() (signed []string) {
 	f.Helper()
 	for pages := 0; ; pages++ {
@@ -103,7 +104,7 @@ func (f *feedClient) want(step string, want ...string) {
 	}
 }
 
-// What a program knows that follows is what the documents with the keys say, after whatever happens.
+// After every kind of change, a client of the feed agrees with the key documents.
 func TestFeedTracksSigningKeys(t *testing.T) {
 	env := newTestEnv(t)
 	acme := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -133,7 +134,8 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	}
 }
 
-// A mail vendor may go on with the key before only after a planned rotation, also hours later.
+// A mail vendor may keep signing with the previous key only after a planned rotation, even hours
+// later.
 func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 	for body, mayKeepSigning := range map[string]bool{
 		`{}`: true,
@@ -182,7 +184,8 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 	}
 }
 
-// Anybody may claim the name of the domain that signs all mail. That does not have all mail servers list all domains again.
+// Any tenant can claim the name of the cosigning domain. That must not make every mail server list
+// all domains again.
 func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
@@ -199,7 +202,8 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	f.want("nothing has changed", otherEntry, customerEntry+" mail.other.example")
 }
 
-// A domain that signs for the name above it too is told with both names, and both are told when it ends.
+// A domain that also signs for its parent appears in the feed under both names, and both are
+// updated when it is lost.
 func TestFeedListsParentNames(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
@@ -228,7 +232,7 @@ func TestFeedListsParentNames(t *testing.T) {
 	f.checkNoKey("lost", map[string]string{"send.customer.example": "delay", "customer.example": "delay"})
 }
 
-// wantNoKey checks what a program that follows does with mail From: names that have an item and no key.
+// checkNoKey catches up and checks the action, by From: domain, of the items that have no key.
 func (f *feedClient) checkNoKey(step string, want map[string]string) {
 	f.Helper()
 	f.catchUp()
@@ -243,8 +247,8 @@ func (f *feedClient) checkNoKey(step string, want map[string]string) {
 	}
 }
 
-// Programs that write files for mail servers learn from the feed which mail waits, and which mail nobody may sign although a
-// name above it signs.
+// Programs that write files for mail servers learn from the feed which mail to delay, and which to
+// reject even though a parent domain signs.
 func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDomain("globex", "parent.example.test", "cname")
@@ -274,8 +278,8 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	early.checkNoKey("the new customer left", map[string]string{})
 }
 
-// Mail servers whose requests name the tenant are told whose mail each From: domain is for, and nobody is told of
-// what is not theirs.
+// A client that names the tenant in its requests sees the tenant of each From: domain. No client
+// sees domains outside its token's limits.
 func TestFeedRespectsTokenLimits(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -317,7 +321,7 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	}
 }
 
-// A place that this history does not have is never taken for one that it has.
+// A cursor from another history must never be mistaken for a valid one.
 func TestFeedRejectsUnknownCursor(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")

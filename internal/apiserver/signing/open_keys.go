@@ -13,51 +13,56 @@ import (
 )
 
 const (
-	// maxOpen bounds the keys that are kept open, at some 9 KiB each with their document.
+	// maxCachedKeys limits the decrypted keys and the replies in the cache. A key and its reply use
+	// about 9 KiB.
 	maxCachedKeys = 16384
-	// openIdle is how long a key that nobody asks for stays open at least; at most it is
-	// twice as long. Mail servers ask every minute.
+	// cacheSweepInterval is the time between sweeps. An unused key stays cached for one to two
+	// intervals. Mail servers request their keys every minute.
 	cacheSweepInterval = 5 * time.Minute
 )
 
-// openKeys are private keys as signers get them. To open one costs 0.9 ms, because all of
-// an RSA key is checked; a mail server asks every minute, and its key changes every few months.
+// A keyCache holds decrypted private keys and the encoded replies that contain them. Decrypting a
+// key takes 0.9 ms, because an RSA key is fully validated. A mail server requests its key every
+// minute, but the key changes only every few months.
 //
-// A key is found by its sealed key, and by what that was sealed for. So a key that was
-// revoked, replaced or sealed anew is never found again, and nor is that of a domain that
-// does not sign. It leaves memory within ten minutes. Go cannot wipe it.
+// Entries are indexed by the sealed key and the domain and key ID for which it was sealed. A key
+// that was revoked, replaced or resealed is therefore never looked up again, and neither is the key
+// of a domain that has stopped signing. Such a key is dropped within ten minutes, although Go
+// cannot wipe its memory.
 //
-// Who can read the memory of this process gets these keys. But the key-encryption key is in
-// the same memory, and opens all keys of the disk.
+// An attacker who can read this process's memory gets the cached keys. That adds no risk, because
+// the same memory holds the KEK, which decrypts every key on disk.
 type keyCache struct {
-	mu             sync.Mutex // guards what follows; taken by every request of a signer
+	mu             sync.Mutex // guards the fields below; locked by every key request
 	keys           map[sealedKeyID]*keyCacheEntry
 	replies        map[replyCacheKey]*cachedReply
-	sweepScheduled bool // a sweep will come
-	// machine is the state that mail servers were last answered from, and turn counts such states.
+	sweepScheduled bool // a timer will call sweep
+	// lastState is the state of the latest request. generation increases whenever it changes.
 	lastState  state.State
 	generation uint64
 }
 
-// signingQuestion is what a mail server asks: whose mail it is, as the token and the path say, and the domain in From:.
+// A replyCacheKey identifies a key request by its token ID, the tenant in its path, and the From:
+// domain.
 type replyCacheKey struct{ token, tenant, from string }
 
-// signingText is the document that answers a question.
+// A cachedReply is a signing document with its JSON encoding and the private keys that it contains.
 type cachedReply struct {
-	generation uint64 // the state that it was made from
+	generation uint64 // identifies the state from which doc was built
 	doc        api.SigningDocument
 	body       []byte
 	keys       []keyRef
 }
 
-// givenKey is a private key in a reply.
+// A keyRef identifies a private key in the audit and usage records.
 type keyRef struct {
 	domain             state.ID
-	id, name, selector string // id is that of the domain, as text
+	id, name, selector string // id is the domain's ID as text
 	key                uint32
 }
 
-// openKey is what a sealed key was sealed for, and the key itself.
+// A sealedKeyID identifies a cached key by its ciphertext and the domain and key ID for which it
+// was sealed.
 type sealedKeyID struct {
 	domain state.ID
 	id     uint32
@@ -66,14 +71,14 @@ type sealedKeyID struct {
 
 type keyCacheEntry struct {
 	decryptedKey
-	used bool // since the last sweep
+	used bool // accessed since the last sweep
 }
 
 func newKeyCache() *keyCache {
 	return &keyCache{keys: make(map[sealedKeyID]*keyCacheEntry), replies: make(map[replyCacheKey]*cachedReply)}
 }
 
-// get finds a key that is open.
+// get returns the decrypted form of k, a key of domain id, if it is cached.
 func (c *keyCache) get(id state.ID, k *keys.Key) (decryptedKey, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,7 +90,7 @@ func (c *keyCache) get(id state.ID, k *keys.Key) (decryptedKey, bool) {
 	return entry.decryptedKey, true
 }
 
-// put keeps a key open. Where there is no room any other makes some.
+// put caches the decrypted form of k. If the cache is full, it evicts an arbitrary key.
 func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,7 +107,8 @@ func (c *keyCache) put(id state.ID, k *keys.Key, r decryptedKey) {
 	}
 }
 
-// reply finds the reply to a question that was asked before, if nothing in the cluster has changed since.
+// getReply returns the cached reply to q, or nil if there is none or the state has changed since it
+// was built.
 func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,7 +118,8 @@ func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
 	return nil
 }
 
-// turnOf numbers a state. The caller holds mu.
+// generationOf returns the generation number of st, starting a new one if st is not the last state
+// seen. The caller must hold c.mu.
 func (c *keyCache) generationOf(st state.State) uint64 {
 	if st != c.lastState {
 		c.lastState, c.generation = st, c.generation+1
@@ -120,8 +127,8 @@ func (c *keyCache) generationOf(st state.State) uint64 {
 	return c.generation
 }
 
-// encode makes the reply to a question, and keeps it. To write keys as JSON costs more than all else, so a document that says
-// the same as before keeps its text.
+// putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
+// request, so it reuses the previous encoding if the document is unchanged.
 func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []keyRef) *cachedReply {
 	reply := &cachedReply{doc: *doc, keys: delivered}
 	c.mu.Lock()
@@ -142,12 +149,12 @@ func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDoc
 	return reply
 }
 
-// sweep forgets the keys that nobody asked for since the last one.
+// sweep drops all cached replies, and the keys that have not been used since the previous sweep.
 func (c *keyCache) sweep() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.replies)
-	c.lastState = state.State{} // it may be an old one, which nobody else needs
+	c.lastState = state.State{} // let an old state be garbage collected
 	for key, k := range c.keys {
 		if !k.used {
 			delete(c.keys, key)

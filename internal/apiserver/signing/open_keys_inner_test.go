@@ -55,7 +55,7 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 	}
 }
 
-// The text that is kept is never that of a document that says something else.
+// The cache must never return the encoding of a different document.
 func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	cache, q := newKeyCache(), replyCacheKey{"mta", "", "customer.example"}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}

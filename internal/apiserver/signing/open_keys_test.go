@@ -9,8 +9,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// TestKeyIsOpenedOnceAndEachReleaseWrittenDown, and what may not sign any more is not given
-// because it was open.
+// The test also checks that a cached key is not served once it may no longer sign.
 func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

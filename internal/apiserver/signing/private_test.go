@@ -20,9 +20,8 @@ import (
 	"authd/keys/keystest"
 )
 
-// TestSecretsAreNeverPrintedNorLogged: every type that holds a private key, a
-// key-encryption key or the text of a token, whatever it is printed with. Bodies
-// of requests and replies carry theirs in JSON, since that is how they travel.
+// TestSecretsAreNeverPrintedOrLogged formats every type that holds a private key, a KEK or a token
+// in every usual way. Only request and response bodies may reveal their secret, and only in JSON.
 func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 	pair := keystest.Pair(0)
 	kek := [32]byte{}
@@ -82,7 +81,7 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 	}
 }
 
-// forms are the ways in which bytes may be printed.
+// printedEncodings returns the strings that could appear in output that reveals b.
 func printedEncodings(b []byte) []string {
 	list := fmt.Sprint(b)
 	return []string{

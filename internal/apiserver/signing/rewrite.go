@@ -15,25 +15,28 @@ import (
 )
 
 const (
-	// rewriteTime is how long a request for keys waits until the name is made as which its tenant can send.
+	// fallbackCreateTimeout is how long a key request waits for its tenant's fallback domain to be
+	// created.
 	fallbackCreateTimeout = 3 * time.Second
-	// rewritePause is the pause after a name could not be made.
+	// fallbackRetryDelay is the delay after a failed attempt to create a fallback domain.
 	fallbackRetryDelay = 10 * time.Second
 )
 
-// rewrites makes the names as which tenants can send. Requests for keys do not write to the log otherwise. So a node
-// makes one name at a time, and each tenant needs one only once.
+// A fallbackCreator creates fallback domains, from which a tenant can send until its customer has
+// added the DNS records. Key requests do not otherwise write to the Raft log, so a node creates
+// only one domain at a time. Each tenant needs only one.
 type fallbackCreator struct {
 	*request.Writer
 	assignKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
 	now        func() time.Time
 
-	mu      sync.Mutex // held while a name is made; guards next
-	retryAt time.Time  // no name is made before; zero: the last one was made
+	mu      sync.Mutex // held while a domain is created; guards retryAt
+	retryAt time.Time  // earliest time of the next attempt; zero after a success
 }
 
-// senderName is the name as which the sender of a request can send in place of its customer's. Tenants' own tokens
-// never get the keys of such a name. ok is false if there is none, or if nobody said who is sending.
+// fallbackForSender returns the fallback domain that s can use in place of its customer's domain.
+// It returns false if there is none, if the request does not identify a tenant, or if it uses a
+// tenant's own token, which never gets the keys of a fallback domain.
 func fallbackForSender(req *request.Request, st state.State, s state.Sender) (fallback state.FallbackDomain, ok bool) {
 	if req.Caller.Tenant != "" || s.Tenant == "" {
 		return fallback, false
@@ -42,8 +45,8 @@ func fallbackForSender(req *request.Request, st state.State, s state.Sender) (fa
 	return fallback, ok && s.AllowsPool(cmp.Or(fallback.Domain, fallback.Parent).Pool)
 }
 
-// offerRewrite adds the name as which the tenant can send, with its keys, if nothing would align for the From: domain
-// of the request.
+// addFallback adds the tenant's fallback domain and its keys to out if neither DKIM nor SPF would
+// align with the requested From: domain. It creates the domain if necessary.
 func (h *keyHandler) addFallback(ctx context.Context, req *keyRequest, out *api.SigningDocument, s state.Sender) {
 	fallback, ok := fallbackForSender(req.Request, req.State, s)
 	if !ok || out.DKIMAligns || out.SPFAligns {
@@ -64,7 +67,8 @@ func (h *keyHandler) addFallback(ctx context.Context, req *keyRequest, out *api.
 	out.RewriteFrom = &doc
 }
 
-// add adds the domain. Where that fails, the next request after a pause tries again.
+// create adds the fallback domain for tenant, unless another one is being created. After a failure,
+// it does nothing for fallbackRetryDelay.
 func (c *fallbackCreator) create(ctx context.Context, fallback state.FallbackDomain, tenant string) {
 	if !c.mu.TryLock() {
 		return

@@ -13,7 +13,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// notifies is a house whose platform has a domain below which tenants send. Customers' DNS decides.
+// newFallbackEnv returns an environment in which notify.example is the parent of fallback domains
+// and verification is on.
 func newFallbackEnv(t *testing.T) *testEnv {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
@@ -32,7 +33,7 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 	}
 	domains := env.State().DomainCount()
 	for path, want := range map[string]string{
-		"/v1/tenants/acme/dkim/unknown.example":       "acme.notify.example", // the name is made once
+		"/v1/tenants/acme/dkim/unknown.example":       "acme.notify.example", // created only once
 		"/v1/tenants/acme/dkim/notify.example":        "acme.notify.example",
 		"/v1/tenants/acme/dkim/globex.notify.example": "acme.notify.example",
 	} {
@@ -43,14 +44,14 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 	if n := env.State().DomainCount(); n != domains {
 		t.Errorf("%d domains, and then %d", domains, n)
 	}
-	// A mail server may write the new name into From: first, and then ask for the key.
+	// A mail server may rewrite From: first and then request the key.
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); doc.Key != fallback.Key || doc.RewriteFrom != nil || doc.BounceHost != "acme.notify.example" {
 		t.Errorf("%+v", doc)
 	}
 	if d := env.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FallbackDMARCPolicy || d.State != state.DomainVerified {
 		t.Errorf("%+v", d)
 	}
-	// A customer's records are there, and nothing else is needed.
+	// Once the customer's records exist, no fallback is offered.
 	env.AddDomain("acme", "send.customer.example", "cname")
 	env.ObserveDKIMRecords("send.customer.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true})
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/send.customer.example"); len(doc.Selectors) != 1 || doc.RewriteFrom != nil {
@@ -84,7 +85,7 @@ func TestFallbackDomainRequiresAuthorizedSender(t *testing.T) {
 	}
 }
 
-// Requests for keys go on while nothing can be written, and try to write only now and then.
+// Key requests keep working while writes fail, and retry the write only occasionally.
 func TestFallbackCreationBacksOffAfterFailure(t *testing.T) {
 	env := newFallbackEnv(t)
 	env.ProposeErr = errors.New("no majority")
@@ -104,8 +105,8 @@ func TestFallbackCreationBacksOffAfterFailure(t *testing.T) {
 	}
 }
 
-// Tenants' IDs may come from whoever opens an account. One that is also a name of the platform's gets neither that name's
-// keys, nor takes its place in DNS.
+// Customers may choose their tenant ID. An ID that matches one of the platform's names must neither
+// get that name's keys nor replace it in DNS.
 func TestFallbackDomainNeverShadowsPlatformName(t *testing.T) {
 	env := newFallbackEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"billing.notify.example","mode":"delegated"}`)
@@ -141,7 +142,7 @@ func TestFallbackParentMustBeVerified(t *testing.T) {
 	}
 }
 
-// A suspended tenant's mail gets no key of its name either, whichever way a mail server asks.
+// A suspended tenant's fallback domain has no keys, either in the key document or in the feed.
 func TestSuspensionBlocksFallbackDomain(t *testing.T) {
 	env := newFallbackEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
@@ -163,7 +164,8 @@ func TestSuspensionBlocksFallbackDomain(t *testing.T) {
 	}
 }
 
-// The registration of the platform's domain ended, and a tenant registered it. It must not get the keys of others.
+// The registration of the platform's domain expired and a tenant registered it. That tenant must
+// not get the keys of other tenants.
 func TestNoFallbackAfterParentChangesOwner(t *testing.T) {
 	env := newFallbackEnv(t)
 	env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
@@ -197,7 +199,7 @@ func TestKeyLookupNormalizesInternationalNames(t *testing.T) {
 	}
 }
 
-// A tenant's key must not count for mail From: the platform's domain, or From: a name below it that nobody has yet.
+// A tenant's key must not align with the platform's domain, or with an unassigned name below it.
 func TestFallbackParentRequiresStrictDMARC(t *testing.T) {
 	env := newFallbackEnv(t)
 	if d := env.DomainByName("notify.example"); d.DMARC != state.FallbackDMARCPolicy {

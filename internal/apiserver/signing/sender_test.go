@@ -7,8 +7,8 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// Whoever sends through a mail server can write any address into From:. So a limit that several tenants
-// share does not say who is sending.
+// A sender can put any address in From:, so a token limit that covers several tenants does not
+// identify the sender.
 func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
 	const plainPath, tenantPath = "/v1/dkim/send.customer.example", "/v1/tenants/acme/dkim/send.customer.example"
 	env := newTestEnv(t)

@@ -18,21 +18,23 @@ import (
 	"authd/zone"
 )
 
-// Mail servers with a token of their own kind get no private keys. They send the digest of what they sign, and this node signs it, if it
-// would give the key to another token. So a thief who takes such a mail server can sign until the token is revoked, and no longer.
+// A mail server with a remote-signing token gets no private keys. It sends the digest of each
+// message, and the node signs it if an ordinary token with the same limits could fetch the key. An
+// attacker who compromises such a mail server can sign only until the token is revoked.
 
-// maxBehind is for how long a node signs that does not know the newest changes, such as revoked tokens.
+// maxSigningStaleness is how long a node keeps signing while it may be missing recent changes, such
+// as a token's revocation.
 const maxSigningStaleness = 10 * time.Second
 
-// signatures sign mail for mail servers without keys.
+// A signatureHandler signs message digests for mail servers that hold no private keys.
 type signatureHandler struct {
 	*keyHandler
 	signDigest   func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
-	lastCaughtUp func(context.Context) time.Time // when this node last knew all changes
+	lastCaughtUp func(context.Context) time.Time // returns when this node last had all changes
 
-	mu           sync.Mutex        // guards what follows
-	minute       int64             // the minute that is counted, since 1970
-	countByToken map[string]uint32 // how many signatures were asked for in it, by token
+	mu           sync.Mutex        // guards the fields below
+	minute       int64             // the current minute since the Unix epoch
+	countByToken map[string]uint32 // signatures requested in that minute, by token ID
 }
 
 func (h *signatureHandler) Register(routes *request.Routes) {
@@ -67,7 +69,8 @@ func (h *signatureHandler) listSignatureCounts(ctx context.Context, in *struct {
 	return &struct{ Body api.SignatureCountList }{out}, nil
 }
 
-// mayHave counts a signature, and says whether a token may have one more in this minute.
+// allowSignature counts a signature request and reports whether t is within its limit for the
+// current minute.
 func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -97,14 +100,16 @@ func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRe
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := h.authorize(ctx, req, &in.Body); err != nil { // it was revoked while the signature waited for its turn
+	if _, _, err := h.authorize(ctx, req, &in.Body); err != nil {
+		// The token may have been revoked while the signature was queued.
 		return nil, err
 	}
 	h.usage.RecordSignature(key.domain, key.key, req.Caller.Signer)
 	return &struct{ Body api.SignResponse }{api.SignResponse{Signature: signature}}, nil
 }
 
-// allowed finds the key, if the token may use it now.
+// authorize returns the requested key after checking that this node is up to date and that the
+// caller's token is still valid and may use the key.
 func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, in *api.SignRequest) (key keyRef, private api.SecretString, err error) {
 	if caughtUpAt := h.lastCaughtUp(ctx); time.Since(caughtUpAt) > maxSigningStaleness {
 		since := "since it started"
@@ -119,7 +124,8 @@ func (h *signatureHandler) authorize(ctx context.Context, req *request.Request, 
 	return h.findKey(req, in)
 }
 
-// keyFor finds the key that signs, as GET /v1/dkim/{domain} does.
+// findKey returns the signing key that in names. It applies the same rules as GET
+// /v1/dkim/{domain}.
 func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (ref keyRef, private api.SecretString, err error) {
 	if len(in.Digest) != sha256.Size {
 		return ref, "", request.Invalid("digest", "%d bytes: want a SHA-256 digest, in base64", len(in.Digest))
@@ -134,7 +140,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (r
 	}
 	d, _ := req.State.SigningDomainFor(n, sender)
 	if fallback, hasFallback := fallbackForSender(req, req.State, sender); d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
-		d = fallback.Domain // the message has that name in From: already
+		d = fallback.Domain // From: has already been rewritten to the fallback domain
 	}
 	candidates := []*state.Domain{d}
 	if d != nil {

@@ -18,7 +18,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A mail server whose keys stay on the nodes has messages signed, and gets no private key in any way.
+// A mail server with a remote-signing token can have messages signed, but cannot obtain a private
+// key by any route.
 func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -27,7 +28,8 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
 	env.Tokens["signer"] = signerToken
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/" + d.Domain + "/" + d.Keys[0].Selector, "/v1/tenants/acme/dkim/customer.example"} {
-		for range 2 { // the second reply is one that is kept
+		for range 2 {
+			// The second reply could come from the cache.
 			if resp := env.As("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
 				t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
 			}
@@ -110,7 +112,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("who has no keys says that it signs: %d %s", resp.Code, resp.Body)
 	}
 
-	// Whoever holds back the end of a request gains nothing.
+	// An attacker cannot outlast a revocation by delaying the request body.
 	revoke := func() {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](env, env.As("keyless", "GET", "/v1/tokens/self", "")).ID, "")
 	}
@@ -126,7 +128,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	}
 }
 
-// lateReader reads nothing, when something has happened.
+// A callbackReader is an empty reader that calls the function when it is read.
 type callbackReader func()
 
 func (r callbackReader) Read([]byte) (int, error) {

@@ -18,7 +18,7 @@ import (
 	"authd/zone"
 )
 
-// signers are the mail servers.
+// A signerHandler lists signers and receives their reports of the keys that they use.
 type signerHandler struct {
 	*request.Writer
 	usage          KeyUsage
@@ -48,23 +48,23 @@ func (h *signerHandler) Register(routes *request.Routes) {
 	}, request.AccessAdmin, h.forgetVendor)
 }
 
-// ServerSilence is for how many seconds nobody hears of a mail server that follows changes of keys and works: it asks every
-// twenty seconds.
+// SignerTimeoutSeconds is how long a mail server that follows the feed may go without a request
+// before it counts as unresponsive. A working one polls every twenty seconds.
 const SignerTimeoutSeconds int64 = 600
 
-// signersListed is for how long a mail server is listed after its last request.
+// signerListRetention is how long a mail server stays in the list after its last request.
 const signerListRetention = 7 * 24 * time.Hour
 
 func (h *signerHandler) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
 	return &struct{ Body api.SignerList }{h.filterSigners(ctx, h.collectActivity(ctx), func(s keyusage.Signer) bool { return s.Tenant == "" })}, nil
 }
 
-// Sightings are what the nodes have seen of all mail servers.
+// SignerActivity is the recent activity of all mail servers, collected from all nodes.
 type SignerActivity struct {
 	signers          []keyusage.SignerStatus
-	unreachableNodes []string // nodes that did not say
+	unreachableNodes []string // nodes that did not answer
 	revokedUses      []leader.RevokedKeyUse
-	revokedUsesKnown bool // the leader has said what ended
+	revokedUsesKnown bool // the leader answered, so revokedUses is valid
 }
 
 func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity) {
@@ -77,7 +77,7 @@ func (h *signerHandler) collectActivity(ctx context.Context) (out SignerActivity
 	return out
 }
 
-// among lists the mail servers that somebody asks about.
+// filterSigners returns the API view of the signers in activity for which include returns true.
 func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivity, include func(keyusage.Signer) bool) api.SignerList {
 	st := request.FromContext(ctx).State
 	out := api.SignerList{Items: []api.SignerStatus{}, Vendors: listVendors(st, h.now().Unix()), UnreachableNodes: request.SortedUnion(activity.unreachableNodes, nil), OldKeysKnown: activity.revokedUsesKnown}
@@ -89,7 +89,8 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 		if token, ok := st.Accounts().Token(s.Signer.Token); ok {
 			view.TokenNote = token.Note
 			view.TokenValid = token.ExpiresAt == 0 || token.ExpiresAt > h.now().Unix()
-		} else if s.Signer.Token == request.LocalActorID { // the agent on a node
+		} else if s.Signer.Token == request.LocalActorID {
+			// The agent runs on a node and uses its local socket.
 			view.TokenValid = true
 		}
 		if i := slices.IndexFunc(activity.revokedUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
@@ -136,7 +137,7 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 		}
 		known := false
 		for _, d := range req.State.DomainsNamed(n) {
-			atVendor := vendorErr == nil && report.previous(d).State != state.VendorRemoved // the domain may be in another pool since
+			atVendor := vendorErr == nil && report.previous(d).State != state.VendorRemoved // the domain may have moved to another pool
 			if access.sender.Allows(d) || access.cosigners[tenantDomain{n, d.Tenant}] || atVendor {
 				known = true
 				h.recordKeyUsage(d, item.Selectors, signer)
@@ -155,7 +156,8 @@ func (h *signerHandler) reportKeyUsage(ctx context.Context, in *struct {
 	return &struct{ Body api.KeyUsageResponse }{out}, nil
 }
 
-// noteInUse notes for each key that mail servers may have whether one signs with it. It may still sign with a revoked one.
+// recordKeyUsage records, for each key of d that a mail server may hold, whether signer uses it.
+// That includes revoked keys, with which a mail server may still sign.
 func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, signer keyusage.Signer) {
 	for _, k := range d.Ring().Keys {
 		switch {
@@ -168,11 +170,11 @@ func (h *signerHandler) recordKeyUsage(d *state.Domain, selectors []string, sign
 	}
 }
 
-// mayGet says whether a mail server's token gets keys of a domain. A token that is not there any more counts: its mail server
-// needs another one.
+// signerServesDomain reports whether s is a mail server whose token gets the keys of d. A deleted
+// token still counts, so that the mail server is shown as needing a new one.
 func signerServesDomain(st state.State, s keyusage.Signer, d *state.Domain) bool {
 	if _, isVendor := st.Vendor(s.Name); isVendor {
-		return false // it is an agent, which gives the keys to somebody else
+		return false // s is a connector, which passes the keys on to a vendor
 	}
 	token, ok := st.Accounts().Token(s.Token)
 	if !ok {

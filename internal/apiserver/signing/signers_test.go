@@ -52,7 +52,8 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 	}
 }
 
-// The list has each mail server with its last request, the changes that it knows, and the keys that it should not have.
+// The list shows each mail server's last request, how current it is, and how many revoked keys it
+// still uses.
 func TestListSigners(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
@@ -125,7 +126,7 @@ func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
 	}
 }
 
-// A tenant's own mail servers are told apart from the platform's, whatever they call themselves.
+// A tenant's mail servers are distinguished from the platform's, whatever names they use.
 func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")

@@ -1,16 +1,19 @@
-// Package signing answers mail servers and mail vendors: with which keys they sign, and which records a vendor wants.
+// Package signing implements the API for mail servers and mail vendors. It serves their DKIM keys
+// and publishes the DNS records that vendors require.
 //
-//   - dkim.go has the keys that sign for a From: domain, and vault.go the form in which clients of HashiCorp Vault read them. open_keys.go keeps
-//     them decrypted.
-//   - rewrite.go makes the name as which a tenant can send until its customer has added the records.
-//   - alignment.go tells mail servers whether a tenant may use a message's sender domains.
-//   - signatures.go signs for mail servers without keys.
-//   - feed.go and feed_read.go tell which keys sign, whenever that changes.
-//   - signers.go has what mail servers use, and vendors.go what the connectors of mail vendors report. accounts.go says what is wrong with the
-//     platform's accounts at vendors.
-//   - vendor_records.go publishes the records of vendors that sign with their own keys.
+// Start with [API], which registers these handlers:
 //
-// Each private key leaves the node only after the node has written down who gets it. When a key signs is decided in package keys.
+//   - keyHandler serves the signing keys of a From: domain, in the format of HashiCorp Vault. It
+//     keeps decrypted keys in a keyCache. If a customer's records are missing, it offers a fallback
+//     domain instead.
+//   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
+//   - signatureHandler signs digests for mail servers that hold no keys.
+//   - feedHandler announces changes to signing keys.
+//   - signerHandler receives reports from mail servers and vendors' connectors.
+//   - vendorRecordHandler publishes the records of vendors that sign with their own keys.
+//
+// A private key leaves the node only after the node has recorded its recipient. This package does
+// not decide when a key signs; package keys does.
 package signing
 
 import (
@@ -27,37 +30,40 @@ import (
 	"authd/keys"
 )
 
-// API answers these requests. Its fields are what it needs.
+// API serves the signing operations. Its fields are its dependencies.
 type API struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
 	Replica     Replica
 	KeyUsage    KeyUsage
-	CustomerDNS dnscheck.Prober // asks customers' DNS; nil: this node cannot ask
+	CustomerDNS dnscheck.Prober // queries customers' DNS; nil if this node cannot
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
-	// OpenKey decrypts a key. Release writes down who gets one, and Sign signs a digest in a process of its own.
+	// OpenKey decrypts a private key, RecordKeyRead records who receives one, and Sign signs a
+	// digest in a separate process.
 	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
 	RecordKeyRead func(auditlog.KeyRead) error
 	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
 
-	// EndedUses are the keys that mail servers use although they ended. See leader.Leader.
+	// RevokedKeyUses returns the signers that still use revoked keys. See [leader.Leader].
 	RevokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
-	// CurrentAt is when this node last knew all changes, and Behind says why it may not know the newest domains. Empty: it knows them.
+	// LastCaughtUp returns when this node last had all changes. StaleReason explains why it may be
+	// missing recent domains, or returns "" if it is up to date.
 	LastCaughtUp func(context.Context) time.Time
 	StaleReason  func() string
-	// Keyed gives a new domain an ID and keys.
+	// GenerateInitialKeys generates the ID and initial keys of a new domain.
 	GenerateInitialKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
 }
 
-// Replica is what signing needs of a *cluster.Node; see there for the contracts.
+// Replica is the subset of *cluster.Node that this package uses. That type documents the methods.
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
-// Usage is what signing needs of a *keyusage.Record; see there for the contracts.
+// KeyUsage is the subset of [keyusage.Tracker] that this package uses. That type documents the
+// methods.
 type KeyUsage interface {
 	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
 	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
@@ -67,7 +73,7 @@ type KeyUsage interface {
 	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
 
-// Register adds the operations.
+// Register adds the signing operations to routes.
 func (a *API) Register(routes *request.Routes) {
 	keyServer := &keyHandler{
 		replica: a.Replica, recordRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, staleReason: a.StaleReason, cache: newKeyCache(),
@@ -85,12 +91,12 @@ func (a *API) newSignerHandler() *signerHandler {
 	return &signerHandler{a.Writer, a.KeyUsage, a.RevokedKeyUses, a.Now}
 }
 
-// Sightings asks all nodes about mail servers.
+// SignerActivity collects the activity of mail servers from all nodes.
 func (a *API) SignerActivity(ctx context.Context) SignerActivity {
 	return a.newSignerHandler().collectActivity(ctx)
 }
 
-// Signers lists the mail servers that get the keys of a domain.
+// SignersForDomain returns the mail servers in activity that get the keys of d.
 func (a *API) SignersForDomain(ctx context.Context, activity SignerActivity, st state.State, d *state.Domain) api.SignerList {
 	return a.newSignerHandler().filterSigners(ctx, activity, func(s keyusage.Signer) bool { return signerServesDomain(st, s, d) })
 }

@@ -13,7 +13,8 @@ import (
 	"authd/keys/keystest"
 )
 
-// addImported adds a verified domain that signs with an imported key under the selector "old".
+// addDomainWithImportedKey adds a verified domain that signs with an imported key under the
+// selector "old".
 func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
 	env.Helper()
 	k := api.NewKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
@@ -21,8 +22,8 @@ func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key in
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(env.T, in))
 }
 
-// usesKey reports whether any route gives the caller the key of d= domain, or a signature with it,
-// for mail from the domain from.
+// canUseKey reports whether any route lets caller obtain the key of the signing domain (d=), or a
+// signature made with it, for mail whose From: domain is from.
 func (env *testEnv) canUseKey(caller, tenant, from, domain, selector string) bool {
 	env.Helper()
 	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
@@ -118,8 +119,8 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	}
 }
 
-// Several tenants can verify the same name. Only the one that had it when an admin chose it signs
-// for the pool.
+// Several tenants can verify the same name. Only the tenant that owned it when an admin chose it
+// cosigns for the pool.
 func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	const name, from = "platform.example", "send.customer.example"
 	env := newTestEnv(t)

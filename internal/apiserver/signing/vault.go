@@ -14,23 +14,23 @@ import (
 	"authd/zone"
 )
 
-// Signing keys are at the paths of HashiCorp Vault's KV version 1. Below these paths, errors have Vault's shape too: a
-// client that looks for "errors" finds it. For clients that know only version 2, the agent beside the mail server has that
-// (internal/agent/endpoint.go).
+// Signing keys are served at the paths of HashiCorp Vault's KV version 1. Errors below these paths
+// also use Vault's format, so that clients find the "errors" member. The agent (package
+// internal/agent) serves clients that support only version 2.
 
-// vaultPath is the subtree that Vault's clients ask.
+// vaultPath is the prefix of the Vault-compatible paths.
 const vaultPath = "/v1/dkim"
 
 func isVaultPath(path string) bool {
 	if path == feedPath {
-		return false // no client of Vault's asks there
+		return false // the feed is not part of the Vault API
 	}
 	rest, ok := strings.CutPrefix(path, vaultPath)
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// WriteProblem sends a problem in the shape that the path's clients read. Vault
-// knows no 401.
+// WriteError writes p in the format that clients of path expect. On Vault-compatible paths it turns
+// 401 into 403, because Vault never sends 401.
 func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	if !isVaultPath(path) {
 		p.Write(w)
@@ -60,8 +60,8 @@ func (h *keyHandler) registerVault(routes *request.Routes) {
 	})
 }
 
-// answered sends the reply to a question that was asked before, if it is still true. Each time, it is written down who gets
-// the keys.
+// serveCached writes the cached reply to q, if it is still valid, and reports whether it did. It
+// records the delivery of the keys every time.
 func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey) bool {
 	reply := h.cache.getReply(req.State, q)
 	if reply == nil {
@@ -69,14 +69,15 @@ func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q 
 	}
 	for _, k := range reply.keys {
 		if h.recordDelivery(req, k) != nil {
-			return false // what follows says why
+			return false // the uncached path reports the error
 		}
 	}
 	api.WriteVaultReply(w, reply.body)
 	return true
 }
 
-// document answers with the document of a domain, or of one of its selectors; empty: of all that sign.
+// serveKeys writes the key of domain that has the given selector, or all its signing keys if
+// selector is empty.
 func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, selector string) {
 	req := &keyRequest{Request: request.FromContext(r.Context())}
 	cacheKey := replyCacheKey{req.Caller.ID, r.PathValue("tenant"), domain}
@@ -95,7 +96,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 	d, unsigned := req.State.SigningDomainFor(n, sender)
 	fallback, hasFallback := fallbackForSender(req.Request, req.State, sender)
 	if d == nil && hasFallback && fallback.Domain != nil && fallback.Name == n {
-		d = fallback.Domain // the message has that name in From: already
+		d = fallback.Domain // From: has already been rewritten to the fallback domain
 	}
 	var data any
 	switch {
@@ -116,7 +117,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 			h.writeKeyError(w, err)
 			return
 		}
-		key.Key = key.PEM // a document of one key has it as every client reads it
+		key.Key = key.PEM // a single key is always PEM, which every client can read
 		data = api.KeyDocument{SigningKey: key.SigningKey, Stage: k.Stage.String()}
 	default:
 		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
@@ -129,7 +130,8 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 		h.addFallback(r.Context(), req, &out, sender)
 		data = out
 	}
-	// That a key can be verified stays true. Anything else may change with time.
+	// Cache only complete documents with verifiable keys. A key that is verifiable stays so, but
+	// any other document may change with time alone.
 	if doc, ok := data.(api.SigningDocument); ok && doc.DKIMAligns && !req.hasWithheld {
 		api.WriteVaultReply(w, h.cache.putReply(req.State, cacheKey, &doc, req.delivered).body)
 		return
@@ -137,13 +139,13 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(data))
 }
 
-// lateRead is how long the key before the active one can still be read by its
-// selector: for a signer that learnt the selector a moment before the rotation and
-// fetches the key now. The time that a signer may hold a key runs from then on, so
-// nothing signs later than it might anyway.
+// retiredKeyReadPeriod is how long a retired key can still be fetched by its selector. It covers a
+// signer that learned the selector just before the rotation. The period for which a signer may
+// cache the key starts at the fetch, so the key signs no later than it otherwise could.
 const retiredKeyReadPeriod = 15 * time.Minute
 
-// readable finds a key that a signer may fetch by its selector at a time.
+// fetchableKey returns the key with the given selector, and reports whether a signer may fetch it
+// at the Unix time at.
 func fetchableKey(d *state.Domain, ring keys.Ring, selector string, at int64) (keys.Key, bool) {
 	k, ok := d.KeyBySelector(ring, selector)
 	if !ok || k.PublicOnly {

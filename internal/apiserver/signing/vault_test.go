@@ -15,8 +15,8 @@ import (
 	"authd/keys"
 )
 
-// vaultDoc is what the clients read: vaultrs (KumoMTA) fails on a missing member,
-// so that the test decodes into pointers.
+// A vaultResponse is a reply as Vault clients decode it. vaultrs, which KumoMTA uses, fails on a
+// missing member, so the fields are pointers that reveal one.
 type vaultResponse struct {
 	RequestID     *string `json:"request_id"`
 	LeaseID       *string `json:"lease_id"`
@@ -28,7 +28,7 @@ type vaultResponse struct {
 	Errors []string `json:"errors"`
 }
 
-// vault asks as Vault's clients do: the token in their header.
+// vaultRequest sends a request with the headers that Vault clients use, and decodes the reply.
 func (env *testEnv) vaultRequest(method, path string) (int, vaultResponse) {
 	env.Helper()
 	r := servertest.NewRequest(method, path, "")
@@ -71,7 +71,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 	}
 }
 
-// TestVaultErrorsHaveVaultsShape: never 5xx for what is not there.
+// A missing domain or key yields 404 in Vault's format, never a server error.
 func TestErrorsUseVaultFormat(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -79,7 +79,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	for path, want := range map[string]int{
 		"/v1/dkim/nobody.example": 404, "/v1/dkim/No_Such..name": 404, "/v1/dkim/nobody.example/s1": 404,
 		"/v1/dkim/send.customer.example/nope":       404,
-		"/v1/dkim/send.customer.example/" + standby: 404, // it does not sign yet
+		"/v1/dkim/send.customer.example/" + standby: 404, // does not sign yet
 		"/v1/dkim/send.customer.example/a/b":        404,
 	} {
 		status, doc := env.vaultRequest("GET", path)
@@ -100,8 +100,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	}
 }
 
-// TestSelectorDocumentLastsAMomentLongerThanTheSelector: a signer that learnt the
-// selector just before a rotation may still fetch its key, and no later.
+// A signer that learned a selector just before a rotation can fetch its key for 15 more minutes.
 func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDomain("acme", "customer.example", "cname")
@@ -127,8 +126,8 @@ func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
 	}
 }
 
-// TestEveryReleaseIsNotedBeforeItLeaves: whatever the path, who read which key is
-// told once a key; where that cannot be written no key leaves.
+// Every route logs one read for each key that it returns. If the log cannot be written, no key is
+// returned.
 func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"both.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
@@ -162,7 +161,8 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	}
 }
 
-// A cluster without zones may be about to get its backup. So mail waits, and does not leave without a signature.
+// A cluster without zones may be about to be restored from a backup, so mail must be delayed
+// instead of being sent unsigned.
 func TestEmptyClusterDelaysMail(t *testing.T) {
 	env := newTestEnv(t)
 	for _, p := range servertest.Decode[api.PoolList](env, env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {

@@ -22,31 +22,35 @@ import (
 	"authd/zone"
 )
 
-// Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's connector brings these records, and authd
-// publishes them in the customer's delegated domain. Customers with CNAMEs add *._domainkey for the key, whatever its selector.
+// Some mail vendors sign with their own keys and specify the DNS records that they need. The
+// vendor's connector submits these records, and authd publishes them in the customer's delegated
+// domain. Customers in CNAME mode add a *._domainkey record, which matches any selector.
 //
-// Whoever can publish a key can sign for the customer. So the connector's token can publish only the records of state.IsVendorRecord, in the pools that it is for.
-// If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
+// Publishing a key allows signing as the customer, so the connector's token can publish only the
+// records that [state.IsVendorRecord] accepts, and only in the token's pools. If it changes the
+// keys of unusually many domains, further changes are blocked until an admin allows them. It can
+// never remove a domain's last key.
 
-// OwnKeys reports whether a mail vendor signs with its own keys.
+// VendorUsesOwnKeys reports whether a mail vendor signs with its own keys.
 func VendorUsesOwnKeys(vendor string) bool { return slices.Contains(state.VendorsWithKeys(), vendor) }
 
 const (
-	// usualKeys is for how many registered domains a node takes new keys from a token within a day, or removes some, before staff have to allow more. With many
-	// domains in the token's pools, it is one in usualShare.
+	// Within keyChangePeriod, a node lets one token add or remove keys for minKeyChangeLimit
+	// registered domains, or for the number of domains in its pools divided by
+	// keyChangeLimitDivisor if that is more. Further changes need an admin's approval.
 	minKeyChangeLimit, keyChangeLimitDivisor = 100, 50
 	keyChangePeriod                          = 24 * time.Hour
 )
 
-// vendorRecords publishes what mail vendors want.
+// A vendorRecordHandler publishes the DNS records that mail vendors require.
 type vendorRecordHandler struct {
 	*request.Writer
-	customerDNS dnscheck.Prober // nil: this node cannot ask
+	customerDNS dnscheck.Prober // nil if this node cannot query customers' DNS
 	now         func() time.Time
 
-	mu             sync.Mutex                             // guards what follows
-	periodStart    time.Time                              // when the count began
-	changedByToken map[string]map[tenantRegistration]bool // by token: for whom it changed keys
+	mu             sync.Mutex                             // guards the fields below
+	periodStart    time.Time                              // start of the current keyChangePeriod
+	changedByToken map[string]map[tenantRegistration]bool // domains whose keys changed, by token ID
 }
 
 func (h *vendorRecordHandler) Register(routes *request.Routes) {
@@ -67,7 +71,7 @@ func (h *vendorRecordHandler) Register(routes *request.Routes) {
 	}, request.AccessAdmin, h.liftKeyChangeLimit)
 }
 
-// VendorPath names a mail vendor and a domain.
+// VendorPath holds the path parameters that name a mail vendor and a domain.
 type VendorPath struct {
 	Name   string `path:"name" maxLength:"64" example:"postmark"`
 	Domain string `path:"domain" maxLength:"254" example:"mail.customer.example"`
@@ -105,7 +109,8 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 	if removesLastKey(d, req.Caller.Token.Vendor, sets) {
 		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
 	}
-	if len(sets) == 0 { // another node may still lack them
+	if len(sets) == 0 {
+		// Nothing changes, but another node may not serve the records yet.
 		return nil, h.WaitIfRequested(ctx, in.WaitParam, req.State.Index(), questionsFor(d, in.Body.Items)...)
 	}
 	if changesKey {
@@ -117,14 +122,16 @@ func (h *vendorRecordHandler) putRecords(ctx context.Context, in *struct {
 	return nil, err
 }
 
-// putBehind publishes the key of a mail vendor behind the customer's *._domainkey. That answers any selector with one key. Vendors name the key
-// that signs first. If somebody has the vendor make another one, the vendor wants to see it before it signs with it. So the first key stays, and
-// goes on signing, for as long as the vendor names it.
+// putWildcardKey publishes a vendor's key at the target of the customer's *._domainkey record,
+// which answers every selector with the same key. Vendors list the signing key first, and do not
+// sign with a new key until they see it in DNS. The published key therefore stays, and keeps
+// signing, for as long as the vendor lists it.
 func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.WaitParam, vendor string, d *state.Domain, items []api.VendorRecord) error {
 	var payloads, selectors []string
 	for _, item := range items {
 		if _, err := keys.ParsePublic(item.Value); item.Type == zone.TypeTXT.String() && err == nil {
-			payloads, selectors = append(payloads, item.Value), append(selectors, item.Name) // as it is: the vendor may compare the text
+			// Keep the text unchanged, because the vendor may compare it.
+			payloads, selectors = append(payloads, item.Value), append(selectors, item.Name)
 		}
 	}
 	if len(payloads) == 0 {
@@ -141,7 +148,8 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	switch k, used := ring.KeyBySelector(d.SlotLabel(r)); {
 	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(payloads, k.Payload):
 		return h.WaitIfRequested(ctx, w, request.FromContext(ctx).State.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
-	case used && k.PublicOnly && k.Stage != keys.Revoked: // the vendor has forgotten it
+	case used && k.PublicOnly && k.Stage != keys.Revoked:
+		// The vendor no longer lists the published key.
 		if err := h.checkKeyChangeLimit(ctx, vendor, d); err != nil {
 			return err
 		}
@@ -183,7 +191,7 @@ func (h *vendorRecordHandler) checkWildcard(ctx context.Context, vendor string, 
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }
 
-// signedFor finds the domain with a name in the pools of a vendor's token.
+// findVendorDomain returns the verified domain named text in the pools of the caller's token.
 func findVendorDomain(r *request.Request, text string) (*state.Domain, error) {
 	n, err := request.ParseHost("domain", text)
 	if err != nil {
@@ -195,7 +203,7 @@ func findVendorDomain(r *request.Request, text string) (*state.Domain, error) {
 	return nil, request.NotFound("domain", "there is no verified domain %q in the pools of this token", n.Host())
 }
 
-// takesLastKey says whether a change leaves a domain without any key of its vendor.
+// removesLastKey reports whether applying sets would leave d without any of the vendor's keys.
 func removesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	isKey := func(s zone.RRset) bool {
 		return len(s.Data) > 0 && s.Type == zone.TypeTXT && state.IsVendorRecord(vendor, d, s)
@@ -204,7 +212,8 @@ func removesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, isKeptKey) && !slices.ContainsFunc(sets, isKey)
 }
 
-// changedRecords are the records that differ from those of the domain. risky: one of them is a key that the domain did not have, or is removed.
+// changedRecords validates items and returns the RRsets that differ from those of d. changesKey
+// reports whether one of them adds or replaces a key, or removes a record.
 func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, changesKey bool, err error) {
 	for i, item := range items {
 		field := request.IndexedField("items", i)
@@ -240,7 +249,7 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 	return sets, changesKey, nil
 }
 
-// questionsFor asks DNS for records that changedRecords has accepted.
+// questionsFor returns the DNS questions for items, which changedRecords must have accepted.
 func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
 	for _, item := range items {
 		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).ParseRRset(d.Name, nil); err == nil {
@@ -250,8 +259,9 @@ func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Questi
 	return list
 }
 
-// mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
-// connector changes a key until they allow it.
+// checkKeyChangeLimit counts a key change for d and returns an error if the token has exceeded its
+// limit. It then also records a problem on the vendor's account, which blocks key changes by all
+// connectors until an admin allows them.
 func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name string, d *state.Domain) error {
 	req, now := request.FromContext(ctx), h.now()
 	if v, ok := req.State.Vendor(name); ok && v.UnlimitedKeysUntil > now.Unix() {
@@ -279,13 +289,15 @@ func (h *vendorRecordHandler) checkKeyChangeLimit(ctx context.Context, name stri
 	return errLimit
 }
 
-// keyedFor is a registered domain of a tenant. A tenant may have hundreds of names below one, and must not use up what others need.
+// A tenantRegistration is a registered domain of one tenant. Key changes are counted in this unit,
+// so that a tenant with hundreds of subdomains cannot use up the limit.
 type tenantRegistration struct {
 	tenant     string
 	registered zone.Name
 }
 
-// count adds a domain to those whose keys a token changed on this day.
+// countKeyChange records that token changed a key of d. It returns the number of registered domains
+// for which the token has done so in the current period.
 func (h *vendorRecordHandler) countKeyChange(token string, d *state.Domain, now time.Time) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -315,7 +327,7 @@ func (h *vendorRecordHandler) liftKeyChangeLimit(ctx context.Context, in *struct
 	return nil, err
 }
 
-// reported finds a mail vendor whose connector has reported.
+// findVendor returns the named vendor account, or a 404 error if its connector has never reported.
 func findVendor(st state.State, name string) (*state.Vendor, error) {
 	if v, ok := st.Vendor(name); ok {
 		return v, nil
@@ -323,7 +335,8 @@ func findVendor(st state.State, name string) (*state.Vendor, error) {
 	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Truncate(name))
 }
 
-// drop removes what a vendor's connector published. Another account at the same vendor may still need its records.
+// deleteRecords removes the records that a vendor's connector published for a domain. It fails if
+// another account at the same vendor may still need them.
 func (h *vendorRecordHandler) deleteRecords(ctx context.Context, in *struct {
 	VendorPath
 	request.ReasonParam

@@ -24,19 +24,20 @@ import (
 
 const postmarkPath = "/v1/signers/postmark/"
 
-// postmarkWants is what Postmark's connector sends for a domain: a key under a selector of a day, and the host for bounces.
+// postmarkRecords returns the request body that Postmark's connector sends for a domain: a key
+// whose selector contains the given day, and the bounce host.
 func postmarkRecords(day int) string {
 	return fmt.Sprintf(`{"items":[{"name":"202612%02d093000pm._domainkey","type":"TXT","value":%q},{"name":"pm-bounces","type":"CNAME","value":"pm.mtasv.net."}]}`,
 		day, postmarkKey())
 }
 
-// postmarkKey is a key as Postmark has it: short, and without a version.
+// postmarkKey returns a key record in Postmark's style, with 1,024 bits and no v= tag.
 var postmarkKey = sync.OnceValue(func() string {
 	key, err := rsa.GenerateKey(rand.Reader, 1024)
 	if err != nil {
 		panic(err)
 	}
-	der, _ := x509.MarshalPKIXPublicKey(&key.PublicKey) // RSA always works
+	der, _ := x509.MarshalPKIXPublicKey(&key.PublicKey) // cannot fail for an RSA key
 	return "k=rsa;p=" + base64.StdEncoding.EncodeToString(der)
 })
 
@@ -97,7 +98,8 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	}
 }
 
-// nothingElse checks that nobody is told to add other records in place of the wildcard, if the pool's mail vendor needs that.
+// checkNoWildcardAlternative checks that TXT keys and custom selectors are offered only while the
+// pool's vendor does not need the wildcard.
 func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 	env.Helper()
 	const customSelectors = `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2"]}}`
@@ -119,7 +121,8 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 	}
 }
 
-// The vendor chooses its selector. Customers with CNAMEs have a wildcard there, which answers with one key.
+// The vendor chooses its own selector, so customers in CNAME mode add a wildcard that answers every
+// selector with one key.
 func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
@@ -135,7 +138,8 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env.SetCustomerRecords(d, "*")
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 	put(http.StatusConflict, postmarkRecords(23), "lacks the record *._domainkey.customer.example CNAME k3.")
-	// From here on the pool does not ask for the wildcard, like one whose domains are about to move.
+	// From here on the pool does not ask for the wildcard, like one whose domains are about to
+	// move.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":false}`)
 	put(http.StatusConflict, postmarkRecords(23), "authd pool set default --wildcard")
 	env.checkNoWildcardAlternative(d)
@@ -161,12 +165,13 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		t.Error("the vendor may compare the text of its key, and DNS has another one")
 	}
 	twoKeys := strings.Replace(postmarkRecords(23), `{"items":[`, `{"items":[{"name":"20261222093000pm._domainkey","type":"TXT","value":"`+keystest.Pair(61).Payload()+`"},`, 1)
-	put(http.StatusNoContent, twoKeys, "") // it still names the key that is there
+	put(http.StatusNoContent, twoKeys, "") // the vendor still lists the published key
 	if n := countVendorKeys("standby"); n != 1 {
 		t.Errorf("after the vendor made another key, %d are there", n)
 	}
 
-	// The key was stolen. Staff delete the domain at the vendor, and the connector adds it again, with another key.
+	// The key was stolen. An operator deletes the domain at the vendor, and the connector adds it
+	// again with a new key.
 	next := keystest.Pair(61).Payload()
 	newKey, stolenAt := strings.Replace(postmarkRecords(24), postmarkKey(), next, 1), env.ClusterTime
 	for env.As("vendor", "PUT", path, newKey).Code != http.StatusNoContent {
@@ -200,14 +205,15 @@ func TestVendorsWithOwnKeysImplyWildcard(t *testing.T) {
 	}
 }
 
-// behindWildcard is the text that receivers find through a customer's *._domainkey.
+// lookupWildcardKey returns the TXT record at the target of d's *._domainkey record.
 func (env *testEnv) lookupWildcardKey(d api.Domain) string {
 	i := slices.IndexFunc(d.Records, func(r api.Record) bool { return strings.HasPrefix(r.Name, "*.") })
 	text, _ := env.DomainByName(d.Domain).Answers.LookupTXT(servertest.MustName(d.Records[i].Value))
 	return text
 }
 
-// removesRevoked does what the leader does when a revoked key has left all caches.
+// removeRevokedKeys applies d's due key removals, as the leader does once a revoked key has expired
+// from all caches.
 func (env *testEnv) removeRevokedKeys(d api.Domain) {
 	stored := env.DomainByName(d.Domain)
 	pool, _ := env.State().PlatformConfig().Pool(stored.Pool)
@@ -218,7 +224,8 @@ func (env *testEnv) removeRevokedKeys(d api.Domain) {
 	}
 }
 
-// Resend and Brevo have no connector. Staff import the key as docs/vendors.md says. It has 1,024 bits.
+// Resend and Brevo have no connector, so an operator imports their 1,024-bit keys as
+// docs/vendors.md describes.
 func TestImportVendorKeyForWildcard(t *testing.T) {
 	env := newTestEnv(t)
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
@@ -229,11 +236,11 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	}
 	resend, brevo := strings.TrimPrefix(postmarkKey(), "k=rsa;"), keystest.Pair(61).Payload()
 	ownSelector, _, _ := strings.Cut(d.Records[0].Name, ".")
-	importKey(http.StatusUnprocessableEntity, d.ID, resend, "resend") // The pool does not ask for the wildcard.
+	importKey(http.StatusUnprocessableEntity, d.ID, resend, "resend") // the pool does not ask for the wildcard
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
 	d = env.GetDomainAs("admin", d.ID)
 	importKey(http.StatusUnprocessableEntity, d.ID, resend, ownSelector)
-	importKey(http.StatusUnprocessableEntity, "other.example", resend, "resend") // it has no wildcard
+	importKey(http.StatusUnprocessableEntity, "other.example", resend, "resend") // this domain has no wildcard
 	importKey(http.StatusCreated, d.ID, resend, "resend")
 	if text := env.lookupWildcardKey(d); text != "v=DKIM1; k=rsa; "+resend {
 		t.Errorf("receivers find %q for Resend", text)
@@ -248,7 +255,8 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	}
 }
 
-// A vendor looks for a record when authd says that all nodes answer with it. The connector may ask again, and then nothing changes.
+// A vendor looks up a record as soon as authd reports that all nodes serve it, so a repeated
+// request must wait too, although it changes nothing.
 func TestVendorRecordsWaitForPropagation(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "mail.customer.example")
@@ -268,7 +276,7 @@ func TestVendorRecordsWaitForPropagation(t *testing.T) {
 	}
 }
 
-// The token is for the delegated domains of its pools. It reads no private key.
+// A vendor token applies only to the domains in its pools, and must name both a vendor and pools.
 func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "mail.customer.example")
@@ -277,7 +285,7 @@ func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 	for _, domain := range []string{"mail.customer.example", "cname.example", "p-dns.test", "nobodys.example", "www.mail.customer.example"} {
 		want := http.StatusNotFound
 		if domain == "cname.example" {
-			want = http.StatusConflict // its customer has no wildcard
+			want = http.StatusConflict // the customer has no wildcard
 		}
 		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+domain, postmarkRecords(23)); resp.Code != want {
 			t.Errorf("%s: %d %s", domain, resp.Code, resp.Body)
@@ -294,7 +302,8 @@ func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 	}
 }
 
-// Whoever stole the token can publish or remove keys for some domains. Then staff hear of it, and the others are safe until staff say that it was meant.
+// An attacker with a stolen token can publish or remove keys for only some domains. Operators are
+// then alerted, and the other domains are safe until they approve.
 func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -307,7 +316,8 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	put := func(i int) int {
 		return env.As("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecords(23)).Code
 	}
-	for i := range signing.MinKeyChangeLimit { // all of one customer, so they count as one
+	for i := range signing.MinKeyChangeLimit {
+		// These share a registered domain, so they count once.
 		subdomain := fmt.Sprintf("shop%d.customer0.example", i)
 		env.AddDelegatedDomain("acme", subdomain)
 		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+subdomain, postmarkRecords(23)); resp.Code != http.StatusNoContent {
@@ -344,7 +354,8 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 		t.Errorf("a vendor that nobody knows: %d", resp.Code)
 	}
 
-	// The token removes keys no faster than it adds them. Each domain has a second key, because the last one always stays.
+	// The same limit applies to removals. Each domain gets a second key, because the last one
+	// cannot be removed.
 	for i := range signing.MinKeyChangeLimit + 1 {
 		env.As("vendor", "PUT", postmarkPath+"records/"+name(i), postmarkRecords(24))
 	}
@@ -384,7 +395,8 @@ func TestDeleteVendorRecords(t *testing.T) {
 	}
 }
 
-// authd's own key does not sign while Postmark sends, and nobody may read that it does.
+// authd's own key does not sign while Postmark sends, so the explanation must not claim that it
+// does.
 func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")

@@ -13,15 +13,15 @@ import (
 	"authd/keys"
 )
 
-// vendorStates are those that a connector may report.
+// reportableVendorStates maps the states that a connector may report to their stored values.
 var reportableVendorStates = map[string]state.VendorState{api.VendorReady: state.VendorReady, api.VendorWaiting: state.VendorWaiting, api.VendorFailed: state.VendorFailed}
 
-// vendorReport is what a report of keys in use says of a mail vendor.
+// A vendorReport is the part of a key usage report that describes a vendor account.
 type vendorReport struct {
 	state.RecordVendorStatus
 	st     state.State
 	sender state.Sender
-	vendor *state.Vendor // nil: nobody has heard of it
+	vendor *state.Vendor // nil if the account has not reported before
 }
 
 func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) *vendorReport {
@@ -33,7 +33,8 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 	}
 	if a := in.Account; a != nil {
 		r.Account = &state.VendorAccount{Kind: a.Kind, Problem: a.Problem}
-		if r.vendor != nil && r.vendor.Account.Problem == api.AccountTooManyKeys { // only staff end this
+		if r.vendor != nil && r.vendor.Account.Problem == api.AccountTooManyKeys {
+			// Only an admin can clear this problem.
 			*r.Account = r.vendor.Account
 		} else if a.Problem == api.AccountTooManyKeys {
 			r.Account.Problem = ""
@@ -44,13 +45,14 @@ func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) 
 	return r
 }
 
-// add takes what is said of one name. The vendor has it once, and several tenants may have claimed it. So that counts for the
-// domain that signs as this name, and for one that the vendor had before, such as one that is leaving.
+// addDomain adds the vendor's status for d. The vendor knows each name only once, but several
+// tenants may have claimed it. The status therefore applies only to the domain that signs for the
+// name and to one that the vendor already had, such as a domain scheduled for deletion.
 func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	prev := r.previous(d)
 	if prev.State == state.VendorRemoved {
 		if item.Vendor == nil {
-			return // it is a mail server
+			return // the report comes from a mail server
 		}
 		if signing := r.st.BestSigningDomain(d.Name, r.sender); signing == nil || signing.ID != d.ID {
 			return
@@ -76,8 +78,8 @@ func (r *vendorReport) previous(d *state.Domain) (reported state.VendorReport) {
 	return reported
 }
 
-// keysNamed are the keys that mail servers may have, and that a report names. A new key may have the selector of a stolen one, so
-// the sum counts too.
+// reportedKeyIDs returns the sorted IDs of d's active and retired keys that in lists. It also
+// compares checksums, because a new key may reuse the selector of a stolen one.
 func reportedKeyIDs(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 	for _, k := range d.Ring().Keys {
 		isReported := slices.Contains(in.Selectors, d.Selector(k)) && (len(in.Checksums) == 0 || slices.Contains(in.Checksums, api.KeyChecksum(publicKeyTag(k.Payload))))
@@ -89,13 +91,14 @@ func reportedKeyIDs(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 	return ids
 }
 
-// plainReason is a vendor's words in one line, cut to what is kept.
+// sanitizeReason converts a vendor's message to one line of valid UTF-8, truncated to the length
+// that the state stores.
 func sanitizeReason(text string) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(c rune) bool { return c < ' ' || c == 0x7f }), " ")
 	return strings.ToValidUTF8(text[:min(len(text), state.MaxVendorReasonLen)], "")
 }
 
-// noteVendor keeps what is new in a report.
+// recordVendorReport proposes the parts of r that differ from the state, if any.
 func (h *signerHandler) recordVendorReport(ctx context.Context, r *vendorReport) error {
 	diff, changed := r.st.DiffVendorReport(r.RecordVendorStatus, h.now().Unix())
 	if !changed {
@@ -114,11 +117,12 @@ func (h *signerHandler) forgetVendor(ctx context.Context, in *struct {
 	return nil, err
 }
 
-// speaksForVendor refuses a token that may not say how the platform's account at a mail vendor stands, and the domains there. name is that of
-// the account, and kind the vendor; empty: the request does not say it.
+// authorizeVendorReport returns an error unless the caller may report the status of the vendor
+// account name and its domains. kind is the vendor, or "" if the request does not specify it.
 //
-// All customers' mail may depend on the account. So a token that is limited to a tenant speaks for no account. A token that is limited to pools
-// speaks for accounts at the vendors of these pools, but not for one that another token has reported, if that token is for more.
+// All customers' mail may depend on the account, so a token that is limited to a tenant may report
+// for none. A token that is limited to pools may report for accounts at those pools' vendors,
+// unless the account's last reporter is a valid token that covers other pools.
 func authorizeVendorReport(r *request.Request, name, kind string) error {
 	if !r.Caller.CanAccessTenant("") {
 		return request.Forbidden("vendor", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")

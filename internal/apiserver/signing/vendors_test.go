@@ -17,7 +17,8 @@ import (
 
 const sesReportPath = "/v1/signers/ses-eu/in-use"
 
-// message is a report of one domain. It has all keys of the domain whose selectors are given.
+// vendorReportJSON returns a report that the vendor has domain in the given state, with the keys of
+// the given selectors.
 func vendorReportJSON(domain, state, reason string, selectors ...string) string {
 	return fmt.Sprintf(`{"items":[{"domain":%q,"selectors":["%s"],"vendor":{"state":%q,"reason":%q}}]}`, domain, strings.Join(selectors, `","`), state, reason)
 }
@@ -69,7 +70,8 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	}
 }
 
-// After a move, the old vendor's report is the last event of a domain. It must not look as if the domain's mail had ended.
+// After a move between vendors, the old vendor's report is the domain's last event. It must not
+// suggest that the domain has stopped sending.
 func TestVendorRemovalEventListsReadyVendors(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
@@ -87,8 +89,8 @@ func TestVendorRemovalEventListsReadyVendors(t *testing.T) {
 	}
 }
 
-// A connector that lost its disk hears what it said before. A stolen key may be replaced at its own selector, so the sum says which key
-// the vendor has.
+// A connector that lost its disk recovers its earlier reports from the feed. A stolen key may be
+// replaced under the same selector, so the checksum identifies the key that the vendor has.
 func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -113,8 +115,9 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 	}
 }
 
-// A vendor has a name once, and several tenants may have claimed it. So only the domain that signs is ready there. A domain
-// that was removed and comes back, perhaps with another tenant, is another one.
+// A vendor knows each name only once, but several tenants may have claimed it, so only the signing
+// domain is ready there. A domain that is deleted and added again, perhaps by another tenant, is a
+// different domain.
 func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -132,7 +135,8 @@ func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	}
 }
 
-// Platforms send for as long as a domain is ready, and the vendor does not know what receivers refuse.
+// Platforms send for as long as a domain is ready, and the vendor does not know when receivers
+// reject its keys.
 func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -145,8 +149,9 @@ func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 	}
 }
 
-// All customers' mail may depend on an account at a vendor, and authd revokes keys by what its connector says. So whoever steals the token of
-// somebody's mail server, or of another vendor's connector, says nothing there.
+// All customers' mail may depend on a vendor account, and authd revokes keys based on its
+// connector's reports. A token stolen from a mail server, or from another vendor's connector, must
+// not be able to report for it.
 func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	env := newTestEnv(t)
 	own, other := env.AddDelegatedDomain("acme", "send.customer.example").Domain, env.AddDelegatedDomain("globex", "mail.other.example").Domain
@@ -177,7 +182,8 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 						t.Errorf("%s: %s %s: %d %s", name, path, body, resp.Code, resp.Body)
 					}
 				}
-				env.As("limited", "POST", path, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, domain)) // a mail server may have the same name
+				// A mail server may have the same name as the account.
+				env.As("limited", "POST", path, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, domain))
 			}
 		}
 		if resp := env.As("limited", "PUT", "/v1/signers/ses-eu/records/"+own, postmarkRecords(23)); resp.Code != http.StatusForbidden {
@@ -197,7 +203,8 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 		t.Errorf("its account is known: %v. The domain is at %+v", known, env.GetDomainAs("admin", own).Vendors)
 	}
 
-	// The connector of another pool at SES reports for this account only when the first one's token is revoked.
+	// The connector of another SES pool may report for this account only after the first token is
+	// revoked.
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"vendor":"ses"}`)
 	env.Tokens["bulk"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, EnforcesFrom: true})
 	first, _ := env.State().Vendor("ses-us")
@@ -223,7 +230,7 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
 		}
 	}
-	// 300 characters may be more bytes than are kept.
+	// A reason of 300 characters can exceed the stored length in bytes.
 	if resp := env.As("signer", "POST", sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("é", 300), "x")); resp.Code != http.StatusOK {
 		t.Errorf("%d %s", resp.Code, resp.Body)
 	}
@@ -232,7 +239,7 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 	}
 }
 
-// A vendor that takes one call a second needs hours after the domains have switched.
+// A vendor that allows one call per second needs hours to catch up after the key switches.
 func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	env := newTestEnv(t)
 	env.ConfirmStandbys(env.AddDelegatedDomain("acme", "send.customer.example").ID)
@@ -252,7 +259,8 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	}
 }
 
-// An old key may be in DNS for months if the connector of a vendor is off. People see why.
+// A retired key may stay in DNS for months if a vendor's connector is down, so the API shows the
+// reason.
 func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
@@ -270,7 +278,8 @@ func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 	}
 }
 
-// A domain moves to a pool that the connector's token is not for. What the connector says of it still counts, or it would be ready there for ever.
+// A domain moves to a pool outside the connector's token. The connector's reports for it must still
+// count, or it would stay ready at that vendor forever.
 func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "mail.customer.example")
