@@ -97,7 +97,7 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)
 		if results[0].Rejection != nil {
-			b.Fatalf("%T: %v", command, results[0].Rejection)
+			b.Fatalf("Propose(%T) rejected: %v", command, results[0].Rejection)
 		}
 	}
 	return n, secret, c
@@ -154,7 +154,7 @@ func BenchmarkSignerRequest(b *testing.B) {
 		w := &discardResponseWriter{header: http.Header{}}
 		h.ServeHTTP(w, r)
 		if w.status != http.StatusOK {
-			b.Fatalf("status %d", w.status)
+			b.Fatalf("GET %s: status = %d, want 200", benchKeyPath, w.status)
 		}
 	}
 	reportCPUTime(b, cpuTime(b, syscall.RUSAGE_SELF)-before)
@@ -279,7 +279,7 @@ func cpuTime(b *testing.B, who int) time.Duration {
 func discardResponse(b *testing.B, r *bufio.Reader) {
 	reply, err := http.ReadResponse(r, nil)
 	if err != nil || reply.StatusCode != http.StatusOK {
-		b.Fatalf("%+v, %v", reply, err)
+		b.Fatalf("ReadResponse() = %+v, %v, want status 200", reply, err)
 	}
 	if _, err := io.Copy(io.Discard, reply.Body); err != nil {
 		b.Fatal(err)

@@ -219,7 +219,7 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Key) (k
 		return decryptedKey{}, err
 	}
 	if err != nil {
-		h.logger.Error("opening a signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
+		h.logger.Error("cannot decrypt signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
 		return decryptedKey{}, err
 	}
 	if req.Caller.SignsRemotely() {
@@ -242,7 +242,7 @@ func (h *keyHandler) recordDelivery(req *request.Request, k keyRef) error {
 		Token: req.Caller.ID, Source: req.Caller.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
 	})
 	if err != nil {
-		h.logger.Error("a signing key was not given", "domain", k.name, "selector", k.selector, "error", err)
+		h.logger.Error("withheld signing key: cannot record the access", "domain", k.name, "selector", k.selector, "error", err)
 		return err
 	}
 	h.usage.RecordDelivery(k.domain, k.key, req.Caller.Signer)

@@ -57,17 +57,17 @@ func TestFeedWithManyDomains(t *testing.T) {
 		}
 	}
 	elapsed := time.Since(start)
-	t.Logf("%d From: domains in %s and %d parts, the longest %s; %d MB sent; %d KB more on the heap afterwards",
+	t.Logf("listed %d From: domains in %s and %d pages (slowest %s); sent %d MB; heap grew by %d KB",
 		items, elapsed.Round(time.Millisecond), pages, longest.Round(time.Millisecond), bytes>>20, (heap()-before)>>10)
 	if items != 2*domains {
-		t.Fatalf("%d From: domains, want %d", items, 2*domains)
+		t.Fatalf("initial list has %d From: domains, want %d", items, 2*domains)
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
 	requestStart := time.Now()
 	page, _ := readPage(after)
-	t.Logf("one change after that: %s", time.Since(requestStart).Round(10*time.Microsecond))
+	t.Logf("read one further change in %s", time.Since(requestStart).Round(10*time.Microsecond))
 	if len(page.Items) != 2 {
-		t.Errorf("a new domain is told with %+v", page.Items)
+		t.Errorf("items after adding a domain = %+v, want 2 items", page.Items)
 	}
 }
 
@@ -88,7 +88,7 @@ func addManyDomains(env *testEnv, domains int) {
 		}
 		results, _, err := env.Propose(env.Context(), cluster.Actor{ID: "test"}, commands...)
 		if err != nil || results[0].Rejection != nil {
-			env.Fatal(err, results[0].Rejection)
+			env.Fatalf("Propose(AddDomain) = %+v, %v, want success", results, err)
 		}
 	}
 }

@@ -38,7 +38,7 @@ func (f *feedClient) read(limit int) api.SigningChanges {
 	f.Helper()
 	resp := f.get(f.after, fmt.Sprintf("wait=0&limit=%d", limit))
 	if resp.Code != http.StatusOK {
-		f.Fatalf("%d %s", resp.Code, resp.Body)
+		f.Fatalf("GET %s = %d %s, want 200", signing.FeedPath, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.SigningChanges](f.testEnv, resp)
 	if page.First {
@@ -77,7 +77,7 @@ func (f *feedClient) catchUp() (signed []string) {
 			break
 		}
 		if pages > 1000 {
-			f.Fatal("the feed never ends")
+			f.Fatal("feed did not end after 1000 pages")
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(f.known)) {
@@ -91,7 +91,7 @@ func (f *feedClient) catchUp() (signed []string) {
 		if strings.Count(f.known[key].From, ".") > 1 {
 			signed = append(signed, text)
 		} else if signer := f.known[f.known[key].Tenant+" "+f.known[key].Domain]; !slices.Equal(signer.Selectors, f.known[key].Selectors) {
-			f.Errorf("%s, and below it signs %+v", text, signer)
+			f.Errorf("parent entry %s has different selectors than its signing domain %+v", text, signer)
 		}
 	}
 	return signed
@@ -100,7 +100,7 @@ func (f *feedClient) catchUp() (signed []string) {
 func (f *feedClient) want(step string, want ...string) {
 	f.Helper()
 	if got := f.catchUp(); !slices.Equal(got, want) || !f.complete {
-		f.Errorf("%s: %q, want %q", step, got, want)
+		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.complete, want)
 	}
 }
 
@@ -110,18 +110,18 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	acme := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	f.want("the first list", otherEntry, customerEntry)
+	f.want("initial list", otherEntry, customerEntry)
 
 	env.AddDelegatedDomain("acme", "news.third.example")
-	f.want("a new domain", otherEntry, "news.third.example: news.third.example", customerEntry)
+	f.want("domain added", otherEntry, "news.third.example: news.third.example", customerEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	f.want("a tenant is suspended", otherEntry)
+	f.want("tenant suspended", otherEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	f.want("it is not any more", otherEntry, "news.third.example: news.third.example", customerEntry)
+	f.want("tenant resumed", otherEntry, "news.third.example: news.third.example", customerEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"also_signs":"mail.other.example","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	f.want("the platform signs too", otherEntry, "news.third.example: news.third.example mail.other.example", customerEntry+" mail.other.example")
+	f.want("cosigning enabled", otherEntry, "news.third.example: news.third.example mail.other.example", customerEntry+" mail.other.example")
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
-	f.want("a domain leaves", otherEntry, customerEntry+" mail.other.example")
+	f.want("domain deleted", otherEntry, customerEntry+" mail.other.example")
 
 	old := f.known[" send.customer.example"].Selectors[0].Selector
 	env.ConfirmStandbys(acme.ID)
@@ -130,7 +130,7 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	f.catchUp()
 	current := f.known[" send.customer.example"].Selectors[0].Selector
 	if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); current == old || doc.Data.Selector != current {
-		t.Errorf("after a rotation %s signs, the feed says %s, before it was %s", doc.Data.Selector, current, old)
+		t.Errorf("after rotation: document selector = %s, feed selector = %s, want both equal and not %s", doc.Data.Selector, current, old)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 				f.catchUp()
 				checksum := f.known[" send.customer.example"].Selectors[0].Checksum
 				if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != checksum {
-					t.Errorf("the feed says the sum %s of %+v", checksum, doc.Selectors[0])
+					t.Errorf("feed checksum = %s, want the checksum of %+v", checksum, doc.Selectors[0])
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)
 				if strings.Contains(body, "store") {
@@ -168,16 +168,16 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 					item := f.known[" send.customer.example"]
 					doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
 					if doc.Selector == old || item.Selectors[0].Selector != doc.Selector {
-						t.Fatalf("%s signs, the feed says %+v, before it was %s", doc.Selector, item.Selectors, old)
+						t.Fatalf("after rotation: document selector = %s, feed selectors = %+v, want both equal and not %s", doc.Selector, item.Selectors, old)
 					}
 					if listed := slices.Equal(doc.Replaced, []string{checksum}); listed != mayKeepSigning || !slices.Equal(doc.Replaced, item.Replaced) {
-						t.Errorf("a vendor may go on with %v, and with %v says the feed; the old key is %s", doc.Replaced, item.Replaced, checksum)
+						t.Errorf("Replaced = %v in the document and %v in the feed, want both equal and old key %s listed = %t", doc.Replaced, item.Replaced, checksum, mayKeepSigning)
 					}
 					env.AdvanceTime(8 * time.Hour)
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
 				if f.catchUp(); len(f.known[" send.customer.example"].Replaced) > 0 {
-					t.Error("a vendor may go on with a key that was stolen after its replacement")
+					t.Error("Replaced lists a key that was reported stolen after its replacement, want none")
 				}
 			})
 		}
@@ -197,9 +197,9 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	claim := env.AddDomain("acme", "mail.other.example", "cname")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
 	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEvent) {
-		t.Errorf("after a stranger's change, a list begins: %+v", page)
+		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
 	}
-	f.want("nothing has changed", otherEntry, customerEntry+" mail.other.example")
+	f.want("after the claim", otherEntry, customerEntry+" mail.other.example")
 }
 
 // A domain that also signs for its parent appears in the feed under both names, and both are
@@ -209,7 +209,7 @@ func TestFeedListsParentNames(t *testing.T) {
 	env.SetVerification(true)
 	d := env.AddDomain("acme", "send.customer.example", "delegated")
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	f.want("nothing was found")
+	f.want("unverified")
 	observe := func(status state.RecordStatus, otherTenant bool) {
 		t.Helper()
 		id, err := state.ParseID(d.ID)
@@ -218,13 +218,13 @@ func TestFeedListsParentNames(t *testing.T) {
 		}
 		check := state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: status, ProvesOwnership: status == state.StatusFound}}, ScopeLabels: 2, PointsToOtherTenant: otherTenant}
 		if results, _, err := env.Propose(context.Background(), cluster.Actor{ID: "test"}, check); err != nil || results[0].Rejection != nil {
-			t.Fatal(err, results)
+			t.Fatalf("Propose(RecordDNSCheck) = %+v, %v, want success", results, err)
 		}
 	}
 	observe(state.StatusFound, false)
 	f.want("verified", customerEntry)
 	if _, above := f.known[" customer.example"]; !above || len(f.known) != 2 {
-		t.Errorf("verified: %+v", f.known)
+		t.Errorf("verified: known names = %+v, want the domain and its parent", f.known)
 	}
 	observe(state.StatusMissing, false)
 	observe(state.StatusMissing, true)
@@ -243,7 +243,7 @@ func (f *feedClient) checkNoKey(step string, want map[string]string) {
 		}
 	}
 	if !maps.Equal(got, want) {
-		f.Errorf("%s: %v, want %v", step, got, want)
+		f.Errorf("%s: actions without a key = %v, want %v", step, got, want)
 	}
 }
 
@@ -257,25 +257,25 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env.AddDomain("globex", "send.new.example", "delegated")
 	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	waiting := map[string]string{"send.new.example": "delay", "new.example": "delay"}
-	early.checkNoKey("the first list", waiting)
+	early.checkNoKey("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	bulk := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, EnforcesFrom: true})
 	suspended := maps.Clone(waiting)
 	suspended["team.parent.example.test"] = "refuse"
 	early.checkNoKey("suspended", suspended)
-	late.checkNoKey("the first list after that", suspended)
-	bulk.checkNoKey("of another pool", map[string]string{"team.parent.example.test": "refuse"})
+	late.checkNoKey("initial list after suspension", suspended)
+	bulk.checkNoKey("token for another pool", map[string]string{"team.parent.example.test": "refuse"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
 		f.checkNoKey("resumed", waiting)
 	}
-	bulk.checkNoKey("of another pool, resumed", map[string]string{})
+	bulk.checkNoKey("token for another pool, resumed", map[string]string{})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	early.checkNoKey("the parent's tenant is suspended", map[string]string{"parent.example.test": "refuse"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.new.example", "")
-	early.checkNoKey("the new customer left", map[string]string{})
+	early.checkNoKey("pending domain deleted", map[string]string{})
 }
 
 // A client that names the tenant in its requests sees the tenant of each From: domain. No client
@@ -295,29 +295,29 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
 	if page := acme.read(10); len(page.Items) > 0 {
-		t.Errorf("acme is told of %+v", page.Items)
+		t.Errorf("acme's page has another tenant's items %+v, want none", page.Items)
 	}
-	bulk.want("a domain came into the pool", otherEntry)
+	bulk.want("domain moved into the pool", otherEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-	all.want("moved", "globex "+otherEntry, "globex "+customerEntry)
-	acme.want("moved away")
-	globex.want("moved here", otherEntry, customerEntry)
+	all.want("transferred", "globex "+otherEntry, "globex "+customerEntry)
+	acme.want("transferred out")
+	globex.want("transferred in", otherEntry, customerEntry)
 }
 
 func TestFeedLongPollWaitsForChange(t *testing.T) {
 	env := newTestEnv(t)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
-	f.want("nothing")
+	f.want("no domains")
 	env.OnWaitApplied = func() {
 		env.OnWaitApplied = nil
 		env.AddDelegatedDomain("acme", "send.customer.example")
 	}
 	if page := servertest.Decode[api.SigningChanges](env, f.get(f.after, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
-		t.Errorf("%+v", page)
+		t.Errorf("long poll = %+v, want 2 items starting with send.customer.example", page)
 	}
 	time.AfterFunc(10*time.Millisecond, env.Handler.CloseStreams)
 	if resp := f.get(f.after, "wait=20"); resp.Code != http.StatusOK {
-		t.Errorf("when the node stops: %d %s", resp.Code, resp.Body)
+		t.Errorf("long poll during shutdown = %d %s, want 200", resp.Code, resp.Body)
 	}
 }
 
@@ -340,7 +340,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 		f.after + ".list.x":                     http.StatusGone,
 	} {
 		if resp := f.get(after, "wait=0"); resp.Code != status || resp.Problem.Field != "after" {
-			t.Errorf("%s: %d %s, want %d", after, resp.Code, resp.Body, status)
+			t.Errorf("GET with cursor %q = %d %s, want %d for the field after", after, resp.Code, resp.Body, status)
 		}
 	}
 	var snapshot strings.Builder
@@ -351,7 +351,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 		t.Fatal(err)
 	}
 	if resp := f.get(f.after, "wait=0"); resp.Code != http.StatusGone {
-		t.Errorf("after a restore: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
 	}
 
 	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: f.token, Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
@@ -360,7 +360,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 	}
 	for page, err := range c.FollowSigningChanges(t.Context(), f.after) {
 		if err != nil || !page.First || !page.Complete || len(page.Items) != 2 {
-			t.Errorf("the client begins anew: %+v %v", page, err)
+			t.Errorf("FollowSigningChanges(expired cursor) = %+v, %v, want a complete initial list with 2 items", page, err)
 		}
 		break
 	}

@@ -17,7 +17,7 @@ func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 	k := keys.Key{ID: 1, Sealed: []byte("sealed")}
 	cache.put(id, &k, decryptedKey{PEM: "key"})
 	if got, ok := cache.get(id, &k); !ok || got.PEM != "key" {
-		t.Fatalf("%t", ok)
+		t.Fatalf("get() after put: found = %t, want the stored key", ok)
 	}
 	for name, other := range map[string]struct {
 		id  state.ID
@@ -25,11 +25,11 @@ func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {
 	}{
 		"another domain":            {state.ID{2}, k},
 		"another key of the domain": {id, keys.Key{ID: 2, Sealed: k.Sealed}},
-		"sealed anew":               {id, keys.Key{ID: 1, Sealed: []byte("resealed")}},
+		"resealed":                  {id, keys.Key{ID: 1, Sealed: []byte("resealed")}},
 		"revoked":                   {id, keys.Key{ID: 1}},
 	} {
 		if _, ok := cache.get(other.id, &other.key); ok {
-			t.Errorf("%s has the key", name)
+			t.Errorf("%s: get() found the key, want a miss", name)
 		}
 	}
 }
@@ -40,18 +40,18 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 		cache.put(state.ID{}, &keys.Key{ID: uint32(i + 1), Sealed: []byte(strconv.Itoa(i))}, decryptedKey{})
 	}
 	if len(cache.keys) != maxCachedKeys {
-		t.Errorf("%d keys are open, at most %d may be", len(cache.keys), maxCachedKeys)
+		t.Errorf("cache holds %d keys, want %d", len(cache.keys), maxCachedKeys)
 	}
 	cache.sweep()
 	last := keys.Key{ID: maxCachedKeys + 10, Sealed: []byte(strconv.Itoa(maxCachedKeys + 9))}
 	cache.get(state.ID{}, &last)
 	cache.sweep()
 	if len(cache.keys) != 1 {
-		t.Errorf("%d keys are open after a time in which one was asked for", len(cache.keys))
+		t.Errorf("cache holds %d keys after a sweep in which one was used, want 1", len(cache.keys))
 	}
 	cache.sweep()
 	if len(cache.keys) != 0 || cache.sweepScheduled {
-		t.Errorf("%d keys are open that nobody asks for", len(cache.keys))
+		t.Errorf("idle cache holds %d keys, sweep scheduled = %t, want 0, false", len(cache.keys), cache.sweepScheduled)
 	}
 }
 
@@ -63,14 +63,14 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)
 	if cache.getReply(before, q) != first || cache.getReply(after, q) != nil || cache.getReply(after, replyCacheKey{"other", "", q.from}) != nil {
-		t.Error("a reply is kept for another state, or for another token")
+		t.Error("getReply() must hit only for the same state and token")
 	}
 	if same := cache.putReply(after, q, &doc, nil); &same.body[0] != &first.body[0] {
-		t.Error("the same document is written twice")
+		t.Error("putReply() encoded an unchanged document again, want the previous encoding")
 	}
 	for name, change := range map[string]func(*api.SigningDocument){
-		"another host for bounces": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
-		"unverifiable":             func(s *api.SigningDocument) { s.Unverifiable = true },
+		"another bounce host": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
+		"unverifiable":        func(s *api.SigningDocument) { s.Unverifiable = true },
 		"another selector": func(s *api.SigningDocument) {
 			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", Key: "one"}}
 		},
@@ -78,7 +78,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 		other := doc
 		change(&other)
 		if got, want := string(cache.putReply(after, q, &other, nil).body), string(bytes.TrimSpace(request.EncodeJSON(other))); got != want {
-			t.Errorf("%s: %s, want %s", name, got, want)
+			t.Errorf("%s: body = %s, want %s", name, got, want)
 		}
 	}
 }

@@ -20,29 +20,29 @@ func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 	first := get()
 	for range 2 {
 		if again := get(); again.Data.Key != first.Data.Key || again.Data.Selectors[0] != first.Data.Selectors[0] {
-			t.Error("an open key differs")
+			t.Error("cached key differs from the first reply")
 		}
 	}
 	if env.NumKeyOpens != 1 || len(env.KeyReads) != 3 || len(env.KeyUsageLog) != 3 {
-		t.Errorf("opened %d times, written down %d times, noted %d times", env.NumKeyOpens, len(env.KeyReads), len(env.KeyUsageLog))
+		t.Errorf("got %d decryptions, %d logged reads and %d usage records, want 1, 3 and 3", env.NumKeyOpens, len(env.KeyReads), len(env.KeyUsageLog))
 	}
 	env.KeyReadErr = errors.New("disk full")
 	if resp := env.Do("GET", "/v1/dkim/send.customer.example", ""); resp.Code == http.StatusOK {
-		t.Error("an open key leaves though that cannot be written down")
+		t.Error("GET with an unwritable key access log = 200, want an error")
 	}
 	env.KeyReadErr = nil
 
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	if after := get(); after.Data.Key == first.Data.Key || env.NumKeyOpens != 2 {
-		t.Errorf("after a rotation the old key is given: %t; opened %d times", after.Data.Key == first.Data.Key, env.NumKeyOpens)
+		t.Errorf("after rotation: old key served = %t with %d decryptions, want false with 2", after.Data.Key == first.Data.Key, env.NumKeyOpens)
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
 	if resp := env.Do("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); resp.Code != http.StatusNotFound {
-		t.Errorf("a revoked key is given: %d", resp.Code)
+		t.Errorf("GET of a revoked key = %d, want 404", resp.Code)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	if resp := env.Do("GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("a suspended tenant's key is given: %d", resp.Code)
+		t.Errorf("GET of a suspended tenant's key = %d, want 404", resp.Code)
 	}
 }

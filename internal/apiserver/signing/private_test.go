@@ -50,11 +50,11 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		"join tokens":           {[]cluster.JoinToken{join}, false},
 		"a secret":              {secret, true},
 		"a domain's key":        {api.NewDomain{Keys: []api.NewKey{{PrivateKey: pem}}}, true},
-		"a key to bring":        {api.ImportedKey{PrivateKey: pem}, true},
+		"a key to import":       {api.ImportedKey{PrivateKey: pem}, true},
 		"an import":             {api.ImportItem{NewDomain: api.NewDomain{Keys: []api.NewKey{{PrivateKey: pem}}}}, true},
 		"a signing document":    {api.VaultSigningReply{Data: api.SigningDocument{Key: pem, Selectors: []api.SigningKey{{Key: pem}}}}, true},
 		"a key's document":      {api.KeyDocument{SigningKey: api.SigningKey{Key: pem}}, true},
-		"a key on its way":      {decryptedKey{api.SigningKey{Key: pem}, pem}, true},
+		"a decrypted key":       {decryptedKey{api.SigningKey{Key: pem}, pem}, true},
 		"a CA":                  {api.ClusterCA{Key: pem}, true},
 		"a token":               {api.CreatedToken{Token: secret}, true},
 		"an invitation":         {api.CreatedInvitation{Token: api.SecretString(join.Text())}, true},
@@ -66,16 +66,16 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		slog.New(slog.NewTextHandler(&out, nil)).With("with", c.value).Info("it", "value", c.value, slog.Group("in", "value", c.value))
 		fmt.Fprintln(&out, fmt.Errorf("with %v: %w", c.value, fmt.Errorf("about %s", c.value)))
 		if text, err := json.Marshal(c.value); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: json.Marshal: %v", name, err)
 		} else if !c.inJSON {
 			slog.New(slog.NewJSONHandler(&out, nil)).With("with", c.value).Info("it", "value", c.value)
 			out.Write(text)
 		} else if hasSecret := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.Text())); !hasSecret {
-			t.Errorf("%s does not travel: %.80s", name, text)
+			t.Errorf("%s: JSON = %.80s, want it to contain the secret", name, text)
 		}
 		for _, secret := range append(printedEncodings(pair.CompactPrivateKey()), append(printedEncodings(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {
 			if strings.Contains(out.String(), secret) || strings.Contains(strings.ToLower(out.String()), hex.EncodeToString([]byte(secret))) {
-				t.Errorf("%s shows its secret as %.20q…", name, secret)
+				t.Errorf("%s: output contains the secret as %.20q…", name, secret)
 			}
 		}
 	}

@@ -61,7 +61,7 @@ func (h *keyHandler) addFallback(ctx context.Context, req *keyRequest, out *api.
 	}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{}}
 	if err := h.fillDocument(req, &doc, fallback.Domain); err != nil {
-		h.logger.Warn("no key of the name as which a tenant can send was given", "domain", fallback.Name.Host(), "error", err)
+		h.logger.Warn("cannot deliver keys of fallback domain", "domain", fallback.Name.Host(), "error", err)
 		return
 	}
 	out.RewriteFrom = &doc
@@ -91,7 +91,7 @@ func (c *fallbackCreator) create(ctx context.Context, fallback state.FallbackDom
 		_, err = c.Write(ctx, request.WaitParam{Wait: "served"}, "tenant "+tenant+" sends as this name until its customer has added the records", command)
 	}
 	if err != nil {
-		c.Logger.Warn("no name was made as which a tenant can send", "domain", fallback.Name.Host(), "tenant", tenant, "error", err)
+		c.Logger.Warn("cannot create fallback domain", "domain", fallback.Name.Host(), "tenant", tenant, "error", err)
 		return
 	}
 	c.retryAt = time.Time{}

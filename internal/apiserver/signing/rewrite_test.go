@@ -29,7 +29,7 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 	fallback := doc.RewriteFrom
 	if doc.Reason == "" || len(doc.Selectors) != 0 || fallback == nil || fallback.Domain != "acme.notify.example" || len(fallback.Selectors) != 1 ||
 		fallback.Selectors[0].Domain != "acme.notify.example" || fallback.BounceHost != "acme.notify.example" || !fallback.DKIMAligns || !fallback.SPFAligns {
-		t.Fatalf("%+v, to send as: %+v\n%s", doc, fallback, env.LogBuffer)
+		t.Fatalf("document = %+v with fallback %+v, want a reason, no keys, and the aligned fallback acme.notify.example\n%s", doc, fallback, env.LogBuffer)
 	}
 	domains := env.State().DomainCount()
 	for path, want := range map[string]string{
@@ -38,24 +38,24 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 		"/v1/tenants/acme/dkim/globex.notify.example": "acme.notify.example",
 	} {
 		if doc := env.GetSigningKeys("signer", path); len(doc.Selectors) != 0 || doc.RewriteFrom == nil || doc.RewriteFrom.Domain != want {
-			t.Errorf("%s: %+v", path, doc)
+			t.Errorf("GET %s = %+v, want no keys and the fallback %s", path, doc, want)
 		}
 	}
 	if n := env.State().DomainCount(); n != domains {
-		t.Errorf("%d domains, and then %d", domains, n)
+		t.Errorf("DomainCount() = %d, want %d", n, domains)
 	}
 	// A mail server may rewrite From: first and then request the key.
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); doc.Key != fallback.Key || doc.RewriteFrom != nil || doc.BounceHost != "acme.notify.example" {
-		t.Errorf("%+v", doc)
+		t.Errorf("document of the fallback domain = %+v, want its own key and bounce host and no further fallback", doc)
 	}
 	if d := env.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FallbackDMARCPolicy || d.State != state.DomainVerified {
-		t.Errorf("%+v", d)
+		t.Errorf("fallback domain = %+v, want a verified domain of the tenant platform with the fallback DMARC policy", d)
 	}
 	// Once the customer's records exist, no fallback is offered.
 	env.AddDomain("acme", "send.customer.example", "cname")
 	env.ObserveDKIMRecords("send.customer.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true})
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/send.customer.example"); len(doc.Selectors) != 1 || doc.RewriteFrom != nil {
-		t.Errorf("%+v", doc)
+		t.Errorf("document of a verified domain = %+v, want one key and no fallback", doc)
 	}
 }
 
@@ -67,21 +67,21 @@ func TestFallbackDomainRequiresAuthorizedSender(t *testing.T) {
 	for name, c := range map[string]struct{ scope, path string }{
 		"the tenant's own token":   {"tenant:acme", "/v1/dkim/shop.example"},
 		"its own name":             {"tenant:acme", "/v1/dkim/acme.notify.example"},
-		"nobody says who sends":    {"signer", "/v1/dkim/shop.example"},
+		"no tenant named":          {"signer", "/v1/dkim/shop.example"},
 		"an unknown tenant":        {"signer", "/v1/tenants/initech/dkim/shop.example"},
 		"a suspended tenant":       {"signer", "/v1/tenants/globex/dkim/shop.example"},
 		"a selector of the domain": {"signer", "/v1/dkim/shop.example/k1"},
 	} {
 		if resp := env.As(c.scope, "GET", c.path, ""); resp.Code != http.StatusNotFound {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: GET %s = %d %s, want 404", name, c.path, resp.Code, resp.Body)
 		}
 	}
 	bulk := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"both"}})
 	if resp := env.As("signer", "GET", "/v1/dkim/shop.example", ""); bulk == "" || resp.Code != http.StatusNotFound {
-		t.Errorf("a token for another pool: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET with a token for another pool = %d %s, want 404", resp.Code, resp.Body)
 	}
 	if n := env.State().DomainCount(); n != domains {
-		t.Errorf("%d domains, and then %d", domains, n)
+		t.Errorf("DomainCount() = %d, want %d", n, domains)
 	}
 }
 
@@ -92,16 +92,16 @@ func TestFallbackCreationBacksOffAfterFailure(t *testing.T) {
 	before := len(env.Actors)
 	for range 10 {
 		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom != nil || !strings.Contains(doc.Reason, "ask again") {
-			t.Errorf("%+v", doc)
+			t.Errorf("document while writes fail = %+v, want no fallback and advice to ask again", doc)
 		}
 	}
 	if n := len(env.Actors) - before; n != 1 {
-		t.Errorf("ten requests tried to write %d times", n)
+		t.Errorf("ten requests made %d proposals, want 1", n)
 	}
 	env.ProposeErr = nil
 	env.AdvanceTime(time.Minute)
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); doc.RewriteFrom == nil {
-		t.Errorf("%+v\n%s", doc, env.LogBuffer)
+		t.Errorf("document after the retry delay = %+v, want a fallback\n%s", doc, env.LogBuffer)
 	}
 }
 
@@ -117,18 +117,18 @@ func TestFallbackDomainNeverShadowsPlatformName(t *testing.T) {
 	for _, id := range []string{"billing", "bounce", "click", "www", "shop"} {
 		env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`","name":"A stranger"}`)
 		if resp := env.As("signer", "GET", "/v1/tenants/"+id+"/dkim/victim.example", ""); resp.Code != http.StatusNotFound {
-			t.Errorf("%s: %d %s", id, resp.Code, resp.Body)
+			t.Errorf("GET keys as tenant %s = %d %s, want 404", id, resp.Code, resp.Body)
 		}
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id+"", `{"suspended":true}`)
 	}
 	if n := env.State().DomainCount(); n != domains {
-		t.Errorf("%d domains, and then %d", domains, n)
+		t.Errorf("DomainCount() = %d, want %d", n, domains)
 	}
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/platform/dkim/billing.notify.example"); doc.Domain != "billing.notify.example" || doc.BounceHost != "bounce.billing.notify.example" {
-		t.Errorf("the platform's own name, while a tenant with its label is suspended: %+v", doc)
+		t.Errorf("document of billing.notify.example while tenant billing is suspended = %+v, want the platform's domain and bounce host", doc)
 	}
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/victim.example"); doc.RewriteFrom == nil || doc.RewriteFrom.Domain != "acme.notify.example" {
-		t.Errorf("another tenant: %+v", doc)
+		t.Errorf("document for tenant acme = %+v, want the fallback acme.notify.example", doc)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestFallbackParentMustBeVerified(t *testing.T) {
 	for value, code := range map[string]int{"notify.example": http.StatusConflict, "no name": http.StatusUnprocessableEntity} {
 		resp := env.Do("PATCH", "/v1/cluster/settings", `{"verification_off":false,"rewrite_below":"`+value+`"}`)
 		if resp.Code != code || resp.Problem.Field != "rewrite_below" {
-			t.Errorf("%q: %d %s", value, resp.Code, resp.Body)
+			t.Errorf("PATCH rewrite_below=%q = %d %s, want %d for that field", value, resp.Code, resp.Body, code)
 		}
 	}
 }
@@ -150,16 +150,16 @@ func TestSuspensionBlocksFallbackDomain(t *testing.T) {
 	f.catchUp()
 	const path = "/v1/dkim/acme.notify.example"
 	if doc := env.GetSigningKeys("signer", path); doc.Domain != "acme.notify.example" {
-		t.Fatalf("%+v", doc)
+		t.Fatalf("document = %+v, want the domain acme.notify.example", doc)
 	}
 	for _, suspended := range []bool{true, false} {
 		env.MustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
 		f.catchUp()
 		if resp := env.As("signer", "GET", path, ""); (resp.Code == http.StatusNotFound) != suspended || !suspended && !strings.Contains(resp.Body.String(), `"domain":"acme.notify.example"`) {
-			t.Errorf("suspended: %t, and mail servers get %d %s", suspended, resp.Code, resp.Body)
+			t.Errorf("suspended = %t: GET = %d %s, want 404 if suspended and the fallback's keys otherwise", suspended, resp.Code, resp.Body)
 		}
 		if known := f.known[" acme.notify.example"]; (known.NoKey == api.NoKeyReject) != suspended || !suspended && known.Domain != "acme.notify.example" {
-			t.Errorf("suspended: %t, and mail servers that follow know %+v", suspended, f.known)
+			t.Errorf("suspended = %t: feed items = %+v, want the fallback rejected if suspended and signing otherwise", suspended, f.known)
 		}
 	}
 }
@@ -176,12 +176,12 @@ func TestNoFallbackAfterParentChangesOwner(t *testing.T) {
 	}
 	env.MustApply(state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
 	if d, _ := env.State().Domain(id); d.State != state.DomainVerified {
-		t.Fatalf("the new owner's domain is %s", d.State)
+		t.Fatalf("state of the new owner's domain = %s, want verified", d.State)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"other","rewrite_below":"notify.example"}`)
 	for _, tenant := range []string{"acme", "globex"} {
 		if resp := env.As("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); resp.Code != http.StatusNotFound {
-			t.Errorf("%s: %d %s", tenant, resp.Code, resp.Body)
+			t.Errorf("GET keys as tenant %s = %d %s, want 404", tenant, resp.Code, resp.Body)
 		}
 	}
 }
@@ -191,11 +191,11 @@ func TestKeyLookupNormalizesInternationalNames(t *testing.T) {
 	env.AddDomain("acme", "send.xn--bcher-kva.example", "delegated")
 	for _, from := range []string{"send.xn--bcher-kva.example", "send.b%C3%BCcher.example", "Send.B%C3%9CCHER.example", "send.bu%CC%88cher.example"} {
 		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+from); doc.Domain != "send.xn--bcher-kva.example" || len(doc.Selectors) != 1 {
-			t.Errorf("%s: %+v", from, doc)
+			t.Errorf("GET keys of %s = %+v, want one key of send.xn--bcher-kva.example", from, doc)
 		}
 	}
 	if resp := env.As("signer", "GET", "/v1/tenants/acme/dkim/send.b%C3%BCcher%E2%80%AE.example", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("a name that cannot be: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET keys of an invalid name = %d %s, want 404", resp.Code, resp.Body)
 	}
 }
 
@@ -203,7 +203,7 @@ func TestKeyLookupNormalizesInternationalNames(t *testing.T) {
 func TestFallbackParentRequiresStrictDMARC(t *testing.T) {
 	env := newFallbackEnv(t)
 	if d := env.DomainByName("notify.example"); d.DMARC != state.FallbackDMARCPolicy {
-		t.Errorf("the policy is %q", d.DMARC)
+		t.Errorf("DMARC = %q, want %q", d.DMARC, state.FallbackDMARCPolicy)
 	}
 	const settings = `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`
 	for policy, status := range map[string]int{
@@ -213,7 +213,7 @@ func TestFallbackParentRequiresStrictDMARC(t *testing.T) {
 	} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/notify.example", `{"dmarc":"`+policy+`"}`)
 		if resp := env.Do("PATCH", "/v1/cluster/settings", settings); resp.Code != status || env.DomainByName("notify.example").DMARC != policy {
-			t.Errorf("%s: %d %s", policy, resp.Code, resp.Body)
+			t.Errorf("PATCH settings with policy %q = %d %s, want %d and an unchanged policy", policy, resp.Code, resp.Body, status)
 		}
 	}
 }

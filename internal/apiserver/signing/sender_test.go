@@ -30,10 +30,10 @@ func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
 			c.token.Scope = accounts.ScopeSigner
 			env.AddToken(c.token)
 			if resp := env.As("signer", "GET", plainPath, ""); resp.Code != c.withoutTenant {
-				t.Errorf("without a tenant: %d %s", resp.Code, resp.Body)
+				t.Errorf("GET without a tenant = %d %s, want %d", resp.Code, resp.Body, c.withoutTenant)
 			}
 			if resp := env.As("signer", "GET", tenantPath, ""); resp.Code != c.withTenant {
-				t.Errorf("with one: %d %s", resp.Code, resp.Body)
+				t.Errorf("GET with a tenant = %d %s, want %d", resp.Code, resp.Body, c.withTenant)
 			}
 		})
 	}

@@ -31,12 +31,12 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		for range 2 {
 			// The second reply could come from the cache.
 			if resp := env.As("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
-				t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
+				t.Errorf("GET %s = %d %s, want 200 with the selector and no private key", path, resp.Code, resp.Body)
 			}
 		}
 	}
 	if len(env.KeyReads) > 0 {
-		t.Errorf("these keys are said to have left: %v", env.KeyReads)
+		t.Errorf("key reads = %v, want none", env.KeyReads)
 	}
 
 	digest := sha256.Sum256([]byte("a message"))
@@ -50,7 +50,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	resp := sign("keyless", unchanged)
 	var out api.SignResponse
 	if err := json.Unmarshal(resp.Body.Bytes(), &out); err != nil || resp.Code != http.StatusOK {
-		t.Fatal(resp.Code, resp.Body, err)
+		t.Fatalf("POST /v1/signatures = %d %s (decode error: %v), want 200 with a signature", resp.Code, resp.Body, err)
 	}
 	document := servertest.Decode[api.VaultSigningReply](env, env.As("keyless", "GET", "/v1/dkim/customer.example", ""))
 	public, err := base64.StdEncoding.DecodeString(document.Data.Selectors[0].PublicKey)
@@ -62,7 +62,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := rsa.VerifyPKCS1v15(key.(*rsa.PublicKey), crypto.SHA256, digest[:], out.Signature); err != nil {
-		t.Error(err)
+		t.Errorf("VerifyPKCS1v15: %v", err)
 	}
 
 	for name, c := range map[string]struct {
@@ -74,42 +74,42 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 			q.From, q.Domain, q.Selector = other.Domain, other.Domain, other.Keys[0].Selector
 		}, http.StatusConflict},
 		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.Domain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
-		"the next key":              {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
+		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
 		"no such key":               {"keyless", func(q *api.SignRequest) { q.Selector = "x" }, http.StatusConflict},
 		"a whole message":           {"keyless", func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
-		"no domain":                 {"keyless", func(q *api.SignRequest) { q.From = "a b" }, http.StatusUnprocessableEntity},
+		"an invalid domain":         {"keyless", func(q *api.SignRequest) { q.From = "a b" }, http.StatusUnprocessableEntity},
 		"a token that reads keys":   {"signer", unchanged, http.StatusForbidden},
 		"an application":            {"app", unchanged, http.StatusForbidden},
 	} {
 		if resp := sign(c.token, c.change); resp.Code != c.want {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: POST /v1/signatures = %d %s, want %d", name, resp.Code, resp.Body, c.want)
 		}
 	}
 	if list := servertest.Decode[api.SignatureCountList](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens/any/signatures", "")); len(list.Items) != 1 || list.Items[0].Domain != d.Domain || list.Items[0].Signatures != 1 {
-		t.Errorf("signed is %+v", list)
+		t.Errorf("signature counts = %+v, want one signature for %s", list, d.Domain)
 	}
 	env.Lag = 9 * time.Second
 	if resp := sign("keyless", unchanged); resp.Code != http.StatusOK {
-		t.Errorf("during an election: %d %s", resp.Code, resp.Body)
+		t.Errorf("signing with a lag of 9s = %d %s, want 200", resp.Code, resp.Body)
 	}
 	env.Lag = 11 * time.Second
 	if resp := sign("keyless", unchanged); resp.Code != http.StatusServiceUnavailable {
-		t.Errorf("cut off: %d %s", resp.Code, resp.Body)
+		t.Errorf("signing with a lag of 11s = %d %s, want 503", resp.Code, resp.Body)
 	}
 	env.Lag = 0
 	limited := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
 	env.Tokens["limited"], env.Tokens["signer"] = limited, signerToken
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if resp := sign("limited", unchanged); resp.Code != want {
-			t.Errorf("message %d of this minute: %d %s", i+1, resp.Code, resp.Body)
+			t.Errorf("signature %d of this minute = %d %s, want %d", i+1, resp.Code, resp.Body, want)
 		}
 	}
 	env.SetTime(env.Now.Add(time.Minute))
 	if resp := sign("limited", unchanged); resp.Code != http.StatusOK {
-		t.Errorf("in the next minute: %d %s", resp.Code, resp.Body)
+		t.Errorf("signing in the next minute = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if resp := env.As("keyless", "POST", "/v1/signers/mx/in-use", `{"items":[]}`); resp.Code != http.StatusForbidden {
-		t.Errorf("who has no keys says that it signs: %d %s", resp.Code, resp.Body)
+		t.Errorf("key usage report with a remote-signing token = %d %s, want 403", resp.Code, resp.Body)
 	}
 
 	// An attacker cannot outlast a revocation by delaying the request body.
@@ -121,10 +121,10 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	slowReq.Header.Set("Content-Type", "application/json")
 	slowReq.Body = io.NopCloser(io.MultiReader(callbackReader(revoke), strings.NewReader(servertest.MustJSON(t, signReq))))
 	if resp := env.Send(slowReq); resp.Code != http.StatusUnauthorized {
-		t.Errorf("a token that was revoked during the request: %d %s", resp.Code, resp.Body)
+		t.Errorf("signing with a token revoked during the request = %d %s, want 401", resp.Code, resp.Body)
 	}
 	if resp := sign("keyless", unchanged); resp.Code != http.StatusUnauthorized {
-		t.Errorf("a revoked token: %d %s", resp.Code, resp.Body)
+		t.Errorf("signing with a revoked token = %d %s, want 401", resp.Code, resp.Body)
 	}
 }
 

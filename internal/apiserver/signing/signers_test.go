@@ -39,7 +39,7 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 		{Domain: "gone.example", Selectors: []string{}},
 	}})
 	if err != nil || !slices.Equal(usage.Unknown, []string{"mail.other.example", "gone.example"}) {
-		t.Errorf("%+v %v", usage, err)
+		t.Errorf("ReportKeyUsage() = %+v, %v, want mail.other.example and gone.example unknown", usage, err)
 	}
 	if _, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
 		t.Error(err)
@@ -47,7 +47,7 @@ func TestKeyUsageReportIsRecorded(t *testing.T) {
 	keyID := d.ID + "/1"
 	for i, want := range []string{keyID + " to mx-1", keyID + " to mx-1", keyID + " dropped by mx-1"} {
 		if i >= len(env.KeyUsageLog) || !strings.HasPrefix(env.KeyUsageLog[i], want) {
-			t.Errorf("noted %q, want %q at %d", env.KeyUsageLog, want, i)
+			t.Errorf("key usage log = %q, want prefix %q at index %d", env.KeyUsageLog, want, i)
 		}
 	}
 }
@@ -60,18 +60,18 @@ func TestListSigners(t *testing.T) {
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Note: "outbound"})
 	f.read(1)
 	if len(env.RecordedSigners) != 1 || slices.Collect(maps.Values(env.RecordedSigners))[0] != 0 {
-		t.Errorf("before it has the first list: %v", env.RecordedSigners)
+		t.Errorf("recorded signers during the initial list = %v, want one with sync time 0", env.RecordedSigners)
 	}
 	f.catchUp()
 	syncedAt := slices.Collect(maps.Values(env.RecordedSigners))[0]
 	if now := env.Now.Unix(); syncedAt != now {
-		t.Errorf("it knows the changes until %d, and it is %d", syncedAt, now)
+		t.Errorf("sync time after catching up = %d, want %d", syncedAt, now)
 	}
 	env.AdvanceTime(time.Hour)
 	env.AddDelegatedDomain("acme", "news.customer.example")
 	f.read(1)
 	if again := slices.Collect(maps.Values(env.RecordedSigners))[0]; again < syncedAt+3600 {
-		t.Errorf("it knew the changes until the last one, an hour after %d, and not until %d", syncedAt, again)
+		t.Errorf("sync time after a later change = %d, want at least %d", again, syncedAt+3600)
 	}
 
 	now := env.Now.Unix()
@@ -86,17 +86,17 @@ func TestListSigners(t *testing.T) {
 	env.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: expiredWithOldKey, NumKeys: 1, Since: now - 300}}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
 	if len(list.Items) != 3 || !list.OldKeysKnown {
-		t.Fatalf("%+v", list)
+		t.Fatalf("GET /v1/signers = %+v, want 3 signers and OldKeysKnown", list)
 	}
 	first, second := list.Items[0], list.Items[1]
 	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.OldKeys != 0 || first.OldKeysSince != nil {
-		t.Errorf("%+v", first)
+		t.Errorf("first signer = %+v, want the valid token outbound, synced 5s ago, with no old keys", first)
 	}
 	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.OldKeys != 3 || second.OldKeysSince.Unix() != now-300 {
-		t.Errorf("%+v", second)
+		t.Errorf("second signer = %+v, want mx-2 with an invalid token, never synced, with 3 old keys for 300s", second)
 	}
 	if resp := env.As("signer", "GET", "/v1/signers", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("a mail server reads the list: %d", resp.Code)
+		t.Errorf("GET /v1/signers with a signer token = %d, want 403", resp.Code)
 	}
 }
 
@@ -108,21 +108,21 @@ func TestInvalidKeyUsageReportsAreRejected(t *testing.T) {
 		path, body, field string
 		status            int
 	}{
-		"a name with a space": {"/v1/signers/mx%201/in-use", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
-		"no domain name":      {path, `{"items":[{"domain":"a..b","selectors":[]}]}`, "items", http.StatusUnprocessableEntity},
-		"too many domains":    {path, fmt.Sprintf(`{"items":[%s]}`, tooMany), "items", http.StatusUnprocessableEntity},
-		"selectors left out":  {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},
-		"no JSON":             {path, `{`, "", http.StatusBadRequest},
+		"a name with a space":    {"/v1/signers/mx%201/in-use", `{"items":[]}`, "name", http.StatusUnprocessableEntity},
+		"an invalid domain name": {path, `{"items":[{"domain":"a..b","selectors":[]}]}`, "items", http.StatusUnprocessableEntity},
+		"too many domains":       {path, fmt.Sprintf(`{"items":[%s]}`, tooMany), "items", http.StatusUnprocessableEntity},
+		"missing selectors":      {path, `{"items":[{"domain":"a.example"}]}`, "items[0].selectors", http.StatusUnprocessableEntity},
+		"invalid JSON":           {path, `{`, "", http.StatusBadRequest},
 	} {
 		if resp := env.As("signer", "POST", c.path, c.body); resp.Code != c.status || !strings.Contains(resp.Problem.Field, c.field) {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: POST = %d %s, want %d for the field %q", name, resp.Code, resp.Body, c.status, c.field)
 		}
 	}
 	r := servertest.NewRequest("GET", signing.FeedPath+"?wait=0", "")
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["signer"])
 	r.Header.Set(api.SignerHeader, "mx 1")
 	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != api.SignerHeader {
-		t.Errorf("a header with a space: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET with a space in the signer name = %d %s, want 422 for the header", resp.Code, resp.Body)
 	}
 }
 
@@ -135,13 +135,13 @@ func TestTenantSignersAreSeparateFromPlatform(t *testing.T) {
 	r.Header.Set(api.SignerHeader, "mx-1")
 	caller, err := request.Authenticate(env.State(), r, env.Now)
 	if err != nil || caller.Signer.Name != "mx-1" || caller.Signer.Tenant != "acme" {
-		t.Errorf("%+v %v", caller.Signer, err)
+		t.Errorf("Authenticate() signer = %+v, error %v, want mx-1 of tenant acme", caller.Signer, err)
 	}
 	platform := keyusage.Signer{Token: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
 	if view := caller.ViewSigner(platform); view.Address != "" || view.Token != "" {
-		t.Errorf("a tenant reads %+v", view)
+		t.Errorf("tenant's view of a platform signer = %+v, want no address or token", view)
 	}
 	if view := caller.ViewSigner(caller.Signer); view.Name != "mx-1" || view.Token != caller.ID {
-		t.Errorf("a tenant's own mail server is %+v", view)
+		t.Errorf("tenant's view of its own signer = %+v, want mx-1 with its token", view)
 	}
 }

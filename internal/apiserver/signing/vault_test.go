@@ -37,7 +37,7 @@ func (env *testEnv) vaultRequest(method, path string) (int, vaultResponse) {
 	resp := env.Send(r)
 	var doc vaultResponse
 	if err := json.Unmarshal(resp.Body.Bytes(), &doc); err != nil {
-		env.Fatalf("%s %s: %s: %v", method, path, resp.Body, err)
+		env.Fatalf("%s %s: decode %s: %v", method, path, resp.Body, err)
 	}
 	return resp.Code, doc
 }
@@ -59,14 +59,14 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 			Data          struct{ Key, Selector string }
 		}
 		if err := json.Unmarshal(resp.Body.Bytes(), &doc); err != nil || resp.Code != http.StatusOK {
-			t.Fatalf("%s: %d, %v", path, resp.Code, err)
+			t.Fatalf("GET %s = %d (decode error: %v), want 200 with JSON", path, resp.Code, err)
 		}
 		if doc.RequestID == nil || len(*doc.RequestID) != 36 || ids[*doc.RequestID] || doc.LeaseID == nil || doc.LeaseDuration == nil || doc.Renewable == nil {
-			t.Fatalf("%s: a member is missing, or the request ID is not new: %s", path, resp.Body)
+			t.Fatalf("GET %s = %s, want all Vault members and a new request ID", path, resp.Body)
 		}
 		ids[*doc.RequestID] = true
 		if doc.Data.Key != string(first.Key) || doc.Data.Selector != first.Selector {
-			t.Errorf("%s: another key", path)
+			t.Errorf("GET %s returned a different key or selector than the first request", path)
 		}
 	}
 }
@@ -84,19 +84,19 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	} {
 		status, doc := env.vaultRequest("GET", path)
 		if status != want || doc.Errors == nil {
-			t.Errorf("%s: %d %v, want %d", path, status, doc.Errors, want)
+			t.Errorf("GET %s = %d %v, want %d with an errors member", path, status, doc.Errors, want)
 		}
 	}
 	if status, doc := env.vaultRequest("PUT", "/v1/dkim/send.customer.example"); status != http.StatusMethodNotAllowed || len(doc.Errors) != 1 {
-		t.Errorf("a write: %d %v", status, doc.Errors)
+		t.Errorf("PUT = %d %v, want 405 with one error", status, doc.Errors)
 	}
 	r := servertest.NewRequest("GET", "/v1/dkim/send.customer.example", "")
 	r.Header.Set("X-Vault-Token", "s.wrong")
 	if resp := env.Send(r); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `{"errors":["permission denied"]}`) {
-		t.Errorf("another's token: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET with an unknown token = %d %s, want 403 permission denied", resp.Code, resp.Body)
 	}
 	if resp := env.As("read", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
-		t.Errorf("a scope that may not: %d %s", resp.Code, resp.Body)
+		t.Errorf("GET with a read token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
 
@@ -113,16 +113,16 @@ func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
 		env.SetTime(time.Unix(env.ClusterTime+c.after, 0))
 		status, doc := env.vaultRequest("GET", "/v1/dkim/customer.test/k1")
 		if status != c.status || status == http.StatusOK && doc.Data.Stage != "retired" {
-			t.Errorf("after %d s: %d %+v", c.after, status, doc.Data.Stage)
+			t.Errorf("GET k1 %d s after rotation = %d with stage %q, want %d (and stage retired if 200)", c.after, status, doc.Data.Stage, c.status)
 		}
 	}
 	id, _ := state.ParseID(servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/customer.test", "")).ID)
 	d, _ := env.State().Domain(id)
 	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "k2" {
-		t.Errorf("%+v", k)
+		t.Errorf("ActiveKey() = %+v, want selector k2", k)
 	}
 	if status, _ := env.vaultRequest("GET", "/v1/dkim/customer.test/k2"); status != http.StatusOK {
-		t.Errorf("the active one: %d", status)
+		t.Errorf("GET of the active key = %d, want 200", status)
 	}
 }
 
@@ -135,11 +135,11 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	for path, numKeys := range paths {
 		env.KeyReads = nil
 		if status, _ := env.vaultRequest("GET", path); status != http.StatusOK || len(env.KeyReads) != numKeys {
-			t.Errorf("%s: %d, %d noted", path, status, len(env.KeyReads))
+			t.Errorf("GET %s = %d with %d logged reads, want 200 with %d", path, status, len(env.KeyReads), numKeys)
 		}
 		for _, r := range env.KeyReads {
 			if r.Token == "" || r.Source == "" || r.Domain != "both.example." || r.Selector == "" || r.Key == 0 || len(r.DomainID) != 26 {
-				t.Errorf("%s: %+v", path, r)
+				t.Errorf("GET %s logged %+v, want all fields set for both.example", path, r)
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 		env.KeyReads = nil
 		env.vaultRequest("GET", path)
 		if len(env.KeyReads) > 0 {
-			t.Errorf("%s: noted %+v", path, env.KeyReads)
+			t.Errorf("GET %s logged %+v, want no reads", path, env.KeyReads)
 		}
 	}
 	env.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyAccessLog)
@@ -156,7 +156,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
 		resp := env.Send(r)
 		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "ask another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
-			t.Errorf("%s: %d %s", path, resp.Code, resp.Body)
+			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After and no key", path, resp.Code, resp.Body)
 		}
 	}
 }
@@ -170,6 +170,6 @@ func TestEmptyClusterDelaysMail(t *testing.T) {
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
 	if resp := env.As("signer", "GET", "/v1/dkim/customer.example", ""); resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("GET keys on an empty cluster = %d %s, want 503 with Retry-After", resp.Code, resp.Body)
 	}
 }

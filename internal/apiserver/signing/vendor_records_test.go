@@ -57,44 +57,44 @@ func TestVendorCanPublishOnlyDocumentedRecords(t *testing.T) {
 	path := postmarkPath + "records/" + domain
 	for range 2 {
 		if resp := env.As("vendor", "PUT", path, postmarkRecords(23)); resp.Code != http.StatusNoContent {
-			t.Fatal(resp.Body)
+			t.Fatalf("PUT %s = %d %s, want 204", path, resp.Code, resp.Body)
 		}
 	}
 	want := "20261223093000pm._domainkey TXT, pm-bounces CNAME, www A"
 	if got := strings.Join(env.listRecords(domain), ", "); got != want {
-		t.Errorf("the domain has %s, want %s", got, want)
+		t.Errorf("records = %s, want %s", got, want)
 	}
 	events := env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "").Body.String()
 	if n := strings.Count(events, `20261223093000pm`); n != 1 {
-		t.Errorf("%d events tell of the key: %s", n, events)
+		t.Errorf("audit log mentions the key %d times, want once: %s", n, events)
 	}
 
 	key := keystest.Pair(61).Payload()
 	for name, item := range map[string]string{
-		"a selector of authd's kind":  `{"name":"k1._domainkey","type":"TXT","value":"` + key + `"}`,
-		"another name":                `{"name":"www","type":"A","value":"192.0.2.9"}`,
-		"another type":                `{"name":"20261224093000pm._domainkey","type":"CNAME","value":"x.example."}`,
-		"another host for bounces":    `{"name":"pm-bounces","type":"CNAME","value":"thief.example."}`,
-		"no key":                      `{"name":"20261224093000pm._domainkey","type":"TXT","value":"hello"}`,
-		"a name above, by a dot":      `{"name":"20261224093000pm._domainkey.","type":"TXT","value":"` + key + `"}`,
-		"somebody else's, taken away": `{"name":"www","type":"A"}`,
+		"an authd-style selector":   `{"name":"k1._domainkey","type":"TXT","value":"` + key + `"}`,
+		"another name":              `{"name":"www","type":"A","value":"192.0.2.9"}`,
+		"another type":              `{"name":"20261224093000pm._domainkey","type":"CNAME","value":"x.example."}`,
+		"another bounce host":       `{"name":"pm-bounces","type":"CNAME","value":"thief.example."}`,
+		"an invalid key":            `{"name":"20261224093000pm._domainkey","type":"TXT","value":"hello"}`,
+		"an absolute name":          `{"name":"20261224093000pm._domainkey.","type":"TXT","value":"` + key + `"}`,
+		"removal of another record": `{"name":"www","type":"A"}`,
 	} {
 		if resp := env.As("vendor", "PUT", path, `{"items":[`+item+`]}`); resp.Code != http.StatusForbidden && resp.Code != http.StatusUnprocessableEntity {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: PUT = %d %s, want 403 or 422", name, resp.Code, resp.Body)
 		}
 	}
 	if got := strings.Join(env.listRecords(domain), ", "); got != want {
-		t.Errorf("afterwards, the domain has %s, want %s", got, want)
+		t.Errorf("records after rejected requests = %s, want %s", got, want)
 	}
 
 	const removeKey = `{"items":[{"name":"20261223093000pm._domainkey","type":"TXT"}]}`
 	if resp := env.As("vendor", "PUT", path, removeKey); resp.Code != http.StatusForbidden {
-		t.Errorf("the vendor removes the last key: %d %s", resp.Code, resp.Body)
+		t.Errorf("removing the last key = %d %s, want 403", resp.Code, resp.Body)
 	}
 	env.As("vendor", "PUT", path, postmarkRecords(24))
 	env.As("vendor", "PUT", path, removeKey)
 	if got := strings.Join(env.listRecords(domain), ", "); got != "20261224093000pm._domainkey TXT, pm-bounces CNAME, www A" {
-		t.Errorf("without the old key, the domain has %s", got)
+		t.Errorf("records after replacing the key = %s, want the new key, pm-bounces and www", got)
 	}
 }
 
@@ -113,10 +113,10 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 		}
 		text, chosen := env.Do("GET", "/v1/domains/"+d.ID+"/snippet?paste=true", ""), env.Do("POST", "/v1/domains", customSelectors)
 		if vendor != "" && (alternatives > 0 || text.Problem.Field != "paste" || chosen.Problem.Field != "names.dkim") {
-			env.Errorf("%d records can be others at %s. To paste: %d %s. Chosen selectors: %d %s", alternatives, vendor, text.Code, text.Body, chosen.Code, chosen.Body)
+			env.Errorf("%d TXT alternatives with vendor %s, snippet = %d %s, custom selectors = %d %s; want none and both rejected", alternatives, vendor, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
 		if vendor == "" && (alternatives == 0 || text.Code != http.StatusOK || chosen.Problem.Field == "names.dkim") {
-			env.Errorf("without a vendor, %d records can be others. To paste: %d %s. Chosen selectors: %d %s", alternatives, text.Code, text.Body, chosen.Code, chosen.Body)
+			env.Errorf("%d TXT alternatives without a vendor, snippet = %d %s, custom selectors = %d %s; want some and both accepted", alternatives, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
 	}
 }
@@ -132,7 +132,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	put := func(code int, body, message string) {
 		t.Helper()
 		if resp := env.As("vendor", "PUT", path, body); resp.Code != code || !strings.Contains(resp.Problem.Detail, message) {
-			t.Errorf("%d %s, want %d and %q", resp.Code, resp.Body, code, message)
+			t.Errorf("PUT records = %d %s, want %d and %q", resp.Code, resp.Body, code, message)
 		}
 	}
 	env.SetCustomerRecords(d, "*")
@@ -158,16 +158,16 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		return n
 	}
 	if n := countVendorKeys("standby"); n != 1 {
-		t.Errorf("%d keys of the vendor are behind the wildcard", n)
+		t.Errorf("wildcard slot has %d vendor keys, want 1", n)
 	}
 	id, _ := state.ParseID(d.ID)
 	if stored, _ := env.State().Domain(id); !slices.ContainsFunc(stored.Ring().Keys, func(k keys.Key) bool { return k.Payload == postmarkKey() }) {
-		t.Error("the vendor may compare the text of its key, and DNS has another one")
+		t.Error("no stored key has the vendor's exact text, which the vendor may compare")
 	}
 	twoKeys := strings.Replace(postmarkRecords(23), `{"items":[`, `{"items":[{"name":"20261222093000pm._domainkey","type":"TXT","value":"`+keystest.Pair(61).Payload()+`"},`, 1)
 	put(http.StatusNoContent, twoKeys, "") // the vendor still lists the published key
 	if n := countVendorKeys("standby"); n != 1 {
-		t.Errorf("after the vendor made another key, %d are there", n)
+		t.Errorf("wildcard slot has %d vendor keys after the vendor listed a second one, want 1", n)
 	}
 
 	// The key was stolen. An operator deletes the domain at the vendor, and the connector adds it
@@ -176,19 +176,19 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	newKey, stolenAt := strings.Replace(postmarkRecords(24), postmarkKey(), next, 1), env.ClusterTime
 	for env.As("vendor", "PUT", path, newKey).Code != http.StatusNoContent {
 		if text := env.lookupWildcardKey(d); !strings.HasSuffix(text, "p=") || env.ClusterTime-stolenAt > 2*3600 {
-			t.Fatalf("%d seconds after the vendor forgot its key, receivers find %q", env.ClusterTime-stolenAt, text)
+			t.Fatalf("%d s after the vendor dropped its key, the wildcard serves %q; want a revoked key, replaced within two hours", env.ClusterTime-stolenAt, text)
 		}
 		env.AdvanceTime(time.Minute)
 		env.removeRevokedKeys(d)
 	}
 	if text, minutes := env.lookupWildcardKey(d), (env.ClusterTime-stolenAt)/60; text != next || minutes != 65 {
-		t.Errorf("after %d minutes, receivers find %q. docs/vendors.md says 65", minutes, text)
+		t.Errorf("after %d minutes the wildcard serves %q, want the new key after 65 minutes (docs/vendors.md)", minutes, text)
 	}
 
 	env.As("vendor", "POST", postmarkPath+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
 	if n := countVendorKeys("revoked"); n != 1 {
-		t.Errorf("after the platform left the vendor, %d keys are revoked", n)
+		t.Errorf("%d vendor keys are revoked after DELETE, want 1", n)
 	}
 }
 
@@ -243,7 +243,7 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	importKey(http.StatusUnprocessableEntity, "other.example", resend, "resend") // this domain has no wildcard
 	importKey(http.StatusCreated, d.ID, resend, "resend")
 	if text := env.lookupWildcardKey(d); text != "v=DKIM1; k=rsa; "+resend {
-		t.Errorf("receivers find %q for Resend", text)
+		t.Errorf("wildcard serves %q, want Resend's key", text)
 	}
 
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+env.DomainByName(d.Domain).Names.DKIM[2]+"/revoke", `{"reason":"we left Resend"}`)
@@ -251,7 +251,7 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 	env.removeRevokedKeys(d)
 	importKey(http.StatusCreated, d.ID, brevo, "mail")
 	if text := env.lookupWildcardKey(d); text != brevo {
-		t.Errorf("receivers find %q for Brevo", text)
+		t.Errorf("wildcard serves %q, want Brevo's key", text)
 	}
 }
 
@@ -264,15 +264,15 @@ func TestVendorRecordsWaitForPropagation(t *testing.T) {
 	env.PropagationErr = errors.New("waiting for node-3")
 	for range 2 {
 		if resp := env.As("vendor", "PUT", path+"?wait=served", postmarkRecords(23)); resp.Code != http.StatusGatewayTimeout {
-			t.Errorf("%d, although node-3 lacks the records", resp.Code)
+			t.Errorf("PUT with wait=served while node-3 lags = %d, want 504", resp.Code)
 		}
 	}
 	if resp := env.As("vendor", "PUT", path, postmarkRecords(23)); resp.Code != http.StatusNoContent {
-		t.Errorf("without waiting: %d %s", resp.Code, resp.Body)
+		t.Errorf("PUT without waiting = %d %s, want 204", resp.Code, resp.Body)
 	}
 	env.PropagationErr = nil
 	if resp := env.As("vendor", "PUT", path+"?wait=served", postmarkRecords(23)); resp.Code != http.StatusNoContent {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("PUT with wait=served after propagation = %d %s, want 204", resp.Code, resp.Body)
 	}
 }
 
@@ -288,17 +288,17 @@ func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 			want = http.StatusConflict // the customer has no wildcard
 		}
 		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+domain, postmarkRecords(23)); resp.Code != want {
-			t.Errorf("%s: %d %s", domain, resp.Code, resp.Body)
+			t.Errorf("PUT records of %s = %d %s, want %d", domain, resp.Code, resp.Body, want)
 		}
 	}
 	for _, body := range []string{`{"scope":"vendor:postmark"}`, `{"scope":"vendor:ses","pools":["default"]}`, `{"scope":"vendor:","pools":["default"]}`, `{"scope":"vendor","pools":["default"]}`} {
 		if resp := env.Do("POST", "/v1/tokens", body); resp.Code != http.StatusUnprocessableEntity {
-			t.Errorf("%s: %d %s", body, resp.Code, resp.Body)
+			t.Errorf("POST /v1/tokens %s = %d %s, want 422", body, resp.Code, resp.Body)
 		}
 	}
 	created := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"vendor:postmark","pools":["default"]}`))
 	if created.Details.Scope != "vendor:postmark" {
-		t.Errorf("%+v", created.Details)
+		t.Errorf("created token = %+v, want scope vendor:postmark", created.Details)
 	}
 }
 
@@ -321,37 +321,37 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 		subdomain := fmt.Sprintf("shop%d.customer0.example", i)
 		env.AddDelegatedDomain("acme", subdomain)
 		if resp := env.As("vendor", "PUT", postmarkPath+"records/"+subdomain, postmarkRecords(23)); resp.Code != http.StatusNoContent {
-			t.Fatalf("%s: %d %s", subdomain, resp.Code, resp.Body)
+			t.Fatalf("PUT records of %s = %d %s, want 204", subdomain, resp.Code, resp.Body)
 		}
 	}
 	for i := range signing.MinKeyChangeLimit {
 		if code := put(i); code != http.StatusNoContent {
-			t.Fatalf("key %d: %d", i, code)
+			t.Fatalf("PUT key %d = %d, want 204", i, code)
 		}
 	}
 	problem := func() string {
 		return servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors[0].Account.Problem
 	}
 	if code := put(signing.MinKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
-		t.Errorf("one more: %d, and the account has the problem %q", code, problem())
+		t.Errorf("PUT above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	report := `{"items":[],"account":{"kind":"postmark"}}`
 	env.As("vendor", "POST", postmarkPath+"in-use", report)
 	env.AdvanceTime(2 * signing.KeyChangePeriod)
 	if code := put(signing.MinKeyChangeLimit + 1); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
-		t.Errorf("days later, although nobody allowed it: %d, %q", code, problem())
+		t.Errorf("PUT two days later without approval = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	if resp := env.As("vendor", "PUT", "/v1/signers/other/records/"+name(signing.MinKeyChangeLimit), postmarkRecords(23)); resp.Code != http.StatusConflict {
-		t.Errorf("under another name: %d", resp.Code)
+		t.Errorf("PUT under another account name = %d, want 409", resp.Code)
 	}
 	env.MustDo(http.StatusNoContent, "POST", postmarkPath+"allow", "")
 	for i := range 3 {
 		if code := put(signing.MinKeyChangeLimit + i); code != http.StatusNoContent || problem() != "" {
-			t.Errorf("allowed: %d, %q", code, problem())
+			t.Errorf("PUT after approval = %d with account problem %q, want 204 and none", code, problem())
 		}
 	}
 	if resp := env.Do("POST", "/v1/signers/nobody/allow", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("a vendor that nobody knows: %d", resp.Code)
+		t.Errorf("POST allow for an unknown vendor = %d, want 404", resp.Code)
 	}
 
 	// The same limit applies to removals. Each domain gets a second key, because the last one
@@ -365,14 +365,14 @@ func TestVendorKeyChangeLimitRequiresApproval(t *testing.T) {
 	}
 	for i := range signing.MinKeyChangeLimit {
 		if code := remove(i); code != http.StatusNoContent {
-			t.Fatalf("removal %d: %d", i, code)
+			t.Fatalf("removal %d = %d, want 204", i, code)
 		}
 	}
 	if code := remove(signing.MinKeyChangeLimit); code != http.StatusConflict || problem() != api.AccountTooManyKeys {
-		t.Errorf("one more removal: %d, and the account has the problem %q", code, problem())
+		t.Errorf("removal above the limit = %d with account problem %q, want 409 and too many keys", code, problem())
 	}
 	if records := env.listRecords(name(signing.MinKeyChangeLimit)); !slices.Contains(records, "20261223093000pm._domainkey TXT") {
-		t.Errorf("the removal waits for staff, and the domain has only %q", records)
+		t.Errorf("records after the blocked removal = %q, want the old key to remain", records)
 	}
 }
 
@@ -386,12 +386,12 @@ func TestDeleteVendorRecords(t *testing.T) {
 	env.As("vendor", "POST", postmarkPath+"in-use", report)
 	env.As("vendor", "POST", "/v1/signers/second/in-use", report)
 	if resp := env.Do("DELETE", path, ""); resp.Code != http.StatusConflict {
-		t.Errorf("while another account there has the domain: %d", resp.Code)
+		t.Errorf("DELETE while another account has the domain = %d, want 409", resp.Code)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/signers/second", "")
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
 	if got := env.listRecords(domain); len(got) != 0 {
-		t.Errorf("left: %v", got)
+		t.Errorf("records after DELETE = %v, want none", got)
 	}
 }
 
@@ -405,10 +405,10 @@ func TestExplainShowsPostmarkSignsWithOwnKey(t *testing.T) {
 		return env.MustDo(http.StatusOK, "GET", "/v1/explain/hello@"+d.Domain, "").Body.String()
 	}
 	if text := explain(); !strings.Contains(text, "no_connector") {
-		t.Errorf("without a connector: %s", text)
+		t.Errorf("explanation without a connector = %s, want no_connector", text)
 	}
 	env.As("vendor", "POST", postmarkPath+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`)
 	if text := explain(); !strings.Contains(text, "with a key of its own") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {
-		t.Error(text)
+		t.Errorf("explanation = %s, want it to say that postmark signs with its own key", text)
 	}
 }

@@ -33,31 +33,31 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 	env.AdvanceTime(time.Hour)
 	resp := env.As("signer", "POST", sesReportPath, strings.TrimSuffix(vendorReportJSON(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
 	if resp.Code != http.StatusOK {
-		t.Fatal(resp.Body)
+		t.Fatalf("POST report = %d %s, want 200", resp.Code, resp.Body)
 	}
 	got := env.GetDomainAs("tenant:acme", d.Domain).Vendors
 	if len(got) != 1 || got[0].Name != "ses-eu" || got[0].State != api.VendorReady || got[0].Reason != "" || got[0].Since.Unix() != before+3600 {
-		t.Errorf("%+v", got)
+		t.Errorf("Vendors = %+v, want ses-eu, ready since the second report, with no reason", got)
 	}
 	if other := env.GetDomainAs("admin", "send.other.example"); other.Vendors != nil {
-		t.Errorf("%+v", other.Vendors)
+		t.Errorf("Vendors of an unreported domain = %+v, want nil", other.Vendors)
 	}
 	index := env.State().Index()
 	if env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", selector)); env.State().Index() != index {
-		t.Error("the same report twice makes an entry in the log")
+		t.Error("repeating a report added a log entry, want none")
 	}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors
 	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].Ready != 1 || list[0].Waiting+list[0].Failed != 0 || list[0].Queue.Domains != 3 || list[0].Queue.DoneAt.Year() != 2030 {
-		t.Errorf("%+v", list)
+		t.Errorf("vendor list = %+v, want ses-eu with 1 ready domain and a queue of 3 until 2030", list)
 	}
 
 	env.As("signer", "POST", sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
 	if got := env.GetDomainAs("admin", d.Domain).Vendors; got != nil {
-		t.Errorf("the vendor does not have it any more: %+v", got)
+		t.Errorf("Vendors after the vendor dropped the domain = %+v, want nil", got)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/signers/ses-eu", "")
 	if resp := env.MustDo(http.StatusNotFound, "DELETE", "/v1/signers/ses-eu", ""); !strings.Contains(resp.Body.String(), "authd signer list") {
-		t.Error(resp.Body)
+		t.Errorf("second DELETE = %s, want a hint to run authd signer list", resp.Body)
 	}
 	var events []string
 	for e := range env.State().AuditLog().EventsAfter(0) {
@@ -66,7 +66,7 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		}
 	}
 	if want := []string{`{"vendor":"ses-eu","state":"waiting","reason":"SES says PENDING"}`, `{"vendor":"ses-eu","state":"ready","ready_at":["ses-eu"]}`, `{"vendor":"ses-eu","state":"removed"}`, `{"name":"ses-eu"}`}; !slices.Equal(events, want) {
-		t.Errorf("told %s", events)
+		t.Errorf("event data = %s, want %s", events, want)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestVendorRemovalEventListsReadyVendors(t *testing.T) {
 		last = e.Type + " " + string(e.Data)
 	}
 	if want := `domain.vendor_changed {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
-		t.Errorf("the last event is %s, want %s", last, want)
+		t.Errorf("last event = %s, want %s", last, want)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 		list := servertest.Decode[api.SigningChanges](env, env.As(scope, "GET", "/v1/dkim/changes", "")).Items
 		i := slices.IndexFunc(list, func(item api.FromDomainKeys) bool { return item.From == d.Domain })
 		if i < 0 {
-			t.Fatalf("%s does not hear of the domain: %+v", scope, list)
+			t.Fatalf("feed for scope %s = %+v, want it to include the domain", scope, list)
 		}
 		return list[i]
 	}
@@ -107,11 +107,11 @@ func TestFeedListsKeysHeldByVendor(t *testing.T) {
 		report := strings.Replace(vendorReportJSON(d.Domain, "ready", "", selectors[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, checksum), 1)
 		env.As("signer", "POST", sesReportPath, report)
 		if vendorKeys := feedItem("signer").VendorKeys; len(vendorKeys) != 1 || vendorKeys[0].Name != "ses-eu" || vendorKeys[0].State != api.VendorReady || !slices.Equal(vendorKeys[0].Keys, keys) {
-			t.Errorf("with the sum %s: %+v, want the keys %+v", checksum, vendorKeys, keys)
+			t.Errorf("VendorKeys after reporting checksum %s = %+v, want ses-eu ready with keys %+v", checksum, vendorKeys, keys)
 		}
 	}
 	if vendorKeys := feedItem("tenant:acme").VendorKeys; vendorKeys != nil {
-		t.Errorf("a tenant hears of the platform's vendors: %+v", vendorKeys)
+		t.Errorf("VendorKeys for a tenant token = %+v, want nil", vendorKeys)
 	}
 }
 
@@ -126,12 +126,12 @@ func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	report := vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector)
 	env.As("signer", "POST", sesReportPath, report)
 	if own, others := env.GetDomainAs("tenant:acme", d.ID), env.GetDomainAs("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
-		t.Errorf("%+v, and a claim of another tenant %+v", own.Vendors, others.Vendors)
+		t.Errorf("Vendors = %+v for the signing domain and %+v for another tenant's claim, want one and nil", own.Vendors, others.Vendors)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
 	env.As("signer", "POST", sesReportPath, report)
 	if others := env.GetDomainAs("tenant:globex", claim.ID); others.Vendors != nil {
-		t.Errorf("a claim of another tenant after the domain ended: %+v", others.Vendors)
+		t.Errorf("Vendors of another tenant's claim after the domain was deleted = %+v, want nil", others.Vendors)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 	for _, tt := range []struct{ suspended, want string }{{"true", api.VendorFailed}, {"false", api.VendorReady}} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+tt.suspended+`}`)
 		if got := env.GetDomainAs("admin", d.Domain).Vendors; len(got) != 1 || got[0].State != tt.want {
-			t.Errorf("suspended is %s: %+v, want %s", tt.suspended, got, tt.want)
+			t.Errorf("suspended = %s: Vendors = %+v, want state %s", tt.suspended, got, tt.want)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"done_at":"2030-01-01T00:00:00Z"}}`,
 				} {
 					if resp := env.As("limited", "POST", path, body); resp.Code != http.StatusForbidden || resp.Problem.Field == "" {
-						t.Errorf("%s: %s %s: %d %s", name, path, body, resp.Code, resp.Body)
+						t.Errorf("%s: POST %s %s = %d %s, want 403 with a field", name, path, body, resp.Code, resp.Body)
 					}
 				}
 				// A mail server may have the same name as the account.
@@ -187,20 +187,20 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 			}
 		}
 		if resp := env.As("limited", "PUT", "/v1/signers/ses-eu/records/"+own, postmarkRecords(23)); resp.Code != http.StatusForbidden {
-			t.Errorf("%s publishes records: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: PUT records = %d %s, want 403", name, resp.Code, resp.Body)
 		}
 		if env.State().Index() != index {
-			t.Errorf("%s has changed something", name)
+			t.Errorf("%s: the state changed, want no writes", name)
 		}
 	}
 
 	env.Tokens["limited"] = env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true})
 	ready := strings.TrimSuffix(vendorReportJSON(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
 	if resp := env.As("limited", "POST", "/v1/signers/ses-us/in-use", ready); resp.Code != http.StatusOK || !strings.Contains(resp.Body.String(), own) {
-		t.Errorf("the connector of a pool at SES says something of another pool's domain: %d %s", resp.Code, resp.Body)
+		t.Errorf("SES connector's report of another pool's domain = %d %s, want 200 with the domain unknown", resp.Code, resp.Body)
 	}
 	if _, known := env.State().Vendor("ses-us"); !known || len(env.GetDomainAs("admin", own).Vendors) != 1 {
-		t.Errorf("its account is known: %v. The domain is at %+v", known, env.GetDomainAs("admin", own).Vendors)
+		t.Errorf("account ses-us known = %v, domain's Vendors = %+v, want true and only ses-eu", known, env.GetDomainAs("admin", own).Vendors)
 	}
 
 	// The connector of another SES pool may report for this account only after the first token is
@@ -210,7 +210,7 @@ func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	first, _ := env.State().Vendor("ses-us")
 	for _, want := range []int{http.StatusForbidden, http.StatusOK} {
 		if resp := env.As("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"account":{"kind":"ses"}}`); resp.Code != want {
-			t.Errorf("%d, not %d: %s", resp.Code, want, resp.Body)
+			t.Errorf("report by another pool's connector = %d, want %d: %s", resp.Code, want, resp.Body)
 		}
 		env.Do("DELETE", "/v1/tokens/"+first.Token, "")
 	}
@@ -220,22 +220,22 @@ func TestInvalidVendorReportsAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example").Domain
 	for name, c := range map[string]struct{ path, body, field string }{
-		"no such state":     {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor.state"},
-		"no state":          {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
-		"a very long story": {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
-		"a name with a /":   {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
-		"a negative queue":  {sesReportPath, `{"items":[],"queue":{"domains":-1,"done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
+		"unknown state":    {sesReportPath, vendorReportJSON(d, "perhaps", "", "x"), "items[0].vendor.state"},
+		"no state":         {sesReportPath, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
+		"reason too long":  {sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
+		"a name with a /":  {"/v1/signers/ses%2Feu/in-use", vendorReportJSON(d, "ready", "", "x"), "name"},
+		"a negative queue": {sesReportPath, `{"items":[],"queue":{"domains":-1,"done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
 		if resp := env.As("signer", "POST", c.path, c.body); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Field, c.field) {
-			t.Errorf("%s: %d %s", name, resp.Code, resp.Body)
+			t.Errorf("%s: POST = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
 		}
 	}
 	// A reason of 300 characters can exceed the stored length in bytes.
 	if resp := env.As("signer", "POST", sesReportPath, vendorReportJSON(d, "failed", strings.Repeat("é", 300), "x")); resp.Code != http.StatusOK {
-		t.Errorf("%d %s", resp.Code, resp.Body)
+		t.Errorf("POST with a 300-character reason = %d %s, want 200", resp.Code, resp.Body)
 	}
 	if got := env.GetDomainAs("admin", d).Vendors; len(got) != 1 || got[0].Reason != strings.Repeat("é", 150) {
-		t.Errorf("%+v", got)
+		t.Errorf("Vendors = %+v, want one with the reason truncated to 150 characters", got)
 	}
 }
 
@@ -246,16 +246,16 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
 		if resp := env.As("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"done_at":"`+done+`T00:00:00Z"}}`); resp.Code != http.StatusOK {
-			t.Fatal(resp.Body)
+			t.Fatalf("POST queue of %s = %d %s, want 200", name, resp.Code, resp.Body)
 		}
 	}
 	env.RotationSignersResult = keyusage.RotationSigners{At: env.Now, OnOldKeys: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
 	if r = env.GetRotation(r.ID); r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
-		t.Errorf("it ends at %v, for %q", r.ETA, r.Vendor)
+		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.Vendor)
 	}
 	env.RotationSignersResult.OnOldKeys = nil
 	if r = env.GetRotation(r.ID); r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
-		t.Errorf("no vendor has an old key: %v, for %q", r.ETA, r.Vendor)
+		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.ETA, r.Vendor)
 	}
 }
 
@@ -273,7 +273,7 @@ func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
 	for _, k := range env.GetDomainAs("admin", d.ID).Keys {
 		if waitsForVendor := k.Stage == "retired" && len(k.WaitingFor) == 1 && k.WaitingFor[0].Signer != nil && k.WaitingFor[0].Signer.Name == "ses-eu"; waitsForVendor != (k.Stage == "retired") {
-			t.Errorf("%s %s waits for %+v", k.Stage, k.Selector, k.WaitingFor)
+			t.Errorf("%s key %s waits for %+v, want only ses-eu", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
 }
@@ -290,10 +290,10 @@ func TestVendorCanReportDomainAfterPoolChange(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
 	env.As("vendor", "POST", postmarkPath+"in-use", report("waiting"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
-		t.Errorf("%+v", got)
+		t.Errorf("Vendors after the pool change = %+v, want one in state waiting", got)
 	}
 	env.As("vendor", "POST", "/v1/signers/other/in-use", report("ready"))
 	if got := env.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 {
-		t.Errorf("another account, which never had it, says that it is ready there: %+v", got)
+		t.Errorf("Vendors after a report by an account that never had the domain = %+v, want only the first account", got)
 	}
 }
