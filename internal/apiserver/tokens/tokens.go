@@ -26,10 +26,10 @@ import (
 const DefaultAdminTTL = 90 * 24 * time.Hour
 
 // lastYear is the last one that RFC 3339 can write.
-const lastYear = 9999
+const maxYear = 9999
 
 // vendorScope begins the scope of a token with which a mail vendor's connector publishes the vendor's records.
-const vendorScope = "vendor:"
+const vendorScopePrefix = "vendor:"
 
 // secretPrefix begins every token, so that scanners for leaked secrets know it.
 const secretPrefix = "authd_"
@@ -45,9 +45,9 @@ type API struct {
 }
 
 // Register adds the operations.
-func (h *API) Register(to *request.Routes) {
+func (h *API) Register(routes *request.Routes) {
 	tags := []string{"Operating"}
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
 	}, request.AccessSupport, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 		var out struct{ Body api.TokenList }
@@ -55,20 +55,20 @@ func (h *API) Register(to *request.Routes) {
 		out.Body.Items, out.Body.Next, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
 		return &out, err
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
 	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
-		who := request.FromContext(ctx).Caller
-		if who.Token == nil { // the local socket
-			return &struct{ Body api.Token }{api.Token{ID: who.ID, Scope: string(who.Scope), Subnets: []string{}}}, nil
+		caller := request.FromContext(ctx).Caller
+		if caller.Token == nil { // the local socket
+			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Scope: string(caller.Scope), Subnets: []string{}}}, nil
 		}
-		return &struct{ Body api.Token }{viewToken(who.Token)}, nil
+		return &struct{ Body api.Token }{viewToken(caller.Token)}, nil
 	})
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Make an access token; the reply is the only place that shows it",
 	}, request.AccessAdmin, h.addToken)
-	request.Register(to, huma.Operation{
+	request.Register(routes, huma.Operation{
 		OperationID: "drop-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
 	}, request.AccessAdmin, func(ctx context.Context, in *struct {
 		ID string `path:"id" maxLength:"64"`
@@ -90,9 +90,9 @@ func (h *API) addToken(ctx context.Context, in *struct {
 }, error) {
 	req := request.FromContext(ctx)
 	if req.Previous != nil {
-		return nil, secretGone(req.NewID())
+		return nil, secretUnavailableError(req.NewID())
 	}
-	access, err := h.readToken(req.State, in.Body)
+	access, err := h.parseNewToken(req.State, in.Body)
 	if err != nil {
 		return nil, err
 	}
@@ -100,14 +100,14 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	access.ID = req.NewID()
 	req.Undo = request.NewDeleteUndo("/v1/tokens/" + access.ID)
 	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
-	made := api.CreatedToken{Token: api.SecretString(secret), Details: viewToken(&access)}
-	if late, ok := errors.AsType[*request.Error](err); ok && late.Code == api.CodePropagationTimeout {
-		made.Warning = late.Detail
+	created := api.CreatedToken{Token: api.SecretString(secret), Details: viewToken(&access)}
+	if apiErr, ok := errors.AsType[*request.Error](err); ok && apiErr.Code == api.CodePropagationTimeout {
+		created.Warning = apiErr.Detail
 	} else if err != nil {
 		return nil, err
 	}
 	if results[0].OriginalIndex != 0 {
-		return nil, secretGone(req.NewID())
+		return nil, secretUnavailableError(req.NewID())
 	}
 	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) { // else staff log in every day
 		h.OnAdminCreated()
@@ -115,12 +115,12 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	return &struct {
 		request.LocationHeader
 		Body api.CreatedToken
-	}{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, made}, nil
+	}{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, created}, nil
 }
 
 // secretGone answers the repetition of a request that made a token: its secret is
 // kept nowhere, and a reply without one would be taken for a token.
-func secretGone(id string) *request.Error {
+func secretUnavailableError(id string) *request.Error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
 		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
 }
@@ -136,15 +136,15 @@ func GenerateSecret(access *accounts.AccessToken) string {
 	return secret
 }
 
-func (h *API) readToken(m state.State, in api.NewToken) (accounts.AccessToken, error) {
-	at := h.Now()
+func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessToken, error) {
+	now := h.Now()
 	out := accounts.AccessToken{
-		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: at.Unix(),
+		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: now.Unix(),
 		Tenant: in.Tenant, Pools: in.Pools, EnforcesFrom: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
 	}
-	if kind, of := strings.CutPrefix(in.Scope, vendorScope); of {
-		out.Scope, out.Vendor = accounts.ScopeVendor, kind
-		if !slices.Contains(h.Vendors, kind) {
+	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
+		out.Scope, out.Vendor = accounts.ScopeVendor, vendor
+		if !slices.Contains(h.Vendors, vendor) {
 			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Truncate(in.Scope), strings.Join(h.Vendors, " or vendor:"))
 		}
 		if len(in.Pools) == 0 {
@@ -153,13 +153,13 @@ func (h *API) readToken(m state.State, in api.NewToken) (accounts.AccessToken, e
 	}
 	for _, limit := range []struct {
 		field string
-		given bool
+		isSet bool
 	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
-		if limit.given && out.Scope != accounts.ScopeSigner {
+		if limit.isSet && out.Scope != accounts.ScopeSigner {
 			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Truncate(in.Scope))
 		}
 	}
-	if _, ok := m.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
+	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
 		return out, request.Invalid("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.Truncate(in.Tenant))
 	}
 	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
@@ -168,8 +168,8 @@ func (h *API) readToken(m state.State, in api.NewToken) (accounts.AccessToken, e
 	if in.SignaturesPerMinute > 0 && in.KeyLocation == "" {
 		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
 	}
-	if id, of := strings.CutPrefix(in.Scope, request.TenantScopePrefix); of {
-		if _, ok := m.Accounts().Tenant(id); !ok {
+	if id, ok := strings.CutPrefix(in.Scope, request.TenantScopePrefix); ok {
+		if _, ok := st.Accounts().Tenant(id); !ok {
 			return out, request.Invalid("scope", "there is no tenant %q", request.Truncate(id))
 		}
 	}
@@ -187,14 +187,14 @@ func (h *API) readToken(m state.State, in api.NewToken) (accounts.AccessToken, e
 	case in.ExpiresAt != nil && in.NeverExpires:
 		return out, request.Invalid("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
 	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
-		out.ExpiresAt = at.Add(DefaultAdminTTL).Unix()
+		out.ExpiresAt = now.Add(DefaultAdminTTL).Unix()
 	}
 	if in.ExpiresAt != nil {
-		if !in.ExpiresAt.After(at) {
+		if !in.ExpiresAt.After(now) {
 			return out, request.Invalid("expires_at", "%s is past", in.ExpiresAt.Format(time.RFC3339))
 		}
-		if in.ExpiresAt.UTC().Year() > lastYear {
-			return out, request.Invalid("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), lastYear)
+		if in.ExpiresAt.UTC().Year() > maxYear {
+			return out, request.Invalid("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxYear)
 		}
 		out.ExpiresAt = in.ExpiresAt.Unix()
 	}
