@@ -1,4 +1,5 @@
-// Package tokens answers requests about access tokens, and makes them. Package request reads them.
+// Package tokens serves the API operations that create, list and revoke access tokens. It does not
+// authenticate requests; package request does. Start with [API].
 package tokens
 
 import (
@@ -22,29 +23,32 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// AdminLife is how long an admin token is valid where nobody says.
+// DefaultAdminTTL is how long an admin token is valid if the request specifies no expiry.
 const DefaultAdminTTL = 90 * 24 * time.Hour
 
-// lastYear is the last one that RFC 3339 can write.
+// maxYear is the last year that RFC 3339 can represent.
 const maxYear = 9999
 
-// vendorScope begins the scope of a token with which a mail vendor's connector publishes the vendor's records.
+// vendorScopePrefix starts the scope of a token with which a mail vendor's connector publishes the
+// vendor's records.
 const vendorScopePrefix = "vendor:"
 
-// secretPrefix begins every token, so that scanners for leaked secrets know it.
+// secretPrefix starts every token, so that secret scanners can recognize a leaked one.
 const secretPrefix = "authd_"
 
-// API answers these requests. Its fields are what it needs.
+// An API serves the operations for access tokens. Its fields are its dependencies.
 type API struct {
 	*request.Writer
 	Now func() time.Time
-	// Vendors are the mail vendors whose connectors have a scope of their own, such as vendor:postmark, in order.
+	// Vendors is the sorted list of the mail vendors whose connectors have their own scope, such as
+	// vendor:postmark.
 	Vendors []string
-	// AdminMade is called for each new admin token.
+	// OnAdminCreated is called for each new admin token, except for those issued for a console
+	// login.
 	OnAdminCreated func()
 }
 
-// Register adds the operations.
+// Register adds the operations for access tokens to routes.
 func (h *API) Register(routes *request.Routes) {
 	tags := []string{"Operating"}
 	request.Register(routes, huma.Operation{
@@ -59,7 +63,8 @@ func (h *API) Register(routes *request.Routes) {
 		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
 	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		caller := request.FromContext(ctx).Caller
-		if caller.Token == nil { // the local socket
+		if caller.Token == nil {
+			// The request came through the local socket.
 			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Scope: string(caller.Scope), Subnets: []string{}}}, nil
 		}
 		return &struct{ Body api.Token }{viewToken(caller.Token)}, nil
@@ -109,7 +114,8 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	if results[0].OriginalIndex != 0 {
 		return nil, secretUnavailableError(req.NewID())
 	}
-	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) { // else staff log in every day
+	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) {
+		// Tokens for staff logins are not counted, because they are created every day.
 		h.OnAdminCreated()
 	}
 	return &struct {
@@ -118,15 +124,17 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	}{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, created}, nil
 }
 
-// secretGone answers the repetition of a request that made a token: its secret is
-// kept nowhere, and a reply without one would be taken for a token.
+// secretUnavailableError returns the error for a repeated request that has already created the
+// token with the given ID. The secret is not stored, and a client would mistake a response without
+// it for a usable token.
 func secretUnavailableError(id string) *request.Error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
 		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
 }
 
-// Mint draws the secret and the id of an access token: 256 random bits
-// behind a recognisable prefix. Only the hash enters the log.
+// GenerateSecret returns a new token secret, which is a recognizable prefix followed by 256 random
+// bits. It sets access.Hash to the hash of the secret and access.ID to a random ID. Only the hash
+// is replicated.
 func GenerateSecret(access *accounts.AccessToken) string {
 	var b [32 + 8]byte
 	rand.Read(b[:]) // never fails

@@ -39,7 +39,7 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env.MustDo(http.StatusNotFound, "DELETE", "/v1/tokens/"+created.Details.ID, "")
 }
 
-// Whoever finds an old admin token somewhere finds one that has expired.
+// Admin tokens expire by default, so that an old one that leaks is useless.
 func TestAdminTokenExpiresByDefault(t *testing.T) {
 	env := servertest.New(t)
 	for body, want := range map[string]time.Duration{
@@ -68,7 +68,7 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 
 func formatRFC3339(at int64) string { return time.Unix(at, 0).UTC().Format(time.RFC3339) }
 
-// A mistake in the limit must never create a token for all tenants.
+// A typo in the tenant restriction must never create a token for all tenants.
 func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 	env := servertest.New(t)
 	for limit, want := range map[string]int{
