@@ -17,24 +17,24 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"signer","checks_from":true,"subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
 	if !strings.HasPrefix(string(created.Token), "authd_") || len(created.Token) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
-		t.Errorf("%+v", created)
+		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
 	}
 	if resp.Header().Get("Location") != "/v1/tokens/"+created.Details.ID {
-		t.Errorf("Location %q", resp.Header().Get("Location"))
+		t.Errorf("Location = %q, want /v1/tokens/%s", resp.Header().Get("Location"), created.Details.ID)
 	}
 	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Token)) {
-		t.Error("the list shows a secret")
+		t.Error("GET /v1/tokens contains the secret, want it omitted")
 	}
 	if strings.Contains(string(env.Snapshot()), string(created.Token)) {
-		t.Error("the secret is in the machine")
+		t.Error("snapshot contains the secret, want only its hash")
 	}
 	env.Tokens["new"] = string(created.Token)
 	if resp := env.As("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusNotFound {
-		t.Errorf("the new token: %d", resp.Code)
+		t.Errorf("GET unknown domain with the new token = %d, want 404", resp.Code)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+created.Details.ID, "")
 	if resp := env.As("new", "GET", "/v1/dkim/nobody.example", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("the revoked token: %d", resp.Code)
+		t.Errorf("GET unknown domain with the revoked token = %d, want 403", resp.Code)
 	}
 	env.MustDo(http.StatusNotFound, "DELETE", "/v1/tokens/"+created.Details.ID, "")
 }
@@ -57,12 +57,12 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 			got = created.Details.ExpiresAt.Sub(env.Now)
 		}
 		if got != want {
-			t.Errorf("%s: valid for %s, not %s", body, got, want)
+			t.Errorf("token %s is valid for %s, want %s", body, got, want)
 		}
 	}
 	resp := env.Do("POST", "/v1/tokens", fmt.Sprintf(`{"scope":"admin","never_expires":true,"expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)))
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "never_expires" {
-		t.Errorf("both: %d %s", resp.Code, resp.Body)
+		t.Errorf("POST with never_expires and expires_at = %d %s, want 422 for field never_expires", resp.Code, resp.Body)
 	}
 }
 
