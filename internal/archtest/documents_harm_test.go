@@ -11,7 +11,7 @@ import (
 
 // People paste whole blocks into a shell, and it goes on after a line that failed. So a line that deletes something runs only if all
 // lines before it succeeded: these end with &&.
-func TestBlocksDeleteNothingAfterAFailure(t *testing.T) {
+func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 	documents, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
@@ -22,9 +22,9 @@ func TestBlocksDeleteNothingAfterAFailure(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, block := range shellBlocks(string(text)) {
+		for _, block := range extractShellBlocks(string(text)) {
 			blocks++
-			if line := harm(block); line != "" {
+			if line := findUnguardedDeletion(block); line != "" {
 				t.Errorf("%s: %q runs even if a line before it failed: end those with &&", path, line)
 			}
 		}
@@ -34,13 +34,13 @@ func TestBlocksDeleteNothingAfterAFailure(t *testing.T) {
 	}
 }
 
-var deletes = regexp.MustCompile(`^(sudo )?(rm|shred|dd|truncate|wipefs|mkfs\S*|authd [a-z ]*(remove|revoke|forget|delete))\b`)
+var destructiveCommandPattern = regexp.MustCompile(`^(sudo )?(rm|shred|dd|truncate|wipefs|mkfs\S*|authd [a-z ]*(remove|revoke|forget|delete))\b`)
 
 // harm is a line that deletes something after one that may have failed; empty: there is none.
-func harm(block []string) string {
+func findUnguardedDeletion(block []string) string {
 	for i, line := range block {
-		if deletes.MatchString(line) && slices.ContainsFunc(block[:i], func(before string) bool {
-			return !strings.HasSuffix(before, "&&") && !strings.HasSuffix(before, "\\")
+		if destructiveCommandPattern.MatchString(line) && slices.ContainsFunc(block[:i], func(prev string) bool {
+			return !strings.HasSuffix(prev, "&&") && !strings.HasSuffix(prev, "\\")
 		}) {
 			return line
 		}
@@ -48,42 +48,42 @@ func harm(block []string) string {
 	return ""
 }
 
-func TestHarmIsFound(t *testing.T) {
+func TestFindUnguardedDeletion(t *testing.T) {
 	for block, want := range map[string]string{
 		"backup\nrm key": "rm key", "backup &&\nrm key": "", "rm old\nbackup": "", "backup &&\ncheck\nauthd token revoke 1": "authd token revoke 1",
 		"backup --to x \\\n  --all &&\nshred key": "",
 	} {
-		if got := harm(strings.Split(block, "\n")); got != want {
+		if got := findUnguardedDeletion(strings.Split(block, "\n")); got != want {
 			t.Errorf("%q: %q, want %q", block, got, want)
 		}
 	}
 }
 
 // shellBlocks are the lines that people paste: fenced ones, and those behind four blanks.
-func shellBlocks(text string) (blocks [][]string) {
+func extractShellBlocks(text string) (blocks [][]string) {
 	var block []string
 	fenced := false
-	end := func() {
+	flush := func() {
 		if len(block) > 0 {
 			blocks = append(blocks, block)
 		}
 		block = nil
 	}
 	for line := range strings.Lines(text) {
-		inside, indented := strings.CutPrefix(line, "    ")
+		code, indented := strings.CutPrefix(line, "    ")
 		switch line = strings.TrimSpace(line); {
 		case strings.HasPrefix(line, "```"):
 			fenced = !fenced
-			end()
+			flush()
 		case line == "" || strings.HasPrefix(line, "#") && (fenced || indented):
 		case fenced:
 			block = append(block, line)
 		case indented:
-			block = append(block, strings.TrimSpace(inside))
+			block = append(block, strings.TrimSpace(code))
 		default:
-			end()
+			flush()
 		}
 	}
-	end()
+	flush()
 	return blocks
 }

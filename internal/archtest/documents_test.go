@@ -11,39 +11,39 @@ import (
 )
 
 var (
-	linked     = regexp.MustCompile(`\]\(([^)\s#]*)(?:#([^)\s]+))?\)`)
-	namedFile  = regexp.MustCompile("`([a-z]+/[a-z0-9_/.]*\\.(?:go|md|toml|yml))`")
-	namedTest  = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w+`)
-	notInLinks = regexp.MustCompile(`[^\p{L}\p{N}\s_-]`)
+	markdownLinkPattern  = regexp.MustCompile(`\]\(([^)\s#]*)(?:#([^)\s]+))?\)`)
+	filePathPattern      = regexp.MustCompile("`([a-z]+/[a-z0-9_/.]*\\.(?:go|md|toml|yml))`")
+	testNamePattern      = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w+`)
+	nonAnchorCharPattern = regexp.MustCompile(`[^\p{L}\p{N}\s_-]`)
 )
 
 // anchors are those that GitHub gives to the headings of a document.
-func anchors(text string) map[string]bool {
-	all := make(map[string]bool)
+func headingAnchors(text string) map[string]bool {
+	anchors := make(map[string]bool)
 	for line := range strings.Lines(text) {
 		if _, heading, ok := strings.Cut(line, "# "); ok && strings.Trim(line[:strings.Index(line, "# ")], "#") == "" {
-			heading = notInLinks.ReplaceAllString(strings.ToLower(strings.TrimSpace(heading)), "")
-			all[strings.ReplaceAll(heading, " ", "-")] = true
+			heading = nonAnchorCharPattern.ReplaceAllString(strings.ToLower(strings.TrimSpace(heading)), "")
+			anchors[strings.ReplaceAll(heading, " ", "-")] = true
 		}
 	}
-	return all
+	return anchors
 }
 
 // allTests is the text of all test files.
-func allTests(t *testing.T) string {
+func allTestSourceText(t *testing.T) string {
 	t.Helper()
-	var all strings.Builder
-	for _, s := range sources(t) {
-		if s.test {
-			all.Write(s.text)
+	var b strings.Builder
+	for _, s := range parsedSources(t) {
+		if s.isTest {
+			b.Write(s.text)
 		}
 	}
-	return all.String()
+	return b.String()
 }
 
 // Links of documents lead somewhere, and the files and tests that they name exist.
-func TestWhatDocumentsNameExists(t *testing.T) {
-	tests := allTests(t)
+func TestDocReferencesExist(t *testing.T) {
+	tests := allTestSourceText(t)
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	for _, pattern := range []string{"../../docs/*.md", "../../bench/*.md", "../../testdata/README.md", "../../testdata/*/README.md"} {
 		found, err := filepath.Glob(pattern)
@@ -58,7 +58,7 @@ func TestWhatDocumentsNameExists(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range linked.FindAllStringSubmatch(string(text), -1) {
+		for _, m := range markdownLinkPattern.FindAllStringSubmatch(string(text), -1) {
 			if strings.Contains(m[1], "://") {
 				continue
 			}
@@ -67,24 +67,24 @@ func TestWhatDocumentsNameExists(t *testing.T) {
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(path), m[1])
 			}
-			there, err := os.ReadFile(target)
-			if info, missing := os.Stat(target); missing != nil || err != nil && !info.IsDir() {
+			targetText, err := os.ReadFile(target)
+			if info, statErr := os.Stat(target); statErr != nil || err != nil && !info.IsDir() {
 				t.Errorf("%s: %s leads nowhere", path, m[0])
-			} else if m[2] != "" && !anchors(string(there))[m[2]] {
+			} else if m[2] != "" && !headingAnchors(string(targetText))[m[2]] {
 				t.Errorf("%s: %s has no heading for #%s", path, target, m[2])
 			}
 		}
 		if strings.HasPrefix(filepath.Base(path), "CHANGELOG") || strings.Contains(path, "/bench/") {
 			continue // of what was, too
 		}
-		for _, name := range namedTest.FindAllString(string(text), -1) {
+		for _, name := range testNamePattern.FindAllString(string(text), -1) {
 			if !strings.Contains(tests, "\nfunc "+name) { // go test -run takes the beginning of a name, too
 				t.Errorf("%s names %s, and there is no such test", path, name)
 			}
 		}
-		for _, m := range namedFile.FindAllStringSubmatch(string(text), -1) {
+		for _, m := range filePathPattern.FindAllStringSubmatch(string(text), -1) {
 			files++
-			if _, err := os.Stat(filepath.Join(root, m[1])); err != nil {
+			if _, err := os.Stat(filepath.Join(repoRoot, m[1])); err != nil {
 				t.Errorf("%s names %s, which is not there: say where that is now", path, m[1])
 			}
 		}
@@ -95,27 +95,27 @@ func TestWhatDocumentsNameExists(t *testing.T) {
 }
 
 // A command that names a test of another package runs nothing, and prints "ok".
-func TestCommandsOfDocumentsRunTests(t *testing.T) {
+func TestDocGoTestCommandsMatchTests(t *testing.T) {
 	tests := map[string][]string{}
-	for _, s := range sources(t) {
+	for _, s := range parsedSources(t) {
 		for _, d := range s.file.Decls {
-			if f, ok := d.(*ast.FuncDecl); ok && s.test && f.Recv == nil {
+			if f, ok := d.(*ast.FuncDecl); ok && s.isTest && f.Recv == nil {
 				tests[s.pkg] = append(tests[s.pkg], f.Name.Name)
 			}
 		}
 	}
-	command := regexp.MustCompile(`(?:go\s+test|\$\(GO\) test|\$\(LONG\)) ` + "[^`\n]*")
-	in := regexp.MustCompile(` \./([a-z0-9/]+)`)
-	chosen := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
+	commandPattern := regexp.MustCompile(`(?:go\s+test|\$\(GO\) test|\$\(LONG\)) ` + "[^`\n]*")
+	pkgPattern := regexp.MustCompile(` \./([a-z0-9/]+)`)
+	selectorPattern := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0
 	for _, path := range []string{"Makefile", "ARCHITECTURE.md", "CONTRIBUTING.md", "bench/README.md", "bench/RESULTS.md", "testdata/README.md"} {
-		text, err := os.ReadFile(filepath.Join(root, path))
+		text, err := os.ReadFile(filepath.Join(repoRoot, path))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, line := range command.FindAllString(string(text), -1) {
-			pkg := in.FindStringSubmatch(line)
-			for _, m := range chosen.FindAllStringSubmatch(line, -1) {
+		for _, line := range commandPattern.FindAllString(string(text), -1) {
+			pkg := pkgPattern.FindStringSubmatch(line)
+			for _, m := range selectorPattern.FindAllStringSubmatch(line, -1) {
 				for part := range strings.SplitSeq(m[1], "|") {
 					if found++; part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
 						t.Errorf("%s: %s: %s has no test with %s in its name", path, line, pkg[1], part)

@@ -8,7 +8,7 @@ import (
 var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES")
 
 // long marks a test that only make test-all runs.
-func long(t *testing.T) {
+func markLongTest(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("make test-all runs it")

@@ -11,7 +11,7 @@ import (
 
 // The go command silently ignores a corpus whose fuzz target was moved or renamed.
 func TestFuzzCorporaHaveTargets(t *testing.T) {
-	all := sources(t)
+	all := parsedSources(t)
 	seen := map[string]bool{}
 	corpora := 0
 	for _, s := range all {
@@ -20,14 +20,14 @@ func TestFuzzCorporaHaveTargets(t *testing.T) {
 		}
 		seen[s.pkg] = true
 		dir := path.Join(s.pkg, "testdata/fuzz")
-		entries, err := os.ReadDir(filepath.Join(root, dir))
+		entries, err := os.ReadDir(filepath.Join(repoRoot, dir))
 		if err != nil && !os.IsNotExist(err) {
 			t.Fatal(err)
 		}
 		for _, corpus := range entries {
 			corpora++
 			declaration := []byte("\nfunc " + corpus.Name() + "(")
-			if !slices.ContainsFunc(all, func(other *source) bool {
+			if !slices.ContainsFunc(all, func(other *sourceFile) bool {
 				return other.pkg == s.pkg && bytes.Contains(other.text, declaration)
 			}) {
 				t.Errorf("%s/%s has no fuzz target in package %s", dir, corpus.Name(), s.pkg)

@@ -115,8 +115,8 @@ var restrictedImports = []struct {
 }
 
 // isProduct reports whether the file is compiled into one of the released programs.
-func (s *source) isProduct() bool {
-	return !s.test && !tools.contains(s.pkg) && !testSupport.contains(s.pkg)
+func (s *sourceFile) isProduct() bool {
+	return !s.isTest && !tools.contains(s.pkg) && !testSupport.contains(s.pkg)
 }
 
 // layerOf returns the index of pkg in layers, or -1 if no layer contains it.
@@ -161,7 +161,7 @@ func checkExternalImport(pkg, imported string) error {
 }
 
 // checkImport returns an error if s may not import the package with the given full path.
-func checkImport(s *source, module, path string) error {
+func checkImport(s *sourceFile, module, path string) error {
 	own, isOwn := strings.CutPrefix(path, module+"/")
 	switch {
 	case s.isProduct() && isOwn:
@@ -179,7 +179,7 @@ func checkImport(s *source, module, path string) error {
 
 func TestImportLayers(t *testing.T) {
 	module := modulePath(t)
-	for _, s := range sources(t) {
+	for _, s := range parsedSources(t) {
 		if s.isProduct() && layerOf(s.pkg) < 0 {
 			t.Errorf("%s is in no layer; move it to internal/", s.path())
 			continue
@@ -219,7 +219,7 @@ func TestCheckImport(t *testing.T) {
 		{"api", "a.go", "golang.org/x/net/idna", false},
 		{"internal/cli", "a.go", "github.com/hashicorp/raft", false},
 	} {
-		s := &source{pkg: tt.pkg, name: tt.file, test: strings.HasSuffix(tt.file, "_test.go")}
+		s := &sourceFile{pkg: tt.pkg, name: tt.file, isTest: strings.HasSuffix(tt.file, "_test.go")}
 		if err := checkImport(s, "m", tt.imported); (err == nil) != tt.allowed {
 			t.Errorf("checkImport(%s, %q) = %v, want allowed = %t", s.path(), tt.imported, err, tt.allowed)
 		}
@@ -227,7 +227,7 @@ func TestCheckImport(t *testing.T) {
 }
 
 func TestCommandsContainOnlyMain(t *testing.T) {
-	for _, s := range sources(t) {
+	for _, s := range parsedSources(t) {
 		if strings.HasPrefix(s.pkg, "cmd/") && s.name != "main.go" {
 			t.Errorf("%s: want only main.go below cmd/; move the code to internal/", s.path())
 		}

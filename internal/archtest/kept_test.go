@@ -19,56 +19,56 @@ import (
 )
 
 // releases has a folder for each release: the commit of its program, and what its users rely on.
-const releases = "../../testdata/releases"
+const releasesDir = "../../testdata/releases"
 
-var releaseNow = flag.String("release", "", "keep what today's program takes and gives in testdata/releases, as this version: only when it is released")
+var releaseFlag = flag.String("release", "", "keep what today's program takes and gives in testdata/releases, as this version: only when it is released")
 
 // What scripts and applications say to a release, they may say to all later ones, and it means the same.
-func TestRequestsAndCommandsOfReleasesAreKept(t *testing.T) {
-	now := kept{Commands: commandLines(t), API: requestsOf(t, "../../api/openapi.json", "../../api/openapi-operators.json")}
-	if *releaseNow != "" {
-		now.write(t, filepath.Join(releases, *releaseNow))
+func TestAPIAndCLIAreBackwardCompatible(t *testing.T) {
+	current := releaseSurface{Commands: commandContracts(t), API: apiContracts(t, "../../api/openapi.json", "../../api/openapi-operators.json")}
+	if *releaseFlag != "" {
+		current.save(t, filepath.Join(releasesDir, *releaseFlag))
 	}
-	folders, err := filepath.Glob(releases + "/v*")
+	dirs, err := filepath.Glob(releasesDir + "/v*")
 	if err != nil {
 		t.Fatal(err)
 	}
 	// The list may be empty until v1.0.0-rc.2; see testdata/releases/README.md.
-	for _, folder := range folders {
-		old := readKept(t, folder)
-		for _, broken := range append(now.Commands.breaks(old.Commands), now.API.breaks(old.API)...) {
-			t.Errorf("%s: %s", filepath.Base(folder), broken)
+	for _, dir := range dirs {
+		old := loadReleaseSurface(t, dir)
+		for _, change := range append(current.Commands.breakingChanges(old.Commands), current.API.breakingChanges(old.API)...) {
+			t.Errorf("%s: %s", filepath.Base(dir), change)
 		}
 	}
 }
 
 // kept is what users of a release rely on.
-type kept struct{ Commands, API surface }
+type releaseSurface struct{ Commands, API contractSet }
 
 // surface is what programs say to authd, and what they get: by request or command, lines such as "tenant string".
-type surface map[string]*promises
+type contractSet map[string]*contract
 
-type promises struct {
-	Takes []string `json:",omitempty"` // what may be said
-	Needs []string `json:",omitempty"` // what must be said
-	Gives []string `json:",omitempty"` // what is always in the reply
+type contract struct {
+	Accepts  []string `json:",omitempty"` // what may be said
+	Requires []string `json:",omitempty"` // what must be said
+	Returns  []string `json:",omitempty"` // what is always in the reply
 }
 
 // breaks says what worked with an old release and does not with this one.
-func (now surface) breaks(old surface) (list []string) {
+func (s contractSet) breakingChanges(old contractSet) (list []string) {
 	for _, name := range slices.Sorted(maps.Keys(old)) {
-		was, is := old[name], now[name]
-		if is == nil {
+		before, after := old[name], s[name]
+		if after == nil {
 			list = append(list, name+" is gone")
 			continue
 		}
-		for _, of := range []struct {
-			all, among []string
-			wrong      string
-		}{{was.Takes, is.Takes, "no longer takes"}, {is.Needs, was.Needs, "needs now"}, {was.Gives, is.Gives, "no longer gives"}} {
-			for _, line := range of.all {
-				if !slices.Contains(of.among, line) {
-					list = append(list, fmt.Sprintf("%s %s %s", name, of.wrong, line))
+		for _, check := range []struct {
+			items, allowed []string
+			problem        string
+		}{{before.Accepts, after.Accepts, "no longer takes"}, {after.Requires, before.Requires, "needs now"}, {before.Returns, after.Returns, "no longer gives"}} {
+			for _, line := range check.items {
+				if !slices.Contains(check.allowed, line) {
+					list = append(list, fmt.Sprintf("%s %s %s", name, check.problem, line))
 				}
 			}
 		}
@@ -76,31 +76,31 @@ func (now surface) breaks(old surface) (list []string) {
 	return list
 }
 
-func (k kept) write(t *testing.T, folder string) {
+func (rs releaseSurface) save(t *testing.T, dir string) {
 	t.Helper()
 	commit, err := exec.Command("git", "rev-parse", "HEAD").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := json.Marshal(k)
+	text, err := json.Marshal(rs)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.MkdirAll(folder, 0o755); err != nil {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(folder, "commit"), commit, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "commit"), commit, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	file, err := os.Create(filepath.Join(folder, "kept.json.gz"))
+	file, err := os.Create(filepath.Join(dir, "kept.json.gz"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	packed := gzip.NewWriter(file)
-	if _, err := packed.Write(text); err != nil {
+	zw := gzip.NewWriter(file)
+	if _, err := zw.Write(text); err != nil {
 		t.Fatal(err)
 	}
-	if err := packed.Close(); err != nil {
+	if err := zw.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := file.Close(); err != nil {
@@ -108,44 +108,44 @@ func (k kept) write(t *testing.T, folder string) {
 	}
 }
 
-func readKept(t *testing.T, folder string) (k kept) {
+func loadReleaseSurface(t *testing.T, dir string) (rs releaseSurface) {
 	t.Helper()
-	file, err := os.Open(filepath.Join(folder, "kept.json.gz"))
+	file, err := os.Open(filepath.Join(dir, "kept.json.gz"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	packed, err := gzip.NewReader(file)
+	zr, err := gzip.NewReader(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := io.ReadAll(packed)
+	text, err := io.ReadAll(zr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := json.Unmarshal(text, &k); err != nil {
+	if err := json.Unmarshal(text, &rs); err != nil {
 		t.Fatal(err)
 	}
-	return k
+	return rs
 }
 
 // commandLines are all commands with their flags and arguments.
-func commandLines(t *testing.T) surface {
+func commandContracts(t *testing.T) contractSet {
 	t.Helper()
-	all := surface{}
-	for _, leaf := range grammar(t).Model.Leaves(true) {
-		p := &promises{}
-		add := func(name string, v *kong.Value, must bool) {
+	all := contractSet{}
+	for _, leaf := range authdParser(t).Model.Leaves(true) {
+		p := &contract{}
+		add := func(name string, v *kong.Value, required bool) {
 			line := name + " " + v.Target.Type().String()
-			p.Takes = append(p.Takes, line)
+			p.Accepts = append(p.Accepts, line)
 			for _, value := range v.EnumSlice() {
-				p.Takes = append(p.Takes, name+" "+value)
+				p.Accepts = append(p.Accepts, name+" "+value)
 			}
 			if v.HasDefault {
-				p.Takes = append(p.Takes, name+" by default "+v.Default)
+				p.Accepts = append(p.Accepts, name+" by default "+v.Default)
 			}
-			if must {
-				p.Needs = append(p.Needs, name)
+			if required {
+				p.Requires = append(p.Requires, name)
 			}
 		}
 		for _, flags := range leaf.AllFlags(true) {
@@ -191,9 +191,9 @@ type apiDocument struct {
 }
 
 // requestsOf are all requests of OpenAPI documents.
-func requestsOf(t *testing.T, files ...string) surface {
+func apiContracts(t *testing.T, files ...string) contractSet {
 	t.Helper()
-	all := surface{}
+	all := contractSet{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -205,18 +205,18 @@ func requestsOf(t *testing.T, files ...string) surface {
 		}
 		for path, methods := range doc.Paths {
 			for method, op := range methods {
-				p := &promises{}
-				for _, one := range op.Parameters {
-					doc.lines(one.In+" "+one.Name, one.Schema, one.Required, &p.Takes, &p.Needs)
+				p := &contract{}
+				for _, param := range op.Parameters {
+					doc.flattenSchema(param.In+" "+param.Name, param.Schema, param.Required, &p.Accepts, &p.Requires)
 				}
 				for _, body := range op.RequestBody.Content {
-					doc.lines("body", body.Schema, op.RequestBody.Required, &p.Takes, &p.Needs)
+					doc.flattenSchema("body", body.Schema, op.RequestBody.Required, &p.Accepts, &p.Requires)
 				}
 				for status, reply := range op.Responses {
 					for _, body := range reply.Content {
-						var fields, always []string
-						doc.lines(status, body.Schema, true, &fields, &always)
-						p.Gives = append(append(p.Gives, fields...), always...)
+						var fields, requiredFields []string
+						doc.flattenSchema(status, body.Schema, true, &fields, &requiredFields)
+						p.Returns = append(append(p.Returns, fields...), requiredFields...)
 					}
 				}
 				all[strings.ToUpper(method)+" "+path] = p
@@ -227,47 +227,47 @@ func requestsOf(t *testing.T, files ...string) surface {
 }
 
 // lines adds what a schema has: its fields with their types, and those that are required.
-func (d *apiDocument) lines(name string, s *apiSchema, required bool, fields, needs *[]string, within ...string) {
+func (d *apiDocument) flattenSchema(name string, s *apiSchema, required bool, fields, requiredFields *[]string, visitedRefs ...string) {
 	if ref, ok := strings.CutPrefix(s.Ref, "#/components/schemas/"); ok {
-		if slices.Contains(within, ref) {
+		if slices.Contains(visitedRefs, ref) {
 			return
 		}
-		s, within = d.Components.Schemas[ref], append(slices.Clone(within), ref)
+		s, visitedRefs = d.Components.Schemas[ref], append(slices.Clone(visitedRefs), ref)
 	}
 	*fields = append(*fields, fmt.Sprintf("%s %v", name, s.Type))
 	for _, value := range s.Enum {
 		*fields = append(*fields, fmt.Sprintf("%s %q", name, value))
 	}
 	if required {
-		*needs = append(*needs, name)
+		*requiredFields = append(*requiredFields, name)
 	}
-	for field, of := range s.Properties {
-		d.lines(name+"."+field, of, slices.Contains(s.Required, field), fields, needs, within...)
+	for field, schema := range s.Properties {
+		d.flattenSchema(name+"."+field, schema, slices.Contains(s.Required, field), fields, requiredFields, visitedRefs...)
 	}
 	if s.Items != nil {
-		d.lines(name+"[]", s.Items, false, fields, needs, within...)
+		d.flattenSchema(name+"[]", s.Items, false, fields, requiredFields, visitedRefs...)
 	}
 }
 
 // The comparison finds what would break somebody's program, and lets the program grow.
-func TestWhatBreaksAProgramIsFound(t *testing.T) {
-	old := surface{"POST /x": {Takes: []string{"a string"}, Needs: []string{"a"}, Gives: []string{"id string"}}}
-	for _, c := range []struct {
-		now  surface
-		want []string
+func TestBreakingChangesAreDetected(t *testing.T) {
+	old := contractSet{"POST /x": {Accepts: []string{"a string"}, Requires: []string{"a"}, Returns: []string{"id string"}}}
+	for _, tt := range []struct {
+		current contractSet
+		want    []string
 	}{
-		{surface{"POST /x": {Takes: []string{"a string", "b string"}, Gives: []string{"id string", "more string"}}, "GET /y": {Needs: []string{"z"}}}, nil},
-		{surface{}, []string{"POST /x is gone"}},
-		{surface{"POST /x": {Takes: []string{"a integer"}, Needs: []string{"a", "b"}}}, []string{"POST /x no longer takes a string", "POST /x needs now b", "POST /x no longer gives id string"}},
+		{contractSet{"POST /x": {Accepts: []string{"a string", "b string"}, Returns: []string{"id string", "more string"}}, "GET /y": {Requires: []string{"z"}}}, nil},
+		{contractSet{}, []string{"POST /x is gone"}},
+		{contractSet{"POST /x": {Accepts: []string{"a integer"}, Requires: []string{"a", "b"}}}, []string{"POST /x no longer takes a string", "POST /x needs now b", "POST /x no longer gives id string"}},
 	} {
-		if got := c.now.breaks(old); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%q, want %q", got, c.want)
+		if got := tt.current.breakingChanges(old); !reflect.DeepEqual(got, tt.want) {
+			t.Errorf("%q, want %q", got, tt.want)
 		}
 	}
-	if n := len(commandLines(t)); n < 50 {
+	if n := len(commandContracts(t)); n < 50 {
 		t.Errorf("only %d commands", n)
 	}
-	if n := len(requestsOf(t, "../../api/openapi.json", "../../api/openapi-operators.json")); n < 100 {
+	if n := len(apiContracts(t, "../../api/openapi.json", "../../api/openapi-operators.json")); n < 100 {
 		t.Errorf("only %d requests", n)
 	}
 }

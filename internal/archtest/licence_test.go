@@ -9,12 +9,12 @@ import (
 )
 
 // The owner has not chosen a licence yet. Once there is one, no place may name another, or none.
-func TestOneCommandPutsTheLicenceIntoAllPlaces(t *testing.T) {
+func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 	dir := t.TempDir()
-	places := []string{"LICENSE", "README.md", "deploy/package/authd-dns.yaml", "deploy/package/authd-dns-agent.yaml"}
+	files := []string{"LICENSE", "README.md", "deploy/package/authd-dns.yaml", "deploy/package/authd-dns-agent.yaml"}
 	copyFile := func(name string) {
 		t.Helper()
-		text, err := os.ReadFile(filepath.Join(root, name))
+		text, err := os.ReadFile(filepath.Join(repoRoot, name))
 		if err == nil {
 			err = os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755)
 		}
@@ -25,11 +25,11 @@ func TestOneCommandPutsTheLicenceIntoAllPlaces(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range append(places, ".ci/licence") {
+	for _, name := range append(files, ".ci/licence") {
 		copyFile(name)
 	}
-	chosen := filepath.Join(dir, "chosen.txt")
-	if err := os.WriteFile(chosen, []byte("The Example-1.0 licence\n"), 0o644); err != nil {
+	licenceFile := filepath.Join(dir, "chosen.txt")
+	if err := os.WriteFile(licenceFile, []byte("The Example-1.0 licence\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	script := filepath.Join(dir, ".ci/licence")
@@ -37,11 +37,11 @@ func TestOneCommandPutsTheLicenceIntoAllPlaces(t *testing.T) {
 		t.Errorf("without a text: %v %s", err, out)
 	}
 	for range 2 { // the owner may choose again
-		if out, err := exec.Command(script, "Example-1.0", chosen).CombinedOutput(); err != nil {
+		if out, err := exec.Command(script, "Example-1.0", licenceFile).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	for _, name := range places {
+	for _, name := range files {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			t.Fatal(err)

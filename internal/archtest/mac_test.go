@@ -14,8 +14,8 @@ import (
 )
 
 // A release has a program for Macs, which lack some of Linux's system calls. Checking its types takes seconds, and compiling it minutes.
-func TestTheProgramCompilesForAMac(t *testing.T) {
-	long(t)
+func TestProgramsTypeCheckForMacOS(t *testing.T) {
+	markLongTest(t)
 	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd", "../../cmd/authd-connector")
 	list.Env, list.Stderr = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0"), os.Stderr
 	out, err := list.Output()
@@ -42,7 +42,7 @@ func TestTheProgramCompilesForAMac(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		config := types.Config{IgnoreFuncBodies: !p.Module.Main, Importer: importFunc(func(path string) *types.Package {
+		config := types.Config{IgnoreFuncBodies: !p.Module.Main, Importer: importerFunc(func(path string) *types.Package {
 			if vendored, ok := p.ImportMap[path]; ok {
 				return checked[vendored]
 			}
@@ -54,6 +54,6 @@ func TestTheProgramCompilesForAMac(t *testing.T) {
 	}
 }
 
-type importFunc func(path string) *types.Package
+type importerFunc func(path string) *types.Package
 
-func (f importFunc) Import(path string) (*types.Package, error) { return f(path), nil }
+func (f importerFunc) Import(path string) (*types.Package, error) { return f(path), nil }

@@ -9,7 +9,7 @@ import (
 )
 
 // A program outside of the repository, as one that uses the client.
-const outside = `package main
+const externalClientProgram = `package main
 
 import (
 	"context"
@@ -31,58 +31,58 @@ func main() {
 
 // The repository gets its public address in one step, and then programs of others can
 // import the client.
-func TestTheModuleGetsAnotherPathInOneStep(t *testing.T) {
-	long(t)
+func TestMakeModulePathRenamesModule(t *testing.T) {
+	markLongTest(t)
 	dir := t.TempDir()
-	there, program := filepath.Join(dir, "authd"), filepath.Join(dir, "program")
-	run := func(in string, args ...string) string {
+	moduleDir, programDir := filepath.Join(dir, "authd"), filepath.Join(dir, "program")
+	run := func(workDir string, args ...string) string {
 		t.Helper()
 		c := exec.Command(args[0], args[1:]...)
-		c.Dir = in
+		c.Dir = workDir
 		out, err := c.CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", strings.Join(args, " "), err, out)
 		}
 		return strings.TrimSpace(string(out))
 	}
-	parts, err := os.ReadDir(root)
+	entries, err := os.ReadDir(repoRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, part := range parts {
-		name := part.Name()
+	for _, entry := range entries {
+		name := entry.Name()
 		if strings.HasPrefix(name, ".") && name != ".ci" || name == "authd-dev" || name == "dist" {
 			continue // made by tools
 		}
-		from, to := filepath.Join(root, name), filepath.Join(there, name)
-		if part.IsDir() {
+		from, to := filepath.Join(repoRoot, name), filepath.Join(moduleDir, name)
+		if entry.IsDir() {
 			err = os.CopyFS(to, os.DirFS(from))
 		} else {
-			run(dir, "mkdir", "-p", there)
+			run(dir, "mkdir", "-p", moduleDir)
 			run(".", "cp", from, to)
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	run(there, "make", "module-path", "PATH=example.com/mail/authd")
-	if left := run(there, "sh", "-c", `grep -rl '"authd/' --include=*.go . || true`); left != "" {
-		t.Errorf("the old path is left in %s", left)
+	run(moduleDir, "make", "module-path", "PATH=example.com/mail/authd")
+	if stale := run(moduleDir, "sh", "-c", `grep -rl '"authd/' --include=*.go . || true`); stale != "" {
+		t.Errorf("the old path is left in %s", stale)
 	}
-	run(there, "go", "list", "-deps", "./...") // each import leads to a package
-	if err := os.MkdirAll(program, 0o755); err != nil {
+	run(moduleDir, "go", "list", "-deps", "./...") // each import leads to a package
+	if err := os.MkdirAll(programDir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	for name, text := range map[string]string{
-		"main.go": outside,
+		"main.go": externalClientProgram,
 		"go.mod":  "module example.com/program\n\ngo 1.26\n\nrequire example.com/mail/authd v0.0.0\n\nreplace example.com/mail/authd => ../authd\n",
 	} {
-		if err := os.WriteFile(filepath.Join(program, name), []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(programDir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	run(program, "go", "build", "-mod=mod", "-o", os.DevNull, ".")
-	if got := run(program, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/api" { // both import nothing but the standard library
+	run(programDir, "go", "build", "-mod=mod", "-o", os.DevNull, ".")
+	if got := run(programDir, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/api" { // both import nothing but the standard library
 		t.Errorf("the client needs %s", got)
 	}
 }

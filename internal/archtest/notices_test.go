@@ -17,7 +17,7 @@ import (
 
 const noticesFile = "../../THIRD_PARTY_NOTICES"
 
-const noticesHead = `The programs authd and authd-connector contain the Go modules below. Each licence stands after
+const noticesHeader = `The programs authd and authd-connector contain the Go modules below. Each licence stands after
 the modules that it is for, with the file that it was read from. The source of a module is at its
 name, for example https://github.com/miekg/dns; the programs contain them unchanged.
 
@@ -29,7 +29,7 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	want := notices(t)
+	want := generateNotices(t)
 	if *update {
 		if err := os.WriteFile(noticesFile, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
@@ -50,12 +50,12 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 }
 
 // notices is what THIRD_PARTY_NOTICES must say. It reads the module cache alone.
-func notices(t *testing.T) string {
+func generateNotices(t *testing.T) string {
 	t.Helper()
-	files := map[string][]string{} // a licence's text: the modules that it is for
+	ownersByText := map[string][]string{} // a licence's text: the modules that it is for
 	for _, p := range linkedPackages(t) {
 		for dir := p.Dir; ; dir = filepath.Dir(dir) {
-			for _, path := range licencesIn(t, dir) {
+			for _, path := range findLicenceFiles(t, dir) {
 				text, err := os.ReadFile(path)
 				if err != nil {
 					t.Fatal(err)
@@ -66,8 +66,8 @@ func notices(t *testing.T) string {
 				}
 				owner := fmt.Sprintf("* %s %s (%s)\n", p.Module.Path, p.Module.Version, filepath.ToSlash(name))
 				key := strings.TrimSpace(strings.ReplaceAll(string(text), "\r\n", "\n")) + "\n"
-				if !slices.Contains(files[key], owner) {
-					files[key] = append(files[key], owner)
+				if !slices.Contains(ownersByText[key], owner) {
+					ownersByText[key] = append(ownersByText[key], owner)
 				}
 			}
 			if dir == p.Module.Dir {
@@ -76,12 +76,12 @@ func notices(t *testing.T) string {
 		}
 	}
 	var sections []string
-	for text, owners := range files {
+	for text, owners := range ownersByText {
 		slices.Sort(owners)
 		sections = append(sections, "\n"+strings.Repeat("=", 80)+"\n"+strings.Join(owners, "")+"\n"+text)
 	}
 	slices.Sort(sections)
-	return noticesHead + strings.Join(sections, "")
+	return noticesHeader + strings.Join(sections, "")
 }
 
 type linkedPackage struct {
@@ -98,8 +98,8 @@ type linkedPackage struct {
 func linkedPackages(t *testing.T) (linked []linkedPackage) {
 	t.Helper()
 	// The test cache records only the files that this process reads, not those that go list reads.
-	sources(t)
-	if _, err := os.Stat(filepath.Join(root, "go.mod")); err != nil {
+	parsedSources(t)
+	if _, err := os.Stat(filepath.Join(repoRoot, "go.mod")); err != nil {
 		t.Fatal(err)
 	}
 	list := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,Standard,Module", "../../cmd/authd", "../../cmd/authd-connector")
@@ -123,7 +123,7 @@ func linkedPackages(t *testing.T) (linked []linkedPackage) {
 		if p.Module.Main || p.Standard && licensed["go.dev"] {
 			continue
 		}
-		licensed[p.Module.Path] = licensed[p.Module.Path] || len(licencesIn(t, p.Module.Dir)) > 0
+		licensed[p.Module.Path] = licensed[p.Module.Path] || len(findLicenceFiles(t, p.Module.Dir)) > 0
 		if !licensed[p.Module.Path] {
 			t.Errorf("%s has no licence that this test finds: look into %s", p.Module.Path, p.Module.Dir)
 		}
@@ -145,7 +145,7 @@ func goRoot(t *testing.T) string {
 }
 
 // licencesIn are the files of one directory that say under what terms its content is.
-func licencesIn(t *testing.T, dir string) (paths []string) {
+func findLicenceFiles(t *testing.T, dir string) (paths []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {

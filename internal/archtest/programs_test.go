@@ -12,7 +12,7 @@ import (
 )
 
 // dependencies returns the import paths of all packages that the program in cmd/name links.
-func dependencies(t *testing.T, name string) []string {
+func programDependencies(t *testing.T, name string) []string {
 	t.Helper()
 	list := exec.Command("go", "list", "-deps", "../../cmd/"+name)
 	list.Stderr = os.Stderr
@@ -23,10 +23,10 @@ func dependencies(t *testing.T, name string) []string {
 	return strings.Fields(string(out))
 }
 
-func TestOnlyTheConnectorLinksTheAWSSDK(t *testing.T) {
-	sources(t) // The test cache sees the files that this process reads, but not those of go list.
+func TestOnlyConnectorLinksAWSSDK(t *testing.T) {
+	parsedSources(t) // The test cache sees the files that this process reads, but not those of go list.
 	awsPackages := func(program string) []string {
-		return slices.DeleteFunc(dependencies(t, program), func(path string) bool {
+		return slices.DeleteFunc(programDependencies(t, program), func(path string) bool {
 			return !strings.HasPrefix(path, "github.com/aws/")
 		})
 	}
@@ -40,7 +40,7 @@ func TestOnlyTheConnectorLinksTheAWSSDK(t *testing.T) {
 
 // The linker ignores an -X flag that names no variable, so a stale one would silently leave a
 // release without its version.
-func TestMakefileSetsTheVersionOfBothPrograms(t *testing.T) {
+func TestMakefileSetsVersionOfBothPrograms(t *testing.T) {
 	makefile, err := os.ReadFile("../../Makefile")
 	if err != nil {
 		t.Fatal(err)
@@ -52,9 +52,9 @@ func TestMakefileSetsTheVersionOfBothPrograms(t *testing.T) {
 		}
 	}
 	variables := map[string]bool{}
-	for _, s := range sources(t) {
+	for _, s := range parsedSources(t) {
 		for _, decl := range s.file.Decls {
-			if d, ok := decl.(*ast.GenDecl); ok && d.Tok == token.VAR && s.pkg == pkg && !s.test {
+			if d, ok := decl.(*ast.GenDecl); ok && d.Tok == token.VAR && s.pkg == pkg && !s.isTest {
 				for _, spec := range d.Specs {
 					for _, name := range spec.(*ast.ValueSpec).Names {
 						variables["$$info."+name.Name] = true
@@ -73,7 +73,7 @@ func TestMakefileSetsTheVersionOfBothPrograms(t *testing.T) {
 		}
 	}
 	for _, program := range []string{"authd", "authd-connector"} {
-		if !slices.ContainsFunc(dependencies(t, program), func(path string) bool { return strings.HasSuffix(path, "/"+pkg) }) {
+		if !slices.ContainsFunc(programDependencies(t, program), func(path string) bool { return strings.HasSuffix(path, "/"+pkg) }) {
 			t.Errorf("%s does not link %s", program, pkg)
 		}
 	}

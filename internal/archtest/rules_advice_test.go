@@ -24,7 +24,7 @@ import (
 // of every command that can say so.
 
 // grammar is the real command tree.
-func grammar(t *testing.T) *kong.Kong {
+func authdParser(t *testing.T) *kong.Kong {
 	t.Helper()
 	return cli.NewCommandParser(t.Context())
 }
@@ -40,17 +40,17 @@ func hasFlag(n *kong.Node, flag string) bool {
 }
 
 var (
-	anyFlag = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
-	advised = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
+	flagMentionPattern  = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
+	authdCommandPattern = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
 
-	advisedConnector = regexp.MustCompile(`\bauthd-connector(?: ([a-z]+))?(?: --[a-z-]+)*`)
+	connectorCommandPattern = regexp.MustCompile(`\bauthd-connector(?: ([a-z]+))?(?: --[a-z-]+)*`)
 	// connectorProse lists the words that follow the program's name in a sentence.
-	connectorProse = []string{"handles", "instead", "registers"}
+	connectorProseWords = []string{"handles", "instead", "registers"}
 )
 
 // advice finds the commands in a text, and what is wrong with them. rest is the text
 // without them.
-func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) {
+func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []string, rest string) {
 	if strings.Contains(text, "%s ") { // %s may stand for the name of the program
 		for _, leaf := range k.Model.Leaves(false) {
 			command := strings.TrimPrefix(leaf.FullPath(), "authd ")
@@ -58,60 +58,60 @@ func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) 
 		}
 	}
 	rest = text
-	for _, m := range advisedConnector.FindAllStringSubmatch(text, -1) {
+	for _, m := range connectorCommandPattern.FindAllStringSubmatch(text, -1) {
 		found++
 		root := connector.NewCommandParser().Model.Node
 		isCommand := func(n *kong.Node) bool { return n.Name == m[1] }
-		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProse, m[1]) {
-			wrong = append(wrong, m[0]+": there is no such command")
+		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProseWords, m[1]) {
+			problems = append(problems, m[0]+": there is no such command")
 		}
-		for _, f := range anyFlag.FindAllStringSubmatch(m[0], -1) {
+		for _, f := range flagMentionPattern.FindAllStringSubmatch(m[0], -1) {
 			if !hasFlag(root, f[1]) {
-				wrong = append(wrong, "authd-connector has no flag --"+f[1])
+				problems = append(problems, "authd-connector has no flag --"+f[1])
 			}
 		}
 		rest = strings.Replace(rest, m[0], "", 1)
 	}
-	for _, m := range advised.FindAllStringSubmatch(text, -1) {
-		at, words := k.Model.Node, strings.Fields(m[1])
+	for _, m := range authdCommandPattern.FindAllStringSubmatch(text, -1) {
+		cmd, words := k.Model.Node, strings.Fields(m[1])
 		for len(words) > 0 {
-			next := slices.IndexFunc(at.Children, func(c *kong.Node) bool { return c.Name == words[0] })
+			next := slices.IndexFunc(cmd.Children, func(c *kong.Node) bool { return c.Name == words[0] })
 			if next < 0 {
 				break
 			}
-			at, words = at.Children[next], words[1:]
+			cmd, words = cmd.Children[next], words[1:]
 		}
-		if at == k.Model.Node {
+		if cmd == k.Model.Node {
 			continue // the program's name in a sentence
 		}
 		found++
-		if at.Type == kong.CommandNode && len(at.Children) > 0 && len(words) > 0 {
-			wrong = append(wrong, strings.TrimSpace("authd"+m[1])+": there is no such command")
+		if cmd.Type == kong.CommandNode && len(cmd.Children) > 0 && len(words) > 0 {
+			problems = append(problems, strings.TrimSpace("authd"+m[1])+": there is no such command")
 		}
-		for _, f := range anyFlag.FindAllStringSubmatch(m[0], -1) {
-			if !hasFlag(at, f[1]) {
-				wrong = append(wrong, at.FullPath()+" has no flag --"+f[1])
+		for _, f := range flagMentionPattern.FindAllStringSubmatch(m[0], -1) {
+			if !hasFlag(cmd, f[1]) {
+				problems = append(problems, cmd.FullPath()+" has no flag --"+f[1])
 			}
 		}
 		rest = strings.Replace(rest, m[0], "", 1)
 	}
-	return found, wrong, rest
+	return found, problems, rest
 }
 
-func TestCommandsThatMessagesNameExist(t *testing.T) {
-	k, found := grammar(t), 0
-	for _, s := range sources(t) {
+func TestCommandsInMessagesExist(t *testing.T) {
+	k, found := authdParser(t), 0
+	for _, s := range parsedSources(t) {
 		if !s.isProduct() {
 			continue
 		}
-		for _, text := range literals(s.file) {
-			n, wrong, rest := advice(k, text.value)
+		for _, text := range findStringLiterals(s.file) {
+			n, problems, rest := checkMentionedCommands(k, text.value)
 			found += n
-			for _, w := range wrong {
-				t.Errorf("%s: %s", s.fset.Position(text.at), w)
+			for _, problem := range problems {
+				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
-			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/connector", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && anyFlag.MatchString(rest) {
-				t.Errorf("%s: %q names a flag and no command: who reads it may use another", s.fset.Position(text.at), text.value)
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/connector", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && flagMentionPattern.MatchString(rest) {
+				t.Errorf("%s: %q names a flag and no command: who reads it may use another", s.fset.Position(text.pos), text.value)
 			}
 		}
 	}
@@ -120,39 +120,39 @@ func TestCommandsThatMessagesNameExist(t *testing.T) {
 	}
 }
 
-func TestCommandsThatDocumentsNameExist(t *testing.T) {
-	k := grammar(t)
-	if _, wrong, _ := advice(k, "`authd zone shows p-dns.test`, authd token create --token x; authd-connector test; authd-connector check --once"); len(wrong) != 4 {
-		t.Fatalf("the test overlooks wrong commands: %q", wrong)
+func TestCommandsInDocsExist(t *testing.T) {
+	k := authdParser(t)
+	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token create --token x; authd-connector test; authd-connector check --once"); len(problems) != 4 {
+		t.Fatalf("the test overlooks wrong commands: %q", problems)
 	}
 	paths, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := 0
+	total := 0
 	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/connector.toml", "../../deploy/authd-dns-backup.service") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		found, wrong, _ := advice(k, strings.ReplaceAll(string(text), "\\\n", " ")) // a command over two lines
-		for _, w := range wrong {
-			t.Errorf("%s: %s", path, w)
+		found, problems, _ := checkMentionedCommands(k, strings.ReplaceAll(string(text), "\\\n", " ")) // a command over two lines
+		for _, problem := range problems {
+			t.Errorf("%s: %s", path, problem)
 		}
-		all += found
+		total += found
 	}
-	if all < 300 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", all)
+	if total < 300 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", total)
 	}
 }
 
 // literal is a text in the source, with those that are added to it.
-type literal struct {
-	at    token.Pos
+type stringLiteral struct {
+	pos   token.Pos
 	value string
 }
 
-func literals(n ast.Node) (all []literal) {
+func findStringLiterals(n ast.Node) (all []stringLiteral) {
 	ast.Inspect(n, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.Field:
@@ -161,13 +161,13 @@ func literals(n ast.Node) (all []literal) {
 				return false
 			}
 		case *ast.BinaryExpr:
-			if text, ok := joined(n); ok {
-				all = append(all, literal{n.Pos(), text})
+			if text, ok := evalStringConcat(n); ok {
+				all = append(all, stringLiteral{n.Pos(), text})
 				return false
 			}
 		case *ast.BasicLit:
-			if text, ok := joined(n); ok {
-				all = append(all, literal{n.Pos(), text})
+			if text, ok := evalStringConcat(n); ok {
+				all = append(all, stringLiteral{n.Pos(), text})
 			}
 		}
 		return true
@@ -176,23 +176,23 @@ func literals(n ast.Node) (all []literal) {
 }
 
 // joined is the text of literals that are added up.
-func joined(e ast.Expr) (string, bool) {
+func evalStringConcat(e ast.Expr) (string, bool) {
 	switch e := e.(type) {
 	case *ast.BasicLit:
 		text, err := strconv.Unquote(e.Value)
 		return text, err == nil && e.Kind == token.STRING
 	case *ast.BinaryExpr:
-		left, ok := joined(e.X)
-		right, also := joined(e.Y)
-		return left + right, ok && also && e.Op == token.ADD
+		left, leftOK := evalStringConcat(e.X)
+		right, rightOK := evalStringConcat(e.Y)
+		return left + right, leftOK && rightOK && e.Op == token.ADD
 	}
 	return "", false
 }
 
 // nothing stands for packages whose types do not matter here.
-type nothing struct{}
+type emptyImporter struct{}
 
-func (nothing) Import(path string) (*types.Package, error) {
+func (emptyImporter) Import(path string) (*types.Package, error) {
 	p := types.NewPackage(path, filepath.Base(path))
 	p.MarkComplete()
 	return p, nil
@@ -200,14 +200,14 @@ func (nothing) Import(path string) (*types.Package, error) {
 
 // callGraph is which functions of the command line use which, and the texts in each.
 type callGraph struct {
-	uses  map[types.Object][]types.Object
-	texts map[types.Object][]literal
-	fset  *token.FileSet
+	uses     map[types.Object][]types.Object
+	literals map[types.Object][]stringLiteral
+	fset     *token.FileSet
 }
 
-func ownCalls(t *testing.T) callGraph {
+func buildCommandCallGraph(t *testing.T) callGraph {
 	t.Helper()
-	g := callGraph{map[types.Object][]types.Object{}, map[types.Object][]literal{}, token.NewFileSet()}
+	g := callGraph{map[types.Object][]types.Object{}, map[types.Object][]stringLiteral{}, token.NewFileSet()}
 	for _, dir := range []string{"../cli", "../../internal/node", "../../internal/dev"} {
 		names, err := filepath.Glob(filepath.Join(dir, "*.go"))
 		if err != nil {
@@ -225,28 +225,28 @@ func ownCalls(t *testing.T) callGraph {
 			}
 			files = append(files, f)
 		}
-		g.add(files)
+		g.addPackage(files)
 	}
 	return g
 }
 
 // add takes the files of one package.
-func (g callGraph) add(files []*ast.File) {
+func (g callGraph) addPackage(files []*ast.File) {
 	info := types.Info{Defs: map[*ast.Ident]types.Object{}, Uses: map[*ast.Ident]types.Object{}}
-	check := types.Config{Importer: nothing{}, Error: func(error) {}} // foreign names are unknown
+	check := types.Config{Importer: emptyImporter{}, Error: func(error) {}} // foreign names are unknown
 	_, _ = check.Check("main", g.fset, files, &info)
 	for _, f := range files {
 		for _, d := range f.Decls {
-			do, ok := d.(*ast.FuncDecl)
+			funcDecl, ok := d.(*ast.FuncDecl)
 			if !ok {
 				continue
 			}
-			by := info.Defs[do.Name]
-			g.texts[by] = literals(do)
-			ast.Inspect(do, func(n ast.Node) bool {
+			caller := info.Defs[funcDecl.Name]
+			g.literals[caller] = findStringLiterals(funcDecl)
+			ast.Inspect(funcDecl, func(n ast.Node) bool {
 				if name, ok := n.(*ast.Ident); ok {
 					if used, ok := info.Uses[name].(*types.Func); ok {
-						g.uses[by] = append(g.uses[by], used)
+						g.uses[caller] = append(g.uses[caller], used)
 					}
 				}
 				return true
@@ -256,14 +256,14 @@ func (g callGraph) add(files []*ast.File) {
 }
 
 // reach gives every function that one may call.
-func (g callGraph) reach(from types.Object) map[types.Object]bool {
-	seen, next := map[types.Object]bool{}, []types.Object{from}
-	for len(next) > 0 {
-		at := next[len(next)-1]
-		next = next[:len(next)-1]
-		if !seen[at] {
-			seen[at] = true
-			next = append(next, g.uses[at]...)
+func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
+	seen, stack := map[types.Object]bool{}, []types.Object{from}
+	for len(stack) > 0 {
+		fn := stack[len(stack)-1]
+		stack = stack[:len(stack)-1]
+		if !seen[fn] {
+			seen[fn] = true
+			stack = append(stack, g.uses[fn]...)
 		}
 	}
 	return seen
@@ -271,12 +271,12 @@ func (g callGraph) reach(from types.Object) map[types.Object]bool {
 
 // unsaid are flags of messages that a command cannot come to: dev and start ask their own nodes at
 // addresses that they made, and cacert is curl's.
-var unsaid = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
+var unreachableFlagMentions = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
 
-func TestFlagsThatMessagesNameAreThoseOfTheCommand(t *testing.T) {
-	k, g := grammar(t), ownCalls(t)
-	runs := map[string]types.Object{} // by the command's type
-	for f := range g.texts {
+func TestFlagsInMessagesBelongToCommand(t *testing.T) {
+	k, g := authdParser(t), buildCommandCallGraph(t)
+	runMethods := map[string]types.Object{} // by the command's type
+	for f := range g.literals {
 		if f.Name() != "Run" || f.Type().(*types.Signature).Recv() == nil {
 			continue
 		}
@@ -284,30 +284,30 @@ func TestFlagsThatMessagesNameAreThoseOfTheCommand(t *testing.T) {
 		if p, ok := receiver.(*types.Pointer); ok {
 			receiver = p.Elem()
 		}
-		runs[receiver.(*types.Named).Obj().Name()] = f
+		runMethods[receiver.(*types.Named).Obj().Name()] = f
 	}
 	checked := 0
 	for _, leaf := range k.Model.Leaves(false) {
 		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // of a generic type
-		run := runs[name]
+		run := runMethods[name]
 		for field := range leaf.Target.Type().Fields() {
 			if run == nil && field.Anonymous { // a shortcut embeds its command
-				run = runs[field.Type.Name()]
+				run = runMethods[field.Type.Name()]
 			}
 		}
 		if run == nil {
 			t.Errorf("%s: no method Run found", leaf.FullPath())
 			continue
 		}
-		for f := range g.reach(run) {
-			for _, text := range g.texts[f] {
+		for f := range g.reachableFrom(run) {
+			for _, text := range g.literals[f] {
 				if strings.HasPrefix(text.value, "--") && !strings.Contains(text.value, " ") {
 					continue // an argument for a process that it starts
 				}
-				_, _, rest := advice(k, text.value)
-				for _, m := range anyFlag.FindAllStringSubmatch(rest, -1) {
-					if checked++; !hasFlag(leaf, m[1]) && !slices.Contains(unsaid[leaf.FullPath()], m[1]) {
-						t.Errorf("%s: %q may be said by %s, which has no --%s", g.fset.Position(text.at), text.value, leaf.FullPath(), m[1])
+				_, _, rest := checkMentionedCommands(k, text.value)
+				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
+					if checked++; !hasFlag(leaf, m[1]) && !slices.Contains(unreachableFlagMentions[leaf.FullPath()], m[1]) {
+						t.Errorf("%s: %q may be said by %s, which has no --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
 					}
 				}
 			}
@@ -318,24 +318,24 @@ func TestFlagsThatMessagesNameAreThoseOfTheCommand(t *testing.T) {
 	}
 }
 
-func TestFlagsThatHelpNamesAreThoseOfTheCommand(t *testing.T) {
-	k, texts := grammar(t), 0
+func TestFlagsInHelpBelongToCommand(t *testing.T) {
+	k, numTexts := authdParser(t), 0
 	err := kong.Visit(k.Model, func(node kong.Visitable, next kong.Next) error {
 		n, ok := node.(*kong.Node)
 		if !ok {
 			return next(nil)
 		}
-		said := []string{n.Help, n.Detail}
+		helpTexts := []string{n.Help, n.Detail}
 		for _, f := range n.Flags {
-			said = append(said, f.Help)
+			helpTexts = append(helpTexts, f.Help)
 		}
 		for _, p := range n.Positional {
-			said = append(said, p.Help)
+			helpTexts = append(helpTexts, p.Help)
 		}
-		for _, text := range said {
-			_, _, rest := advice(k, text)
-			texts++
-			for _, m := range anyFlag.FindAllStringSubmatch(rest, -1) {
+		for _, text := range helpTexts {
+			_, _, rest := checkMentionedCommands(k, text)
+			numTexts++
+			for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
 				if !hasFlag(n, m[1]) {
 					t.Errorf("the help of %s names --%s, which it has not: %q", n.FullPath(), m[1], text)
 				}
@@ -343,7 +343,7 @@ func TestFlagsThatHelpNamesAreThoseOfTheCommand(t *testing.T) {
 		}
 		return next(nil)
 	})
-	if err != nil || texts < 200 {
-		t.Errorf("%d texts checked, error %v", texts, err)
+	if err != nil || numTexts < 200 {
+		t.Errorf("%d texts checked, error %v", numTexts, err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 // user finds out. A nil clock once kept everybody from logging in. So the program sets each field, and no constructor replaces a nil.
 
 // onlyTests are fields that only tests set, with what the program has instead.
-var onlyTests = map[string]string{
+var testOnlyConfigFields = map[string]string{
 	"internal/apiserver.Config.BodyTime":      "a limit, which tests cannot wait for",
 	"internal/apiserver.Config.ConfirmWait":   "the same",
 	"internal/apiserver.Config.Heartbeat":     "the same",
@@ -26,31 +26,31 @@ var onlyTests = map[string]string{
 }
 
 // replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.
-var replaceable = []string{"cluster/peer.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
+var defaultedConfigFields = []string{"cluster/peer.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
 
-func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
+func TestProductSetsAllConfigFields(t *testing.T) {
 	fields, set := map[string]bool{}, map[string]bool{}
-	for _, s := range sources(t) {
+	for _, s := range parsedSources(t) {
 		if !s.isProduct() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.TypeSpec:
-				for _, field := range configFields(n) {
+				for _, field := range exportedConfigFields(n) {
 					fields[s.pkg+"."+n.Name.Name+"."+field] = true
 				}
 			case *ast.CompositeLit:
-				name := s.typeOf(n.Type)
+				name := s.qualifiedTypeName(n.Type)
 				for _, e := range n.Elts {
 					if pair, ok := e.(*ast.KeyValueExpr); ok {
 						set[fmt.Sprintf("%s.%s", name, pair.Key)] = true
 					}
 				}
 			case *ast.AssignStmt: // its type is not known here: the field's name must do
-				for _, to := range n.Lhs {
-					if to, ok := to.(*ast.SelectorExpr); ok && fmt.Sprint(to.X) != "c" { // that is a constructor's own
-						set["."+to.Sel.Name] = true
+				for _, lhs := range n.Lhs {
+					if lhs, ok := lhs.(*ast.SelectorExpr); ok && fmt.Sprint(lhs.X) != "c" { // that is a constructor's own
+						set["."+lhs.Sel.Name] = true
 					}
 				}
 			}
@@ -61,15 +61,15 @@ func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
 		t.Errorf("only %d fields found: the test looks for the wrong thing", len(fields))
 	}
 	for field := range fields {
-		its := field[strings.LastIndex(field, "."):]
-		if _, ok := onlyTests[field]; ok == (set[field] || set[its]) {
-			t.Errorf("%s: does the program set it? %t. Is it in onlyTests? %t", field, set[field] || set[its], ok)
+		suffix := field[strings.LastIndex(field, "."):]
+		if _, ok := testOnlyConfigFields[field]; ok == (set[field] || set[suffix]) {
+			t.Errorf("%s: does the program set it? %t. Is it in onlyTests? %t", field, set[field] || set[suffix], ok)
 		}
 	}
 }
 
 // configFields are the fields of a Config that others fill in.
-func configFields(n *ast.TypeSpec) (names []string) {
+func exportedConfigFields(n *ast.TypeSpec) (names []string) {
 	fields, ok := n.Type.(*ast.StructType)
 	if !ok || !strings.HasSuffix(n.Name.Name, "Config") || !n.Name.IsExported() {
 		return nil
@@ -85,14 +85,14 @@ func configFields(n *ast.TypeSpec) (names []string) {
 }
 
 // typeOf names a type with its package's path.
-func (s *source) typeOf(e ast.Expr) string {
+func (s *sourceFile) qualifiedTypeName(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
 		return s.pkg + "." + e.Name
 	case *ast.SelectorExpr:
 		for _, i := range s.file.Imports {
 			path := strings.TrimPrefix(strings.Trim(i.Path.Value, `"`), "authd/")
-			if of, ok := e.X.(*ast.Ident); ok && (i.Name != nil && i.Name.Name == of.Name || i.Name == nil && path[strings.LastIndex(path, "/")+1:] == of.Name) {
+			if pkgIdent, ok := e.X.(*ast.Ident); ok && (i.Name != nil && i.Name.Name == pkgIdent.Name || i.Name == nil && path[strings.LastIndex(path, "/")+1:] == pkgIdent.Name) {
 				return path + "." + e.Sel.Name
 			}
 		}
@@ -100,14 +100,14 @@ func (s *source) typeOf(e ast.Expr) string {
 	return ""
 }
 
-func TestNoConstructorReplacesWhatWasForgotten(t *testing.T) {
-	for _, s := range sources(t) {
+func TestConstructorsDoNotDefaultNilFields(t *testing.T) {
+	for _, s := range parsedSources(t) {
 		if !s.isProduct() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			if n, ok := n.(*ast.IfStmt); ok {
-				if field := replaced(n); field != "" && !slices.Contains(replaceable, s.pkg+"."+field) {
+				if field := defaultedNilField(n); field != "" && !slices.Contains(defaultedConfigFields, s.pkg+"."+field) {
 					t.Errorf("%s: if %s is nil, refuse it, and have the program set it", s.fset.Position(n.Pos()), field)
 				}
 			}
@@ -117,19 +117,19 @@ func TestNoConstructorReplacesWhatWasForgotten(t *testing.T) {
 }
 
 // replaced is the field of a Config that a statement sets if it is nil.
-func replaced(n *ast.IfStmt) string {
-	asks, ok := n.Cond.(*ast.BinaryExpr)
-	if !ok || asks.Op != token.EQL || fmt.Sprint(asks.Y) != "nil" {
+func defaultedNilField(n *ast.IfStmt) string {
+	cond, ok := n.Cond.(*ast.BinaryExpr)
+	if !ok || cond.Op != token.EQL || fmt.Sprint(cond.Y) != "nil" {
 		return ""
 	}
-	field, ok := asks.X.(*ast.SelectorExpr)
+	field, ok := cond.X.(*ast.SelectorExpr)
 	if !ok || !slices.Contains([]string{"c", "config"}, fmt.Sprint(field.X)) {
 		return ""
 	}
-	for _, does := range n.Body.List {
-		if sets, ok := does.(*ast.AssignStmt); ok && sets.Tok == token.ASSIGN {
-			for _, to := range sets.Lhs {
-				if to, ok := to.(*ast.SelectorExpr); ok && to.Sel.Name == field.Sel.Name && to.Sel.IsExported() {
+	for _, stmt := range n.Body.List {
+		if assign, ok := stmt.(*ast.AssignStmt); ok && assign.Tok == token.ASSIGN {
+			for _, lhs := range assign.Lhs {
+				if lhs, ok := lhs.(*ast.SelectorExpr); ok && lhs.Sel.Name == field.Sel.Name && lhs.Sel.IsExported() {
 					return field.Sel.Name
 				}
 			}

@@ -11,13 +11,13 @@ import (
 
 // lineKeys are in every line of a node's log already: "node" is the node that writes it,
 // another one is a "peer". The group "raft" has what the library says.
-var lineKeys = []string{"time", "level", "msg", "source", "node", "raft"}
+var reservedLogKeys = []string{"time", "level", "msg", "source", "node", "raft"}
 
 // A line of the log has each key once, in one spelling: programs read them.
-func TestLogLinesHaveEachKeyOnce(t *testing.T) {
-	spelling := regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
-	lines := 0
-	for _, s := range sources(t) {
+func TestLogKeysAreUniqueAndSnakeCase(t *testing.T) {
+	snakeCase := regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
+	numCalls := 0
+	for _, s := range parsedSources(t) {
 		if !s.isProduct() {
 			continue
 		}
@@ -26,28 +26,28 @@ func TestLogLinesHaveEachKeyOnce(t *testing.T) {
 			if !ok {
 				return true
 			}
-			keys := logKeys(call)
+			keys := logAttributeKeys(call)
 			if keys != nil {
-				lines++
+				numCalls++
 			}
 			for i, key := range keys {
-				if slices.Contains(lineKeys, key) || slices.Contains(keys[:i], key) {
+				if slices.Contains(reservedLogKeys, key) || slices.Contains(keys[:i], key) {
 					t.Errorf("%s: the log line has the key %q twice", s.fset.Position(call.Pos()), key)
 				}
-				if !spelling.MatchString(key) {
+				if !snakeCase.MatchString(key) {
 					t.Errorf("%s: the key %q is not spelt like_this", s.fset.Position(call.Pos()), key)
 				}
 			}
 			return true
 		})
 	}
-	if lines < 50 {
-		t.Errorf("only %d lines found: the test looks for the wrong thing", lines)
+	if numCalls < 50 {
+		t.Errorf("only %d lines found: the test looks for the wrong thing", numCalls)
 	}
 }
 
 // logKeys are the keys that a call gives a line of the log; nil where it writes none.
-func logKeys(call *ast.CallExpr) []string {
+func logAttributeKeys(call *ast.CallExpr) []string {
 	method, ok := call.Fun.(*ast.SelectorExpr)
 	if !ok {
 		return nil
@@ -55,14 +55,14 @@ func logKeys(call *ast.CallExpr) []string {
 	first := 1 // behind the message
 	switch method.Sel.Name {
 	case "Debug", "Info", "Warn", "Error":
-		to := ""
+		receiver := ""
 		switch x := method.X.(type) {
 		case *ast.Ident:
-			to = x.Name
+			receiver = x.Name
 		case *ast.SelectorExpr:
-			to = x.Sel.Name
+			receiver = x.Sel.Name
 		}
-		if to != "logger" && to != "Logger" {
+		if receiver != "logger" && receiver != "Logger" {
 			return nil
 		}
 	case "refuse":
@@ -72,8 +72,8 @@ func logKeys(call *ast.CallExpr) []string {
 	}
 	keys := []string{}
 	for i := first; i < len(call.Args); i += 2 {
-		if text, ok := call.Args[i].(*ast.BasicLit); ok && text.Kind == token.STRING {
-			key, err := strconv.Unquote(text.Value)
+		if lit, ok := call.Args[i].(*ast.BasicLit); ok && lit.Kind == token.STRING {
+			key, err := strconv.Unquote(lit.Value)
 			if err != nil {
 				panic(err) // the parser has read it
 			}

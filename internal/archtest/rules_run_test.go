@@ -13,11 +13,11 @@ import (
 // program, as its user types it.
 
 // inProcess are the tests that name commands without starting the program.
-var inProcess = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
+var nonExecutingTestPattern = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
 
 // ranBy says whether a text runs a command that succeeds: a script, or Go.
-func ranBy(text string, command []string, script bool) bool {
-	if !script {
+func runsCommand(text string, command []string, isScript bool) bool {
+	if !isScript {
 		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustType("`+strings.Join(command, " ")+" ")
 	}
 	for line := range strings.Lines(text) {
@@ -29,9 +29,9 @@ func ranBy(text string, command []string, script bool) bool {
 	return false
 }
 
-func TestEachCommandRunsInTheBuiltProgram(t *testing.T) {
+func TestEveryCommandIsRunByATest(t *testing.T) {
 	for text, want := range map[string]bool{"exec authd tenant list\n": true, "# authd tenant list\n": false, "exits 1 authd tenant list\n": false, "stdout 'authd tenant list'\n": false} {
-		if ranBy(text, []string{"tenant", "list"}, true) != want {
+		if runsCommand(text, []string{"tenant", "list"}, true) != want {
 			t.Errorf("%q is taken for the opposite", text)
 		}
 	}
@@ -50,14 +50,14 @@ func TestEachCommandRunsInTheBuiltProgram(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !inProcess.MatchString(filepath.Base(path)) {
+		if !nonExecutingTestPattern.MatchString(filepath.Base(path)) {
 			texts[path] = string(text)
 		}
 	}
-	for _, leaf := range grammar(t).Model.Leaves(true) {
+	for _, leaf := range authdParser(t).Model.Leaves(true) {
 		command, ran := strings.Fields(leaf.FullPath())[1:], false
 		for path, text := range texts {
-			ran = ran || ranBy(text, command, !strings.HasSuffix(path, ".go"))
+			ran = ran || runsCommand(text, command, !strings.HasSuffix(path, ".go"))
 		}
 		if !ran {
 			t.Errorf("no test runs authd %s: add it to a script in testdata/scripts", strings.Join(command, " "))

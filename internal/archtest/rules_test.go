@@ -19,12 +19,12 @@ import (
 )
 
 // root is where the repository lies from here.
-const root = "../.."
+const repoRoot = "../.."
 
 // modulePath is the import path of the repository.
 func modulePath(t *testing.T) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(root, "go.mod"))
+	text, err := os.ReadFile(filepath.Join(repoRoot, "go.mod"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func modulePath(t *testing.T) string {
 // pure are the files that the replicated machine depends on: they must not meet
 // clock, entropy, disk or network, or two nodes would differ. Files of zone and
 // keys that the machine does not call are left out by name.
-var pure = map[string][]string{
+var deterministicPackages = map[string][]string{
 	"cluster/state":          nil,
 	"cluster/state/accounts": nil,
 	"cluster/state/audit":    nil,
@@ -49,36 +49,36 @@ var pure = map[string][]string{
 
 // apiOnly are the functions that tell people what to write. A later release may refuse more,
 // so the machine must not call them: see zone.Render.
-var apiOnly = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset"}
+var apiOnlyValidators = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset"}
 
 // impure are the imports and calls that pure files must not have.
 var (
-	impureImports = []string{"os", "net", "crypto/rand", "math/rand", "math/rand/v2", "syscall", "golang.org/x/sys/unix", "log", "log/slog", "net/http", "time/tzdata", "runtime/debug"}
-	impureCalls   = []string{"time.Now", "time.Since", "time.Until", "time.Sleep", "time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker"}
+	nondeterministicImports = []string{"os", "net", "crypto/rand", "math/rand", "math/rand/v2", "syscall", "golang.org/x/sys/unix", "log", "log/slog", "net/http", "time/tzdata", "runtime/debug"}
+	nondeterministicCalls   = []string{"time.Now", "time.Since", "time.Until", "time.Sleep", "time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker"}
 )
 
 // vagueNames are packages that say nothing of what is in them.
-var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared", "base", "lib"}
+var vaguePackageNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared", "base", "lib"}
 
 // Guides, not limits: beyond them a function or file is named in the test's log,
 // and a reader decides.
 const (
-	longFunction = 120
-	longFile     = 700
+	longFunctionLines = 120
+	longFileLines     = 700
 )
 
 // source is one Go file of the repository.
-type source struct {
+type sourceFile struct {
 	pkg, name string // "cluster/state", "apply.go"
-	test      bool
+	isTest    bool
 	text      []byte
 	file      *ast.File
 	fset      *token.FileSet
 }
 
-func (s *source) path() string { return path.Join(s.pkg, s.name) }
+func (s *sourceFile) path() string { return path.Join(s.pkg, s.name) }
 
-func (s *source) imports() []string {
+func (s *sourceFile) imports() []string {
 	var all []string
 	for _, i := range s.file.Imports {
 		p, err := strconv.Unquote(i.Path.Value)
@@ -92,28 +92,28 @@ func (s *source) imports() []string {
 
 // sources returns every Go file of the repository. All tests share the syntax trees, and must not
 // modify them.
-func sources(t *testing.T) []*source {
+func parsedSources(t *testing.T) []*sourceFile {
 	t.Helper()
-	all, err := parseSources()
+	all, err := parseSourcesOnce()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(all) < 20 {
-		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), root)
+		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), repoRoot)
 	}
 	return slices.Clone(all)
 }
 
-var parseSources = sync.OnceValues(func() ([]*source, error) {
-	var all []*source
+var parseSourcesOnce = sync.OnceValues(func() ([]*sourceFile, error) {
+	var all []*sourceFile
 	fset := token.NewFileSet()
-	err := filepath.WalkDir(root, func(file string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(repoRoot, func(file string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		name := entry.Name()
 		if entry.IsDir() {
-			if file != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "authd-dev") {
+			if file != repoRoot && (strings.HasPrefix(name, ".") || name == "testdata" || name == "authd-dev") {
 				return filepath.SkipDir
 			}
 			return nil
@@ -125,7 +125,7 @@ var parseSources = sync.OnceValues(func() ([]*source, error) {
 		if err != nil {
 			return err
 		}
-		dir, err := filepath.Rel(root, filepath.Dir(file))
+		dir, err := filepath.Rel(repoRoot, filepath.Dir(file))
 		if err != nil {
 			return err
 		}
@@ -133,8 +133,8 @@ var parseSources = sync.OnceValues(func() ([]*source, error) {
 		if err != nil {
 			return err
 		}
-		all = append(all, &source{
-			pkg: filepath.ToSlash(dir), name: name, test: strings.HasSuffix(name, "_test.go"),
+		all = append(all, &sourceFile{
+			pkg: filepath.ToSlash(dir), name: name, isTest: strings.HasSuffix(name, "_test.go"),
 			text: text, file: parsed, fset: fset,
 		})
 		return nil
@@ -142,16 +142,16 @@ var parseSources = sync.OnceValues(func() ([]*source, error) {
 	return all, err
 })
 
-func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
+func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 	checked := map[string]int{}
-	for _, s := range sources(t) {
-		named, isPure := pure[s.pkg]
-		if !isPure || s.test || matches(named, s.name) || labOnly(t, s) {
+	for _, s := range parsedSources(t) {
+		exempt, isDeterministic := deterministicPackages[s.pkg]
+		if !isDeterministic || s.isTest || matchesAnyGlob(exempt, s.name) || requiresLabTag(t, s) {
 			continue
 		}
 		checked[s.pkg]++
 		for _, imported := range s.imports() {
-			if slices.Contains(impureImports, imported) {
+			if slices.Contains(nondeterministicImports, imported) {
 				t.Errorf("%s imports %s: what needs the outside travels in the command", s.path(), imported)
 			}
 		}
@@ -161,17 +161,17 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 				if !ok || x.Obj != nil {
 					return true
 				}
-				if slices.Contains(impureCalls, x.Name+"."+sel.Sel.Name) {
+				if slices.Contains(nondeterministicCalls, x.Name+"."+sel.Sel.Name) {
 					t.Errorf("%s uses %s.%s: time arrives as an argument", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
-				if slices.Contains(apiOnly, x.Name+"."+sel.Sel.Name) {
+				if slices.Contains(apiOnlyValidators, x.Name+"."+sel.Sel.Name) {
 					t.Errorf("%s uses %s.%s: two releases may decide it differently; the API asks it before it proposes", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
 			}
 			return true
 		})
 	}
-	for pkg := range pure {
+	for pkg := range deterministicPackages {
 		if checked[pkg] == 0 {
 			t.Errorf("no file of %s was checked", pkg)
 		}
@@ -180,13 +180,13 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 
 // shown are the packages whose every exported name must have a user outside, tests included:
 // a wall is worth it when it hides more than it shows.
-var shown = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
+var minimalAPIPackages = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
 
 // TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
 // package uses for something else passes.
-func TestWallsShowWhatOthersUse(t *testing.T) {
-	all := sources(t)
-	for _, pkg := range shown {
+func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
+	all := parsedSources(t)
+	for _, pkg := range minimalAPIPackages {
 		used := map[string]bool{}
 		for _, s := range all {
 			if s.pkg == pkg {
@@ -204,18 +204,18 @@ func TestWallsShowWhatOthersUse(t *testing.T) {
 				return true
 			})
 		}
-		names := 0
+		numNames := 0
 		for _, s := range all {
-			if s.pkg != pkg || s.test {
+			if s.pkg != pkg || s.isTest {
 				continue
 			}
-			for _, name := range exported(s.file) {
-				if names++; !used[name.Name] {
+			for _, name := range exportedNames(s.file) {
+				if numNames++; !used[name.Name] {
 					t.Errorf("%s: nobody outside %s uses %s: let it begin with a small letter", s.fset.Position(name.Pos()), pkg, name.Name)
 				}
 			}
 		}
-		if names == 0 {
+		if numNames == 0 {
 			t.Errorf("%s exports nothing: the test looks in the wrong place", pkg)
 		}
 	}
@@ -223,7 +223,7 @@ func TestWallsShowWhatOthersUse(t *testing.T) {
 
 // exported are the names that a file shows, but those of methods that an interface asks for:
 // their comments say which.
-func exported(f *ast.File) (names []*ast.Ident) {
+func exportedNames(f *ast.File) (names []*ast.Ident) {
 	add := func(all ...*ast.Ident) {
 		for _, name := range all {
 			if name.IsExported() {
@@ -261,16 +261,16 @@ func exported(f *ast.File) (names []*ast.Ident) {
 	return names
 }
 
-func matches(patterns []string, name string) bool {
+func matchesAnyGlob(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool {
 		ok, err := path.Match(p, name)
 		return err == nil && ok
 	})
 }
 
-func TestNoInitAndNoVaguePackages(t *testing.T) {
-	for _, s := range sources(t) {
-		if slices.Contains(vagueNames, s.file.Name.Name) {
+func TestNoInitFuncsOrVaguePackageNames(t *testing.T) {
+	for _, s := range parsedSources(t) {
+		if slices.Contains(vaguePackageNames, s.file.Name.Name) {
 			t.Errorf("%s: package %s says nothing of what is in it", s.path(), s.file.Name.Name)
 		}
 		for _, d := range s.file.Decls {
@@ -279,7 +279,7 @@ func TestNoInitAndNoVaguePackages(t *testing.T) {
 			}
 		}
 		for _, i := range s.file.Imports {
-			if i.Name != nil && i.Name.Name == "_" && !s.test && i.Path.Value != `"embed"` {
+			if i.Name != nil && i.Name.Name == "_" && !s.isTest && i.Path.Value != `"embed"` {
 				t.Errorf("%s: blank import of %s registers something: call it by name", s.path(), i.Path.Value)
 			}
 		}
@@ -288,14 +288,14 @@ func TestNoInitAndNoVaguePackages(t *testing.T) {
 
 // A lab key source derives keys from a seed: a build without the tag must not
 // have it.
-func TestLabFilesNeedTheirTag(t *testing.T) {
+func TestLabFilesRequireBuildTag(t *testing.T) {
 	found := false
-	for _, s := range sources(t) {
-		if s.test || !strings.HasPrefix(s.name, "lab") || s.name == "lab_off.go" {
+	for _, s := range parsedSources(t) {
+		if s.isTest || !strings.HasPrefix(s.name, "lab") || s.name == "lab_off.go" {
 			continue
 		}
 		found = true
-		if !labOnly(t, s) {
+		if !requiresLabTag(t, s) {
 			t.Errorf("%s: a lab file must begin with //go:build lab", s.path())
 		}
 	}
@@ -305,7 +305,7 @@ func TestLabFilesNeedTheirTag(t *testing.T) {
 }
 
 // labOnly says whether a file is built with the tag lab alone.
-func labOnly(t *testing.T, s *source) bool {
+func requiresLabTag(t *testing.T, s *sourceFile) bool {
 	t.Helper()
 	for line := range bytes.Lines(s.text) {
 		text := strings.TrimSpace(string(line))
@@ -325,9 +325,9 @@ func labOnly(t *testing.T, s *source) bool {
 
 // Length is a guide: this says where a reader may want two rooms, and fails for
 // nothing.
-func TestLongFunctionsAndFilesAreNamed(t *testing.T) {
-	for _, s := range sources(t) {
-		if lines := bytes.Count(s.text, []byte("\n")); lines > longFile {
+func TestReportLongFunctionsAndFiles(t *testing.T) {
+	for _, s := range parsedSources(t) {
+		if lines := bytes.Count(s.text, []byte("\n")); lines > longFileLines {
 			t.Logf("%s has %d lines: would a reader thank you for two rooms?", s.path(), lines)
 		}
 		for _, d := range s.file.Decls {
@@ -335,7 +335,7 @@ func TestLongFunctionsAndFilesAreNamed(t *testing.T) {
 			if !ok {
 				continue
 			}
-			if lines := s.fset.Position(f.End()).Line - s.fset.Position(f.Pos()).Line; lines > longFunction {
+			if lines := s.fset.Position(f.End()).Line - s.fset.Position(f.Pos()).Line; lines > longFunctionLines {
 				t.Logf("%s: %s has %d lines", s.fset.Position(f.Pos()), f.Name.Name, lines)
 			}
 		}
@@ -344,17 +344,17 @@ func TestLongFunctionsAndFilesAreNamed(t *testing.T) {
 
 // TestPackageDocumentsNameFilesThatExist keeps the maps in the package comments true
 // ("Where things are").
-func TestPackageDocumentsNameFilesThatExist(t *testing.T) {
-	named := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
+func TestPackageFileListsAreCurrent(t *testing.T) {
+	fileNamePattern := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
 	maps := 0
-	for _, s := range sources(t) {
-		_, where, mapped := strings.Cut(s.file.Doc.Text(), "# Where things are")
-		if !mapped {
+	for _, s := range parsedSources(t) {
+		_, section, ok := strings.Cut(s.file.Doc.Text(), "# Where things are")
+		if !ok {
 			continue
 		}
 		maps++
-		for _, pattern := range named.FindAllString(where, -1) {
-			found, err := filepath.Glob(filepath.Join(root, s.pkg, pattern))
+		for _, pattern := range fileNamePattern.FindAllString(section, -1) {
+			found, err := filepath.Glob(filepath.Join(repoRoot, s.pkg, pattern))
 			if err != nil || len(found) == 0 {
 				t.Errorf("%s names %s, and there is none: say where that is now", s.path(), pattern)
 			}

@@ -17,43 +17,43 @@ import (
 
 // vendorFiles may name mail vendors besides the file that each has: two list them all, one has what their customers need in DNS, and one has the
 // records that their connectors may publish.
-var vendorFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
+var vendorAwareFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {
-	all := sources(t)
+	all := parsedSources(t)
 	for _, vendor := range mailvendor.Names() {
-		own := "internal/connector/" + vendor + ".go"
-		if !slices.ContainsFunc(all, func(s *source) bool { return s.path() == own }) {
-			t.Errorf("there is no %s", own)
+		vendorFile := "internal/connector/" + vendor + ".go"
+		if !slices.ContainsFunc(all, func(s *sourceFile) bool { return s.path() == vendorFile }) {
+			t.Errorf("there is no %s", vendorFile)
 		}
 		for _, s := range all {
-			if s.test || testSupport.contains(s.pkg) || s.path() == own || slices.Contains(vendorFiles, s.path()) {
+			if s.isTest || testSupport.contains(s.pkg) || s.path() == vendorFile || slices.Contains(vendorAwareFiles, s.path()) {
 				continue
 			}
-			for _, n := range namesVendor(s.file, vendor) {
-				t.Errorf("%s knows the mail vendor %s: only %s may", s.fset.Position(n.Pos()), vendor, own)
+			for _, n := range findVendorReferences(s.file, vendor) {
+				t.Errorf("%s knows the mail vendor %s: only %s may", s.fset.Position(n.Pos()), vendor, vendorFile)
 			}
 		}
 	}
 }
 
 // namesVendor finds the names and values in a file that are about a vendor.
-func namesVendor(f *ast.File, vendor string) (found []ast.Node) {
-	value := regexp.MustCompile(`(?i)\b(amazon)?` + vendor + `\b`)
+func findVendorReferences(f *ast.File, vendor string) (found []ast.Node) {
+	valuePattern := regexp.MustCompile(`(?i)\b(amazon)?` + vendor + `\b`)
 	ast.Inspect(f, func(n ast.Node) bool {
-		about := false
+		isReference := false
 		switch n := n.(type) {
 		case *ast.Ident:
-			about = slices.Contains(wordsOf(n.Name), vendor)
+			isReference = slices.Contains(splitIdentifier(n.Name), vendor)
 		case *ast.BasicLit:
 			text, err := strconv.Unquote(n.Value)
 			if tag := reflect.StructTag(text).Get("enum"); tag != "" {
 				text = tag
 			}
-			about = n.Kind == token.STRING && err == nil && !strings.Contains(text, " ") && value.MatchString(text)
+			isReference = n.Kind == token.STRING && err == nil && !strings.Contains(text, " ") && valuePattern.MatchString(text)
 		}
-		if about {
+		if isReference {
 			found = append(found, n)
 		}
 		return true
@@ -61,7 +61,7 @@ func namesVendor(f *ast.File, vendor string) (found []ast.Node) {
 	return found
 }
 
-func TestVendorsAreFoundInCode(t *testing.T) {
+func TestFindVendorReferences(t *testing.T) {
 	for code, want := range map[string]int{
 		"func openSES() {}":                                                    1,
 		"func processes() {}":                                                  0,
@@ -75,18 +75,18 @@ func TestVendorsAreFoundInCode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := len(namesVendor(f, "ses")); got != want {
+		if got := len(findVendorReferences(f, "ses")); got != want {
 			t.Errorf("%s: %d places know SES, want %d", code, got, want)
 		}
 	}
 }
 
 // wordsOf splits an identifier such as AddDomain or max_bytes into lower-case words.
-func wordsOf(name string) (list []string) {
+func splitIdentifier(name string) (list []string) {
 	word := ""
 	for i, c := range name {
-		small := i > 0 && unicode.IsLower(rune(name[i-1]))
-		if !unicode.IsLetter(c) || unicode.IsUpper(c) && small {
+		afterLower := i > 0 && unicode.IsLower(rune(name[i-1]))
+		if !unicode.IsLetter(c) || unicode.IsUpper(c) && afterLower {
 			list, word = append(list, strings.ToLower(word)), ""
 		}
 		if unicode.IsLetter(c) {

@@ -8,10 +8,10 @@ import (
 )
 
 // puttingOff are the functions by which the leader puts work off, or pauses before it tries again.
-var puttingOff = []string{"postpone", "putOff", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
+var delayingFuncs = []string{"postpone", "putOff", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
 
 // withoutOver are the leader's functions that do so without asking term.over, each with the reason why nothing waits there unseen.
-var withoutOver = map[string]string{
+var waitsWithoutDeadline = map[string]string{
 	"term.sleep":              "it is the pause itself",
 	"dnsChecks.run":           "a pause between rounds",
 	"dnsChecks.runValidate":   "a pause between rounds",
@@ -34,10 +34,10 @@ var withoutOver = map[string]string{
 }
 
 // A function of the leader that puts work off asks term.over, which has a deadline and a sentence for each wait.
-func TestEveryWaitHasAnEnd(t *testing.T) {
+func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 	found := map[string]bool{}
-	for _, s := range sources(t) {
-		if s.test || s.pkg != "internal/leader" {
+	for _, s := range parsedSources(t) {
+		if s.isTest || s.pkg != "internal/leader" {
 			continue
 		}
 		for _, d := range s.file.Decls {
@@ -45,16 +45,16 @@ func TestEveryWaitHasAnEnd(t *testing.T) {
 			if !ok {
 				continue
 			}
-			name, called := methodName(f), calledMethods(f)
-			if slices.Contains(called, "over") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(puttingOff, c) }) {
+			name, called := qualifiedFuncName(f), calledSelectorNames(f)
+			if slices.Contains(called, "over") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(delayingFuncs, c) }) {
 				continue
 			}
-			if found[name] = true; withoutOver[name] == "" {
+			if found[name] = true; waitsWithoutDeadline[name] == "" {
 				t.Errorf("%s: %s puts work off. Ask term.over there, or say in withoutOver what ends the wait and who tells of it", s.fset.Position(f.Pos()), name)
 			}
 		}
 	}
-	for name := range withoutOver {
+	for name := range waitsWithoutDeadline {
 		if !found[name] {
 			t.Errorf("%s needs no reason any more: take it out of withoutOver", name)
 		}
@@ -62,23 +62,23 @@ func TestEveryWaitHasAnEnd(t *testing.T) {
 }
 
 // methodName is the name of a function, after that of its receiver's type.
-func methodName(f *ast.FuncDecl) string {
+func qualifiedFuncName(f *ast.FuncDecl) string {
 	if f.Recv == nil {
 		return f.Name.Name
 	}
-	of := f.Recv.List[0].Type
-	if pointer, ok := of.(*ast.StarExpr); ok {
-		of = pointer.X
+	recv := f.Recv.List[0].Type
+	if pointer, ok := recv.(*ast.StarExpr); ok {
+		recv = pointer.X
 	}
-	return types.ExprString(of) + "." + f.Name.Name
+	return types.ExprString(recv) + "." + f.Name.Name
 }
 
 // calledMethods are the names after the dot in a function's calls. The method After of a time only compares, and is left out.
-func calledMethods(f *ast.FuncDecl) (names []string) {
+func calledSelectorNames(f *ast.FuncDecl) (names []string) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok {
-			if to, ok := call.Fun.(*ast.SelectorExpr); ok && (to.Sel.Name != "After" || types.ExprString(to.X) == "time") {
-				names = append(names, to.Sel.Name)
+			if sel, ok := call.Fun.(*ast.SelectorExpr); ok && (sel.Sel.Name != "After" || types.ExprString(sel.X) == "time") {
+				names = append(names, sel.Sel.Name)
 			}
 		}
 		return true

@@ -14,7 +14,7 @@ import (
 
 // Every command line that an operator copies from the runbook is one that the
 // program takes: those of their own line, and those in backquotes.
-func TestCommandsOfTheRunbookParse(t *testing.T) {
+func TestRunbookCommandsParse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -42,8 +42,8 @@ func TestCommandsOfTheRunbookParse(t *testing.T) {
 			line += " new"
 		}
 		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]
-		for i, a := range args {
-			if strings.HasSuffix(a, ".snapshot") || strings.HasSuffix(a, "/authd-recovery.key") {
+		for i, arg := range args {
+			if strings.HasSuffix(arg, ".snapshot") || strings.HasSuffix(arg, "/authd-recovery.key") {
 				args[i] = file
 			}
 		}
@@ -61,7 +61,7 @@ func TestCommandsOfTheRunbookParse(t *testing.T) {
 }
 
 // Somebody in a hurry finds the section by what is on the screen.
-func TestSectionsOfTheRunbookBeginWithWhatOneSees(t *testing.T) {
+func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)
@@ -78,43 +78,43 @@ func TestSectionsOfTheRunbookBeginWithWhatOneSees(t *testing.T) {
 }
 
 // What the runbook says you see is what the program says.
-func TestMetricsOfTheRunbookExist(t *testing.T) {
+func TestRunbookMetricsExist(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	source := metricsSource(t)
+	source := readMetricsSource(t)
 	names := regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(string(text), -1)
 	if len(names) < 8 {
 		t.Fatalf("only %d metrics found", len(names))
 	}
 	for _, m := range names {
-		if !isMetric(source, m[1]) {
+		if !definesMetric(source, m[1]) {
 			t.Errorf("no metric %s", m[0])
 		}
 	}
 }
 
 // Texts that the runbook quotes are ones that the program says.
-func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
+func TestRunbookQuotesAppearInSource(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var program strings.Builder
-	for _, s := range sources(t) {
-		if !s.test {
+	for _, s := range parsedSources(t) {
+		if !s.isTest {
 			program.Write(s.text)
 		}
 	}
-	typed := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig) |^authd_\w+ \d`) // and not said
+	notOutputPattern := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig) |^authd_\w+ \d`) // and not said
 	found := 0
 	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
 		if strings.HasPrefix(paragraph, "    ") {
 			continue
 		}
 		for i, quoted := range strings.Split(strings.ReplaceAll(paragraph, "\n", " "), "`") {
-			if i%2 == 0 || !strings.Contains(quoted, " ") || typed.MatchString(quoted) {
+			if i%2 == 0 || !strings.Contains(quoted, " ") || notOutputPattern.MatchString(quoted) {
 				continue
 			}
 			if found++; !strings.Contains(program.String(), quoted) {
@@ -127,7 +127,7 @@ func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
 	}
 }
 
-func metricsSource(t *testing.T) string {
+func readMetricsSource(t *testing.T) string {
 	t.Helper()
 	var source strings.Builder
 	for _, path := range []string{"../../internal/apiserver/metrics.go", "../../internal/apiserver/metrics_node.go", "../../internal/apiserver/metrics_fleet.go", "../../internal/apiserver/logins.go", "../../internal/apiserver/domains/removals.go", "../../internal/agent/metrics.go", "../cli/check_listen.go"} {
@@ -141,12 +141,12 @@ func metricsSource(t *testing.T) string {
 }
 
 // isMetric says whether a name, without its prefix authd_, is one of a metric.
-func isMetric(source, name string) bool {
+func definesMetric(source, name string) bool {
 	return strings.Contains(source, `"`+name+`"`) || strings.Contains(source, `"authd_`+name+`"`)
 }
 
 // The alerts are about metrics that exist, and lead to a section of the runbook. Somebody who is woken by one of many learns to ignore them.
-func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
+func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	rules, err := os.ReadFile("../../deploy/alerts.yml")
 	if err != nil {
 		t.Fatal(err)
@@ -155,10 +155,10 @@ func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	source, text := metricsSource(t), string(rules)
+	source, text := readMetricsSource(t), string(rules)
 	for _, m := range regexp.MustCompile(`expr:(?: >-\n)?[^:]*`).FindAllString(text, -1) {
 		for _, name := range regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(m, -1) {
-			if !isMetric(source, name[1]) {
+			if !definesMetric(source, name[1]) {
 				t.Errorf("no metric %s", name[0])
 			}
 		}
@@ -177,7 +177,7 @@ func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
 
 // Everybody on a machine can read the arguments of its processes. So nothing that people
 // copy, from a document or from what the program prints, has a token among them.
-func TestNothingThatPeopleCopyHasATokenAsAnArgument(t *testing.T) {
+func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	var files []string
 	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "../cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
 		found, err := filepath.Glob(pattern)
@@ -186,32 +186,32 @@ func TestNothingThatPeopleCopyHasATokenAsAnArgument(t *testing.T) {
 		}
 		files = append(files, found...)
 	}
-	bad := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
+	tokenArgPattern := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
 	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`, `curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
-		if !bad.MatchString(example) {
+		if !tokenArgPattern.MatchString(example) {
 			t.Errorf("the test overlooks %s", example)
 		}
 	}
-	read := 0
+	numRead := 0
 	for _, path := range files {
 		text, err := os.ReadFile(path)
 		if err != nil || strings.HasSuffix(path, "_test.go") {
 			continue // a folder, or what nobody copies
 		}
-		read++
+		numRead++
 		for i, line := range strings.Split(string(text), "\n") {
-			if bad.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // no token, but the header must be there
+			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // no token, but the header must be there
 				t.Errorf("%s:%d: %s", path, i+1, strings.TrimSpace(line))
 			}
 		}
 	}
-	if read < 50 {
-		t.Errorf("only %d files read", read)
+	if numRead < 50 {
+		t.Errorf("only %d files read", numRead)
 	}
 }
 
 // The commands of the systemd units are ones that the program takes.
-func TestCommandsOfTheUnitsParse(t *testing.T) {
+func TestSystemdUnitCommandsParse(t *testing.T) {
 	units, err := filepath.Glob("../../deploy/*.service")
 	if err != nil || len(units) < 2 {
 		t.Fatal(units, err)
