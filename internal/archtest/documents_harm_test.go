@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// People paste whole blocks into a shell, and it goes on after a line that failed. So a line that deletes something runs only if all
-// lines before it succeeded: these end with &&.
+// Users paste whole blocks into a shell, which continues after a failed command. Every line before
+// a destructive command must therefore end with &&.
 func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 	documents, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
@@ -36,7 +36,8 @@ func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 
 var destructiveCommandPattern = regexp.MustCompile(`^(sudo )?(rm|shred|dd|truncate|wipefs|mkfs\S*|authd [a-z ]*(remove|revoke|forget|delete))\b`)
 
-// harm is a line that deletes something after one that may have failed; empty: there is none.
+// findUnguardedDeletion returns the first destructive command in block that would run even if an
+// earlier command failed, or "" if there is none.
 func findUnguardedDeletion(block []string) string {
 	for i, line := range block {
 		if destructiveCommandPattern.MatchString(line) && slices.ContainsFunc(block[:i], func(prev string) bool {
@@ -59,7 +60,8 @@ func TestFindUnguardedDeletion(t *testing.T) {
 	}
 }
 
-// shellBlocks are the lines that people paste: fenced ones, and those behind four blanks.
+// extractShellBlocks returns the lines of each fenced or indented code block in Markdown text,
+// without blank lines and comments.
 func extractShellBlocks(text string) (blocks [][]string) {
 	var block []string
 	fenced := false

@@ -17,7 +17,8 @@ var (
 	nonAnchorCharPattern = regexp.MustCompile(`[^\p{L}\p{N}\s_-]`)
 )
 
-// anchors are those that GitHub gives to the headings of a document.
+// headingAnchors returns the set of anchors that GitHub generates for the headings of a Markdown
+// document.
 func headingAnchors(text string) map[string]bool {
 	anchors := make(map[string]bool)
 	for line := range strings.Lines(text) {
@@ -29,7 +30,7 @@ func headingAnchors(text string) map[string]bool {
 	return anchors
 }
 
-// allTests is the text of all test files.
+// allTestSourceText returns the concatenated text of all test files.
 func allTestSourceText(t *testing.T) string {
 	t.Helper()
 	var b strings.Builder
@@ -41,7 +42,8 @@ func allTestSourceText(t *testing.T) string {
 	return b.String()
 }
 
-// Links of documents lead somewhere, and the files and tests that they name exist.
+// Every link in the documentation must resolve, and every file and test that it mentions must
+// exist.
 func TestDocReferencesExist(t *testing.T) {
 	tests := allTestSourceText(t)
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
@@ -75,10 +77,10 @@ func TestDocReferencesExist(t *testing.T) {
 			}
 		}
 		if strings.HasPrefix(filepath.Base(path), "CHANGELOG") || strings.Contains(path, "/bench/") {
-			continue // of what was, too
+			continue // these documents also describe past versions
 		}
 		for _, name := range testNamePattern.FindAllString(string(text), -1) {
-			if !strings.Contains(tests, "\nfunc "+name) { // go test -run takes the beginning of a name, too
+			if !strings.Contains(tests, "\nfunc "+name) { // a prefix is enough, as for go test -run
 				t.Errorf("%s names %s, and there is no such test", path, name)
 			}
 		}
@@ -94,7 +96,8 @@ func TestDocReferencesExist(t *testing.T) {
 	}
 }
 
-// A command that names a test of another package runs nothing, and prints "ok".
+// A go test command whose pattern matches no test in the package runs nothing and prints "ok", so a
+// stale command in a document would go unnoticed.
 func TestDocGoTestCommandsMatchTests(t *testing.T) {
 	tests := map[string][]string{}
 	for _, s := range parsedSources(t) {

@@ -12,13 +12,14 @@ import (
 
 // Event names are strings, so the compiler cannot check them against [api.EventTypes].
 func TestEventNamesInCodeAreRegistered(t *testing.T) {
-	subjects, known := map[string]bool{}, map[string]bool{"webhook.test": true, "webhook.events_missed": true} // messages of webhooks alone
+	// The webhook messages are valid names, but are not in the audit log.
+	subjects, known := map[string]bool{}, map[string]bool{"webhook.test": true, "webhook.events_missed": true}
 	for _, k := range api.EventTypes() {
 		subject, _, _ := strings.Cut(k.Name, ".")
 		subjects[subject], known[k.Name] = true, true
 	}
 	for _, s := range parsedSources(t) {
-		if s.isTest || s.pkg == "internal/node" || s.pkg == "internal/dev" { // which names files, such as node.toml
+		if s.isTest || s.pkg == "internal/node" || s.pkg == "internal/dev" { // these have file names that look like events, such as node.toml
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

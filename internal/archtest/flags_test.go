@@ -7,7 +7,7 @@ import (
 
 var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES")
 
-// long marks a test that only make test-all runs.
+// markLongTest skips the test in short mode, and otherwise runs it in parallel.
 func markLongTest(t *testing.T) {
 	t.Helper()
 	if testing.Short() {

@@ -18,12 +18,14 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// releases has a folder for each release: the commit of its program, and what its users rely on.
+// releasesDir has a directory for each release, which records its commit and its public API and
+// commands.
 const releasesDir = "../../testdata/releases"
 
 var releaseFlag = flag.String("release", "", "keep what today's program takes and gives in testdata/releases, as this version: only when it is released")
 
-// What scripts and applications say to a release, they may say to all later ones, and it means the same.
+// Every request and command line that a release accepts must work the same way in all later
+// releases.
 func TestAPIAndCLIAreBackwardCompatible(t *testing.T) {
 	current := releaseSurface{Commands: commandContracts(t), API: apiContracts(t, "../../api/openapi.json", "../../api/openapi-operators.json")}
 	if *releaseFlag != "" {
@@ -42,19 +44,21 @@ func TestAPIAndCLIAreBackwardCompatible(t *testing.T) {
 	}
 }
 
-// kept is what users of a release rely on.
+// A releaseSurface records the commands and API operations that users of a release may rely on.
 type releaseSurface struct{ Commands, API contractSet }
 
-// surface is what programs say to authd, and what they get: by request or command, lines such as "tenant string".
+// A contractSet maps the name of each command or API operation to its contract.
 type contractSet map[string]*contract
 
+// A contract describes the inputs and outputs of one command or API operation, as strings such as
+// "body.tenant string".
 type contract struct {
-	Accepts  []string `json:",omitempty"` // what may be said
-	Requires []string `json:",omitempty"` // what must be said
-	Returns  []string `json:",omitempty"` // what is always in the reply
+	Accepts  []string `json:",omitempty"` // inputs that the caller may pass
+	Requires []string `json:",omitempty"` // inputs that the caller must pass
+	Returns  []string `json:",omitempty"` // fields of the reply
 }
 
-// breaks says what worked with an old release and does not with this one.
+// breakingChanges describes each change from old to s that could break an existing client.
 func (s contractSet) breakingChanges(old contractSet) (list []string) {
 	for _, name := range slices.Sorted(maps.Keys(old)) {
 		before, after := old[name], s[name]
@@ -129,7 +133,8 @@ func loadReleaseSurface(t *testing.T, dir string) (rs releaseSurface) {
 	return rs
 }
 
-// commandLines are all commands with their flags and arguments.
+// commandContracts returns the contract of every authd command, derived from its flags and
+// arguments.
 func commandContracts(t *testing.T) contractSet {
 	t.Helper()
 	all := contractSet{}
@@ -161,7 +166,7 @@ func commandContracts(t *testing.T) contractSet {
 	return all
 }
 
-// An apiSchema is a type in an OpenAPI document.
+// An apiSchema is a schema object in an OpenAPI document.
 type apiSchema struct {
 	Ref                  string `json:"$ref"`
 	Type                 any
@@ -190,7 +195,7 @@ type apiDocument struct {
 	Components struct{ Schemas map[string]*apiSchema }
 }
 
-// requestsOf are all requests of OpenAPI documents.
+// apiContracts returns the contract of every operation in the given OpenAPI documents.
 func apiContracts(t *testing.T, files ...string) contractSet {
 	t.Helper()
 	all := contractSet{}
@@ -226,7 +231,8 @@ func apiContracts(t *testing.T, files ...string) contractSet {
 	return all
 }
 
-// lines adds what a schema has: its fields with their types, and those that are required.
+// flattenSchema appends a description of s and each of its nested fields to fields, and the names
+// of the required ones to requiredFields. It uses visitedRefs to stop at recursive schemas.
 func (d *apiDocument) flattenSchema(name string, s *apiSchema, required bool, fields, requiredFields *[]string, visitedRefs ...string) {
 	if ref, ok := strings.CutPrefix(s.Ref, "#/components/schemas/"); ok {
 		if slices.Contains(visitedRefs, ref) {
@@ -249,7 +255,7 @@ func (d *apiDocument) flattenSchema(name string, s *apiSchema, required bool, fi
 	}
 }
 
-// The comparison finds what would break somebody's program, and lets the program grow.
+// The comparison must report removals and new requirements, and must allow additions.
 func TestBreakingChangesAreDetected(t *testing.T) {
 	old := contractSet{"POST /x": {Accepts: []string{"a string"}, Requires: []string{"a"}, Returns: []string{"id string"}}}
 	for _, tt := range []struct {

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// The owner has not chosen a licence yet. Once there is one, no place may name another, or none.
+// The owner has not chosen a licence yet. Once there is one, .ci/licence must update every file
+// that states it.
 func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 	dir := t.TempDir()
 	files := []string{"LICENSE", "README.md", "deploy/package/authd-dns.yaml", "deploy/package/authd-dns-agent.yaml"}
@@ -36,7 +37,7 @@ func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 	if out, err := exec.Command(script, "Example-1.0", filepath.Join(dir, "none.txt")).CombinedOutput(); err == nil || !strings.Contains(string(out), "no text of a licence") {
 		t.Errorf("without a text: %v %s", err, out)
 	}
-	for range 2 { // the owner may choose again
+	for range 2 { // the script must be repeatable
 		if out, err := exec.Command(script, "Example-1.0", licenceFile).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}

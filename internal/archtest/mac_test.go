@@ -13,7 +13,8 @@ import (
 	"testing"
 )
 
-// A release has a program for Macs, which lack some of Linux's system calls. Checking its types takes seconds, and compiling it minutes.
+// Releases include programs for macOS, which lacks some Linux system calls. The test only
+// type-checks them, which takes seconds instead of the minutes of a build.
 func TestProgramsTypeCheckForMacOS(t *testing.T) {
 	markLongTest(t)
 	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd", "../../cmd/authd-connector")
@@ -23,7 +24,7 @@ func TestProgramsTypeCheckForMacOS(t *testing.T) {
 		t.Fatal(err)
 	}
 	fset, checked := token.NewFileSet(), map[string]*types.Package{"unsafe": types.Unsafe}
-	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); { // each comes after those that it imports
+	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); { // go list prints each package after its dependencies
 		var p struct {
 			ImportPath, Dir string
 			ImportMap       map[string]string

@@ -24,7 +24,7 @@ name, for example https://github.com/miekg/dns; the programs contain them unchan
 "make notices" writes this file.
 `
 
-// The notices have the licence of every module that the program contains, and of no other.
+// THIRD_PARTY_NOTICES must contain the licence of every linked module, and of no other.
 func TestThirdPartyNoticesAreComplete(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -49,10 +49,11 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 	}
 }
 
-// notices is what THIRD_PARTY_NOTICES must say. It reads the module cache alone.
+// generateNotices returns the expected contents of THIRD_PARTY_NOTICES. It reads only the module
+// cache.
 func generateNotices(t *testing.T) string {
 	t.Helper()
-	ownersByText := map[string][]string{} // a licence's text: the modules that it is for
+	ownersByText := map[string][]string{} // modules, by licence text
 	for _, p := range linkedPackages(t) {
 		for dir := p.Dir; ; dir = filepath.Dir(dir) {
 			for _, path := range findLicenceFiles(t, dir) {
@@ -93,8 +94,8 @@ type linkedPackage struct {
 	}
 }
 
-// linkedPackages are those of others in the program as it is released. Go's own count as
-// one module.
+// linkedPackages returns the third-party packages that the released programs link. The standard
+// library counts as one package.
 func linkedPackages(t *testing.T) (linked []linkedPackage) {
 	t.Helper()
 	// The test cache records only the files that this process reads, not those that go list reads.
@@ -144,7 +145,7 @@ func goRoot(t *testing.T) string {
 	return strings.TrimSpace(string(out))
 }
 
-// licencesIn are the files of one directory that say under what terms its content is.
+// findLicenceFiles returns the paths of the licence, notice and patent files in dir.
 func findLicenceFiles(t *testing.T, dir string) (paths []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)

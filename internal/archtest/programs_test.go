@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// dependencies returns the import paths of all packages that the program in cmd/name links.
+// programDependencies returns the import paths of all packages that the program in cmd/name links.
 func programDependencies(t *testing.T, name string) []string {
 	t.Helper()
 	list := exec.Command("go", "list", "-deps", "../../cmd/"+name)

@@ -19,17 +19,17 @@ import (
 	"authd/internal/connector"
 )
 
-// What a message tells an operator to type must exist: each "authd …" in the program's
-// texts is a command with the flags that it has, and each flag that is named alone is one
-// of every command that can say so.
+// These tests check that the commands and flags that messages suggest exist. Every "authd …" in a
+// string must be a command with valid flags. A flag that is mentioned on its own must belong to
+// every command that can print the message.
 
-// grammar is the real command tree.
+// authdParser returns the parser of the authd command line.
 func authdParser(t *testing.T) *kong.Kong {
 	t.Helper()
 	return cli.NewCommandParser(t.Context())
 }
 
-// hasFlag says whether a command takes a flag, its own or one of those above it.
+// hasFlag reports whether command n or one of its parents has the named flag.
 func hasFlag(n *kong.Node, flag string) bool {
 	for ; n != nil; n = n.Parent {
 		if slices.ContainsFunc(n.Flags, func(f *kong.Flag) bool { return f.Name == flag || f.Tag.Negatable != "" && "no-"+f.Name == flag }) {
@@ -44,14 +44,15 @@ var (
 	authdCommandPattern = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
 
 	connectorCommandPattern = regexp.MustCompile(`\bauthd-connector(?: ([a-z]+))?(?: --[a-z-]+)*`)
-	// connectorProse lists the words that follow the program's name in a sentence.
+	// connectorProseWords lists words that follow "authd-connector" in prose, and are not
+	// subcommands.
 	connectorProseWords = []string{"handles", "instead", "registers"}
 )
 
-// advice finds the commands in a text, and what is wrong with them. rest is the text
-// without them.
+// checkMentionedCommands validates the authd and authd-connector command lines in text. It returns
+// their number, a description of each problem, and the text with those command lines removed.
 func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []string, rest string) {
-	if strings.Contains(text, "%s ") { // %s may stand for the name of the program
+	if strings.Contains(text, "%s ") { // %s may stand for the program's name
 		for _, leaf := range k.Model.Leaves(false) {
 			command := strings.TrimPrefix(leaf.FullPath(), "authd ")
 			text = strings.ReplaceAll(text, "%s "+command+" ", "authd "+command+" ")
@@ -82,7 +83,7 @@ func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []st
 			cmd, words = cmd.Children[next], words[1:]
 		}
 		if cmd == k.Model.Node {
-			continue // the program's name in a sentence
+			continue // the program's name in prose
 		}
 		found++
 		if cmd.Type == kong.CommandNode && len(cmd.Children) > 0 && len(words) > 0 {
@@ -135,7 +136,7 @@ func TestCommandsInDocsExist(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		found, problems, _ := checkMentionedCommands(k, strings.ReplaceAll(string(text), "\\\n", " ")) // a command over two lines
+		found, problems, _ := checkMentionedCommands(k, strings.ReplaceAll(string(text), "\\\n", " ")) // join continuation lines
 		for _, problem := range problems {
 			t.Errorf("%s: %s", path, problem)
 		}
@@ -146,7 +147,7 @@ func TestCommandsInDocsExist(t *testing.T) {
 	}
 }
 
-// literal is a text in the source, with those that are added to it.
+// A stringLiteral is a string literal in the source, or a concatenation of literals.
 type stringLiteral struct {
 	pos   token.Pos
 	value string
@@ -175,7 +176,8 @@ func findStringLiterals(n ast.Node) (all []stringLiteral) {
 	return all
 }
 
-// joined is the text of literals that are added up.
+// evalStringConcat returns the value of e, and reports whether e is a string literal or a
+// concatenation of string literals.
 func evalStringConcat(e ast.Expr) (string, bool) {
 	switch e := e.(type) {
 	case *ast.BasicLit:
@@ -189,7 +191,8 @@ func evalStringConcat(e ast.Expr) (string, bool) {
 	return "", false
 }
 
-// nothing stands for packages whose types do not matter here.
+// An emptyImporter is a [types.Importer] that returns an empty package for every path. It is used
+// where only a package's own declarations matter.
 type emptyImporter struct{}
 
 func (emptyImporter) Import(path string) (*types.Package, error) {
@@ -198,7 +201,8 @@ func (emptyImporter) Import(path string) (*types.Package, error) {
 	return p, nil
 }
 
-// callGraph is which functions of the command line use which, and the texts in each.
+// A callGraph records, for each function of the command-line packages, the functions that it refers
+// to and its string literals.
 type callGraph struct {
 	uses     map[types.Object][]types.Object
 	literals map[types.Object][]stringLiteral
@@ -217,7 +221,7 @@ func buildCommandCallGraph(t *testing.T) callGraph {
 		for _, name := range names {
 			base := filepath.Base(name)
 			if strings.HasSuffix(base, "_test.go") || strings.HasSuffix(base, "_other.go") || strings.HasPrefix(base, "lab") && base != "lab_off.go" {
-				continue // another build has it
+				continue // not part of the default Linux build
 			}
 			f, err := parser.ParseFile(g.fset, name, nil, 0)
 			if err != nil {
@@ -230,10 +234,10 @@ func buildCommandCallGraph(t *testing.T) callGraph {
 	return g
 }
 
-// add takes the files of one package.
+// addPackage adds the functions of one package to the graph.
 func (g callGraph) addPackage(files []*ast.File) {
 	info := types.Info{Defs: map[*ast.Ident]types.Object{}, Uses: map[*ast.Ident]types.Object{}}
-	check := types.Config{Importer: emptyImporter{}, Error: func(error) {}} // foreign names are unknown
+	check := types.Config{Importer: emptyImporter{}, Error: func(error) {}} // ignore errors about imported names
 	_, _ = check.Check("main", g.fset, files, &info)
 	for _, f := range files {
 		for _, d := range f.Decls {
@@ -255,7 +259,8 @@ func (g callGraph) addPackage(files []*ast.File) {
 	}
 }
 
-// reach gives every function that one may call.
+// reachableFrom returns the set of functions that from may call, directly or indirectly, including
+// itself.
 func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 	seen, stack := map[types.Object]bool{}, []types.Object{from}
 	for len(stack) > 0 {
@@ -269,13 +274,14 @@ func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
 	return seen
 }
 
-// unsaid are flags of messages that a command cannot come to: dev and start ask their own nodes at
-// addresses that they made, and cacert is curl's.
+// unreachableFlagMentions lists, by command, flags in messages that the call graph reaches but that
+// need no check. "authd dev" and "authd start" choose the addresses of their own nodes, and
+// --cacert is a flag of curl.
 var unreachableFlagMentions = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
 
 func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	k, g := authdParser(t), buildCommandCallGraph(t)
-	runMethods := map[string]types.Object{} // by the command's type
+	runMethods := map[string]types.Object{} // by name of the command's type
 	for f := range g.literals {
 		if f.Name() != "Run" || f.Type().(*types.Signature).Recv() == nil {
 			continue
@@ -288,7 +294,7 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 	}
 	checked := 0
 	for _, leaf := range k.Model.Leaves(false) {
-		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // of a generic type
+		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // drop type arguments
 		run := runMethods[name]
 		for field := range leaf.Target.Type().Fields() {
 			if run == nil && field.Anonymous { // a shortcut embeds its command
@@ -302,7 +308,7 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 		for f := range g.reachableFrom(run) {
 			for _, text := range g.literals[f] {
 				if strings.HasPrefix(text.value, "--") && !strings.Contains(text.value, " ") {
-					continue // an argument for a process that it starts
+					continue // an argument for a child process
 				}
 				_, _, rest := checkMentionedCommands(k, text.value)
 				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {

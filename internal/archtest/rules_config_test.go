@@ -9,10 +9,12 @@ import (
 	"testing"
 )
 
-// A constructor's Config has what a type needs. If a field may be left out, the tests set it, the program forgets it, and the first
-// user finds out. A nil clock once kept everybody from logging in. So the program sets each field, and no constructor replaces a nil.
+// A Config field that is optional tends to be set by tests and forgotten by the program. A nil
+// clock once broke every login that way. These tests require that the program sets every field, and
+// that no constructor replaces a nil field with a default.
 
-// onlyTests are fields that only tests set, with what the program has instead.
+// testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
+// program uses instead.
 var testOnlyConfigFields = map[string]string{
 	"internal/apiserver.Config.BodyTime":      "a limit, which tests cannot wait for",
 	"internal/apiserver.Config.ConfirmWait":   "the same",
@@ -25,7 +27,8 @@ var testOnlyConfigFields = map[string]string{
 	"internal/dnsprobe.Config.Exchange":       "DNS over the network; tests have a world of their own",
 }
 
-// replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.
+// defaultedConfigFields lists the fields that a constructor may replace if they are nil. All
+// callers want the same default, and only that constructor reads them.
 var defaultedConfigFields = []string{"cluster/peer.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
 
 func TestProductSetsAllConfigFields(t *testing.T) {
@@ -47,9 +50,11 @@ func TestProductSetsAllConfigFields(t *testing.T) {
 						set[fmt.Sprintf("%s.%s", name, pair.Key)] = true
 					}
 				}
-			case *ast.AssignStmt: // its type is not known here: the field's name must do
+			case *ast.AssignStmt:
+				// The type is not known here, so match by field name only.
 				for _, lhs := range n.Lhs {
-					if lhs, ok := lhs.(*ast.SelectorExpr); ok && fmt.Sprint(lhs.X) != "c" { // that is a constructor's own
+					if lhs, ok := lhs.(*ast.SelectorExpr); ok && fmt.Sprint(lhs.X) != "c" {
+						// Skip c and cfg, a constructor's own Config, and op, a huma.Operation.
 						set["."+lhs.Sel.Name] = true
 					}
 				}
@@ -68,7 +73,8 @@ func TestProductSetsAllConfigFields(t *testing.T) {
 	}
 }
 
-// configFields are the fields of a Config that others fill in.
+// exportedConfigFields returns the exported fields of n if it declares an exported struct type
+// whose name ends in Config.
 func exportedConfigFields(n *ast.TypeSpec) (names []string) {
 	fields, ok := n.Type.(*ast.StructType)
 	if !ok || !strings.HasSuffix(n.Name.Name, "Config") || !n.Name.IsExported() {
@@ -84,7 +90,8 @@ func exportedConfigFields(n *ast.TypeSpec) (names []string) {
 	return names
 }
 
-// typeOf names a type with its package's path.
+// qualifiedTypeName returns the type name e qualified with its package path, or "" if e is not a
+// type name.
 func (s *sourceFile) qualifiedTypeName(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
@@ -116,7 +123,8 @@ func TestConstructorsDoNotDefaultNilFields(t *testing.T) {
 	}
 }
 
-// replaced is the field of a Config that a statement sets if it is nil.
+// defaultedNilField returns the name of the field F if n has the form "if c.F == nil { c.F = ... }"
+// for a Config c. Otherwise it returns "".
 func defaultedNilField(n *ast.IfStmt) string {
 	cond, ok := n.Cond.(*ast.BinaryExpr)
 	if !ok || cond.Op != token.EQL || fmt.Sprint(cond.Y) != "nil" {

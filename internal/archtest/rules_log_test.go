@@ -9,11 +9,12 @@ import (
 	"testing"
 )
 
-// lineKeys are in every line of a node's log already: "node" is the node that writes it,
-// another one is a "peer". The group "raft" has what the library says.
+// reservedLogKeys are the attribute keys that a node's logger adds itself. "node" is the node that
+// writes the line, so another node must be logged as "peer". The group "raft" holds the attributes
+// of the Raft library.
 var reservedLogKeys = []string{"time", "level", "msg", "source", "node", "raft"}
 
-// A line of the log has each key once, in one spelling: programs read them.
+// Programs parse the log, so each key must appear once per line and be in snake case.
 func TestLogKeysAreUniqueAndSnakeCase(t *testing.T) {
 	snakeCase := regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
 	numCalls := 0
@@ -46,13 +47,14 @@ func TestLogKeysAreUniqueAndSnakeCase(t *testing.T) {
 	}
 }
 
-// logKeys are the keys that a call gives a line of the log; nil where it writes none.
+// logAttributeKeys returns the literal attribute keys of a logging call, or nil if call does not
+// log.
 func logAttributeKeys(call *ast.CallExpr) []string {
 	method, ok := call.Fun.(*ast.SelectorExpr)
 	if !ok {
 		return nil
 	}
-	first := 1 // behind the message
+	first := 1 // attributes follow the message
 	switch method.Sel.Name {
 	case "Debug", "Info", "Warn", "Error":
 		receiver := ""
@@ -66,7 +68,7 @@ func logAttributeKeys(call *ast.CallExpr) []string {
 			return nil
 		}
 	case "refuse":
-		first = 2 // and behind whom it is about
+		first = 2 // skip the client's address too
 	default:
 		return nil
 	}
@@ -75,7 +77,7 @@ func logAttributeKeys(call *ast.CallExpr) []string {
 		if lit, ok := call.Args[i].(*ast.BasicLit); ok && lit.Kind == token.STRING {
 			key, err := strconv.Unquote(lit.Value)
 			if err != nil {
-				panic(err) // the parser has read it
+				panic(err) // the parser has validated the literal
 			}
 			keys = append(keys, key)
 		}

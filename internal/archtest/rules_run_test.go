@@ -9,13 +9,14 @@ import (
 	"testing"
 )
 
-// A part can work in its own tests, and fail in the program because nobody connected it. So each command succeeds once in the built
-// program, as its user types it.
+// A component can pass its own tests and still fail in the program because it was never wired up.
+// Every command must therefore succeed at least once in a test, invoked as a user would invoke it.
 
-// inProcess are the tests that name commands without starting the program.
+// nonExecutingTestPattern matches the test files that mention commands without running them.
 var nonExecutingTestPattern = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
 
-// ranBy says whether a text runs a command that succeeds: a script, or Go.
+// runsCommand reports whether text, a test script or Go source, runs command and expects it to
+// succeed.
 func runsCommand(text string, command []string, isScript bool) bool {
 	if !isScript {
 		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustType("`+strings.Join(command, " ")+" ")

@@ -18,10 +18,10 @@ import (
 	"testing"
 )
 
-// root is where the repository lies from here.
+// repoRoot is the path of the repository's root, relative to this package.
 const repoRoot = "../.."
 
-// modulePath is the import path of the repository.
+// modulePath returns the module path declared in go.mod.
 func modulePath(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(repoRoot, "go.mod"))
@@ -32,9 +32,9 @@ func modulePath(t *testing.T) string {
 	return strings.TrimPrefix(line, "module ")
 }
 
-// pure are the files that the replicated machine depends on: they must not meet
-// clock, entropy, disk or network, or two nodes would differ. Files of zone and
-// keys that the machine does not call are left out by name.
+// deterministicPackages lists the packages that the replicated state machine depends on. They must
+// not use the clock, randomness, the disk or the network, or replicas would diverge. The values are
+// patterns for exempt files, which the state machine does not call.
 var deterministicPackages = map[string][]string{
 	"cluster/state":          nil,
 	"cluster/state/accounts": nil,
@@ -47,29 +47,29 @@ var deterministicPackages = map[string][]string{
 	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go", "source*.go"},
 }
 
-// apiOnly are the functions that tell people what to write. A later release may refuse more,
-// so the machine must not call them: see zone.Render.
+// apiOnlyValidators are functions that validate user input. A later release may make them stricter,
+// so the state machine must not call them. See zone.Render.
 var apiOnlyValidators = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset"}
 
-// impure are the imports and calls that pure files must not have.
+// These are the imports and calls that deterministicPackages must not use.
 var (
 	nondeterministicImports = []string{"os", "net", "crypto/rand", "math/rand", "math/rand/v2", "syscall", "golang.org/x/sys/unix", "log", "log/slog", "net/http", "time/tzdata", "runtime/debug"}
 	nondeterministicCalls   = []string{"time.Now", "time.Since", "time.Until", "time.Sleep", "time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker"}
 )
 
-// vagueNames are packages that say nothing of what is in them.
+// vaguePackageNames are package names that do not describe a package's contents.
 var vaguePackageNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared", "base", "lib"}
 
-// Guides, not limits: beyond them a function or file is named in the test's log,
-// and a reader decides.
+// Functions and files with more lines than these are listed in the test log. They are guidelines,
+// and do not fail the test.
 const (
 	longFunctionLines = 120
 	longFileLines     = 700
 )
 
-// source is one Go file of the repository.
+// A sourceFile is a parsed Go file of the repository.
 type sourceFile struct {
-	pkg, name string // "cluster/state", "apply.go"
+	pkg, name string // such as "cluster/state" and "apply.go"
 	isTest    bool
 	text      []byte
 	file      *ast.File
@@ -83,15 +83,15 @@ func (s *sourceFile) imports() []string {
 	for _, i := range s.file.Imports {
 		p, err := strconv.Unquote(i.Path.Value)
 		if err != nil {
-			panic(err) // the parser has read it
+			panic(err) // the parser has validated the literal
 		}
 		all = append(all, p)
 	}
 	return all
 }
 
-// sources returns every Go file of the repository. All tests share the syntax trees, and must not
-// modify them.
+// parsedSources returns every Go file of the repository. All tests share the syntax trees, and must
+// not modify them.
 func parsedSources(t *testing.T) []*sourceFile {
 	t.Helper()
 	all, err := parseSourcesOnce()
@@ -178,12 +178,12 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 	}
 }
 
-// shown are the packages whose every exported name must have a user outside, tests included:
-// a wall is worth it when it hides more than it shows.
+// minimalAPIPackages lists the packages that must export only names that another package or its
+// tests use.
 var minimalAPIPackages = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
 
-// TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
-// package uses for something else passes.
+// The check compares names without resolving types, so an unused name passes if another package
+// uses the same name for something else.
 func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 	all := parsedSources(t)
 	for _, pkg := range minimalAPIPackages {
@@ -221,8 +221,8 @@ func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 	}
 }
 
-// exported are the names that a file shows, but those of methods that an interface asks for:
-// their comments say which.
+// exportedNames returns the exported names that f declares. It omits methods whose doc comment
+// contains " implements ", because an interface requires them.
 func exportedNames(f *ast.File) (names []*ast.Ident) {
 	add := func(all ...*ast.Ident) {
 		for _, name := range all {
@@ -244,12 +244,14 @@ func exportedNames(f *ast.File) (names []*ast.Ident) {
 					add(spec.Names...)
 				case *ast.TypeSpec:
 					s, ok := spec.Type.(*ast.StructType)
-					if !ok || slices.ContainsFunc(s.Fields.List, func(f *ast.Field) bool { return f.Tag == nil }) { // else huma needs its name
+					if !ok || slices.ContainsFunc(s.Fields.List, func(f *ast.Field) bool { return f.Tag == nil }) {
+						// A struct whose fields all have tags is an API schema, and huma needs its
+						// name.
 						add(spec.Name)
 					}
 					if ok && spec.Name.IsExported() {
 						for _, field := range s.Fields.List {
-							if field.Tag == nil { // else an encoder reads it
+							if field.Tag == nil { // a tagged field is exported for an encoder
 								add(field.Names...)
 							}
 						}
@@ -286,8 +288,8 @@ func TestNoInitFuncsOrVaguePackageNames(t *testing.T) {
 	}
 }
 
-// A lab key source derives keys from a seed: a build without the tag must not
-// have it.
+// The lab key source derives private keys from a seed, so it must never be part of a build without
+// the lab tag.
 func TestLabFilesRequireBuildTag(t *testing.T) {
 	found := false
 	for _, s := range parsedSources(t) {
@@ -304,7 +306,8 @@ func TestLabFilesRequireBuildTag(t *testing.T) {
 	}
 }
 
-// labOnly says whether a file is built with the tag lab alone.
+// requiresLabTag reports whether the build constraint of s includes the file only if the lab tag is
+// set.
 func requiresLabTag(t *testing.T, s *sourceFile) bool {
 	t.Helper()
 	for line := range bytes.Lines(s.text) {
@@ -323,8 +326,7 @@ func requiresLabTag(t *testing.T, s *sourceFile) bool {
 	return false
 }
 
-// Length is a guide: this says where a reader may want two rooms, and fails for
-// nothing.
+// This test never fails. It logs long functions and files that may be worth splitting.
 func TestReportLongFunctionsAndFiles(t *testing.T) {
 	for _, s := range parsedSources(t) {
 		if lines := bytes.Count(s.text, []byte("\n")); lines > longFileLines {
@@ -342,8 +344,7 @@ func TestReportLongFunctionsAndFiles(t *testing.T) {
 	}
 }
 
-// TestPackageDocumentsNameFilesThatExist keeps the maps in the package comments true
-// ("Where things are").
+// If a package comment has a "Where things are" section, every file that it lists must exist.
 func TestPackageFileListsAreCurrent(t *testing.T) {
 	fileNamePattern := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
 	maps := 0

@@ -15,11 +15,13 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// vendorFiles may name mail vendors besides the file that each has: two list them all, one has what their customers need in DNS, and one has the
-// records that their connectors may publish.
+// vendorAwareFiles lists the files that may refer to any mail vendor, in addition to each vendor's
+// own file. Two of them list all vendors, one has the DNS records that their customers need, and
+// one has the records that connectors may publish.
 var vendorAwareFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
 
-// TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
+// Code for a mail vendor must stay in one file, so that adding a vendor is easy. Prose may mention
+// vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {
 	all := parsedSources(t)
 	for _, vendor := range mailvendor.Names() {
@@ -38,7 +40,8 @@ func TestEachMailVendorHasOneFile(t *testing.T) {
 	}
 }
 
-// namesVendor finds the names and values in a file that are about a vendor.
+// findVendorReferences returns the identifiers and string literals in f that refer to vendor. It
+// ignores strings that contain spaces.
 func findVendorReferences(f *ast.File, vendor string) (found []ast.Node) {
 	valuePattern := regexp.MustCompile(`(?i)\b(amazon)?` + vendor + `\b`)
 	ast.Inspect(f, func(n ast.Node) bool {
@@ -81,7 +84,7 @@ func TestFindVendorReferences(t *testing.T) {
 	}
 }
 
-// wordsOf splits an identifier such as AddDomain or max_bytes into lower-case words.
+// splitIdentifier splits an identifier such as AddDomain or max_bytes into lower-case words.
 func splitIdentifier(name string) (list []string) {
 	word := ""
 	for i, c := range name {

@@ -7,10 +7,12 @@ import (
 	"testing"
 )
 
-// puttingOff are the functions by which the leader puts work off, or pauses before it tries again.
+// delayingFuncs are the names of the functions with which the leader postpones work or waits before
+// a retry.
 var delayingFuncs = []string{"postpone", "putOff", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
 
-// withoutOver are the leader's functions that do so without asking term.over, each with the reason why nothing waits there unseen.
+// waitsWithoutDeadline lists the leader's functions that delay work without calling
+// term.waitExpired, each with the reason why its wait cannot go unnoticed.
 var waitsWithoutDeadline = map[string]string{
 	"term.sleep":              "it is the pause itself",
 	"dnsChecks.run":           "a pause between rounds",
@@ -33,7 +35,8 @@ var waitsWithoutDeadline = map[string]string{
 	"webhooks.run":            "giveUp ends it after five days, and an event tells",
 }
 
-// A function of the leader that puts work off asks term.over, which has a deadline and a sentence for each wait.
+// A function of the leader that delays work must call term.waitExpired, which has a deadline and a
+// message for each kind of wait, or be listed in waitsWithoutDeadline.
 func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 	found := map[string]bool{}
 	for _, s := range parsedSources(t) {
@@ -61,7 +64,7 @@ func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 	}
 }
 
-// methodName is the name of a function, after that of its receiver's type.
+// qualifiedFuncName returns the name of f, in the form Type.Name if it is a method.
 func qualifiedFuncName(f *ast.FuncDecl) string {
 	if f.Recv == nil {
 		return f.Name.Name
@@ -73,7 +76,8 @@ func qualifiedFuncName(f *ast.FuncDecl) string {
 	return types.ExprString(recv) + "." + f.Name.Name
 }
 
-// calledMethods are the names after the dot in a function's calls. The method After of a time only compares, and is left out.
+// calledSelectorNames returns the name of each method or package-qualified function that f calls.
+// It omits [time.Time.After], which only compares.
 func calledSelectorNames(f *ast.FuncDecl) (names []string) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok {

@@ -12,8 +12,7 @@ import (
 	"authd/internal/connector"
 )
 
-// Every command line that an operator copies from the runbook is one that the
-// program takes: those of their own line, and those in backquotes.
+// Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
 func TestRunbookCommandsParse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -26,16 +25,17 @@ func TestRunbookCommandsParse(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	t.Chdir(t.TempDir()) // with what the commands take from where they are typed
+	t.Chdir(t.TempDir()) // create the files that the commands expect in the working directory
 	if err := errors.Join(os.WriteFile("kek", nil, 0o600), os.WriteFile("backup.key", nil, 0o600), os.Mkdir("authd-cluster", 0o700), os.Mkdir("new-ca", 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	found := 0
 	for _, m := range regexp.MustCompile("(?m)(?:^    |`)(authd [a-z][^`\n]*)").FindAllStringSubmatch(string(text), -1) {
-		line, _, _ := strings.Cut(m[1], " >") // where the shell takes over
+		line, _, _ := strings.Cut(m[1], " >") // drop shell redirections
 		line = strings.TrimSuffix(line, " &&")
 		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
-		switch line { // named in a sentence, without what follows it
+		switch line {
+		// These are mentioned in prose without their required argument.
 		case "authd show":
 			line += " send.customer.example"
 		case "authd start --files":
@@ -60,7 +60,7 @@ func TestRunbookCommandsParse(t *testing.T) {
 	}
 }
 
-// Somebody in a hurry finds the section by what is on the screen.
+// An operator in a hurry looks for a section by its symptom, so every section must begin with one.
 func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
@@ -77,7 +77,7 @@ func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
 	}
 }
 
-// What the runbook says you see is what the program says.
+// Every metric that the runbook mentions must exist.
 func TestRunbookMetricsExist(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
@@ -95,7 +95,7 @@ func TestRunbookMetricsExist(t *testing.T) {
 	}
 }
 
-// Texts that the runbook quotes are ones that the program says.
+// Every message that the runbook quotes must appear in the program's source.
 func TestRunbookQuotesAppearInSource(t *testing.T) {
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
@@ -107,7 +107,7 @@ func TestRunbookQuotesAppearInSource(t *testing.T) {
 			program.Write(s.text)
 		}
 	}
-	notOutputPattern := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig) |^authd_\w+ \d`) // and not said
+	notOutputPattern := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig) |^authd_\w+ \d`) // commands and metric samples
 	found := 0
 	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
 		if strings.HasPrefix(paragraph, "    ") {
@@ -140,12 +140,14 @@ func readMetricsSource(t *testing.T) string {
 	return source.String()
 }
 
-// isMetric says whether a name, without its prefix authd_, is one of a metric.
+// definesMetric reports whether source contains a metric with the given name, which excludes the
+// prefix "authd_".
 func definesMetric(source, name string) bool {
 	return strings.Contains(source, `"`+name+`"`) || strings.Contains(source, `"authd_`+name+`"`)
 }
 
-// The alerts are about metrics that exist, and lead to a section of the runbook. Somebody who is woken by one of many learns to ignore them.
+// Every alert must use existing metrics and refer to a section of the runbook. The number of alerts
+// is limited, because operators learn to ignore them if there are too many.
 func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	rules, err := os.ReadFile("../../deploy/alerts.yml")
 	if err != nil {
@@ -175,8 +177,8 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	}
 }
 
-// Everybody on a machine can read the arguments of its processes. So nothing that people
-// copy, from a document or from what the program prints, has a token among them.
+// Every local user can read the arguments of a process, so no example in the documentation or in
+// the program's output may pass a token as an argument.
 func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	var files []string
 	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "../cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
@@ -196,11 +198,11 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	for _, path := range files {
 		text, err := os.ReadFile(path)
 		if err != nil || strings.HasSuffix(path, "_test.go") {
-			continue // a folder, or what nobody copies
+			continue // a directory or a test file
 		}
 		numRead++
 		for i, line := range strings.Split(string(text), "\n") {
-			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // no token, but the header must be there
+			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // the agent requires this header, but "none" is not a token
 				t.Errorf("%s:%d: %s", path, i+1, strings.TrimSpace(line))
 			}
 		}
@@ -210,7 +212,7 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	}
 }
 
-// The commands of the systemd units are ones that the program takes.
+// Every command line in the systemd units must parse.
 func TestSystemdUnitCommandsParse(t *testing.T) {
 	units, err := filepath.Glob("../../deploy/*.service")
 	if err != nil || len(units) < 2 {
