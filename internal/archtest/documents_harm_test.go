@@ -25,12 +25,12 @@ func TestDocShellBlocksGuardDestructiveCommands(t *testing.T) {
 		for _, block := range extractShellBlocks(string(text)) {
 			blocks++
 			if line := findUnguardedDeletion(block); line != "" {
-				t.Errorf("%s: %q runs even if a line before it failed: end those with &&", path, line)
+				t.Errorf("%s: %q runs even if an earlier line failed; end the earlier lines with &&", path, line)
 			}
 		}
 	}
 	if blocks < 100 {
-		t.Errorf("only %d blocks found: the test looks for the wrong thing", blocks)
+		t.Errorf("found %d shell blocks, want at least 100", blocks)
 	}
 }
 
@@ -55,7 +55,7 @@ func TestFindUnguardedDeletion(t *testing.T) {
 		"backup --to x \\\n  --all &&\nshred key": "",
 	} {
 		if got := findUnguardedDeletion(strings.Split(block, "\n")); got != want {
-			t.Errorf("%q: %q, want %q", block, got, want)
+			t.Errorf("findUnguardedDeletion(%q) = %q, want %q", block, got, want)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func TestDocReferencesExist(t *testing.T) {
 			}
 			targetText, err := os.ReadFile(target)
 			if info, statErr := os.Stat(target); statErr != nil || err != nil && !info.IsDir() {
-				t.Errorf("%s: %s leads nowhere", path, m[0])
+				t.Errorf("%s: target of link %s does not exist", path, m[0])
 			} else if m[2] != "" && !headingAnchors(string(targetText))[m[2]] {
 				t.Errorf("%s: %s has no heading for #%s", path, target, m[2])
 			}
@@ -81,18 +81,18 @@ func TestDocReferencesExist(t *testing.T) {
 		}
 		for _, name := range testNamePattern.FindAllString(string(text), -1) {
 			if !strings.Contains(tests, "\nfunc "+name) { // a prefix is enough, as for go test -run
-				t.Errorf("%s names %s, and there is no such test", path, name)
+				t.Errorf("%s mentions test %s, which does not exist", path, name)
 			}
 		}
 		for _, m := range filePathPattern.FindAllStringSubmatch(string(text), -1) {
 			files++
 			if _, err := os.Stat(filepath.Join(repoRoot, m[1])); err != nil {
-				t.Errorf("%s names %s, which is not there: say where that is now", path, m[1])
+				t.Errorf("%s mentions file %s, which does not exist; update the path", path, m[1])
 			}
 		}
 	}
 	if links < 50 || files < 30 {
-		t.Errorf("only %d links and %d files found: the test looks for the wrong thing", links, files)
+		t.Errorf("found %d links and %d file paths, want at least 50 and 30", links, files)
 	}
 }
 
@@ -128,6 +128,6 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 		}
 	}
 	if found < 30 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+		t.Errorf("found %d test patterns in go test commands, want at least 30", found)
 	}
 }

@@ -27,7 +27,7 @@ func TestEventNamesInCodeAreRegistered(t *testing.T) {
 				name, err := strconv.Unquote(lit.Value)
 				subject, rest, hasDot := strings.Cut(name, ".")
 				if err == nil && hasDot && subjects[subject] && !known[name] && strings.Trim(rest, "abcdefghijklmnopqrstuvwxyz_") == "" && rest != "" {
-					t.Errorf("%s: there is no event %s in api.EventTypes", s.fset.Position(lit.Pos()), name)
+					t.Errorf("%s: event %s is not in api.EventTypes", s.fset.Position(lit.Pos()), name)
 				}
 			}
 			return true

@@ -11,7 +11,7 @@ var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES")
 func markLongTest(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("make test-all runs it")
+		t.Skip("skipping slow test in short mode; run make test-all")
 	}
 	t.Parallel()
 }

@@ -22,7 +22,7 @@ import (
 // commands.
 const releasesDir = "../../testdata/releases"
 
-var releaseFlag = flag.String("release", "", "keep what today's program takes and gives in testdata/releases, as this version: only when it is released")
+var releaseFlag = flag.String("release", "", "record the current API and commands in testdata/releases under this version; use only when releasing")
 
 // Every request and command line that a release accepts must work the same way in all later
 // releases.
@@ -63,13 +63,13 @@ func (s contractSet) breakingChanges(old contractSet) (list []string) {
 	for _, name := range slices.Sorted(maps.Keys(old)) {
 		before, after := old[name], s[name]
 		if after == nil {
-			list = append(list, name+" is gone")
+			list = append(list, name+" was removed")
 			continue
 		}
 		for _, check := range []struct {
 			items, allowed []string
 			problem        string
-		}{{before.Accepts, after.Accepts, "no longer takes"}, {after.Requires, before.Requires, "needs now"}, {before.Returns, after.Returns, "no longer gives"}} {
+		}{{before.Accepts, after.Accepts, "no longer accepts"}, {after.Requires, before.Requires, "now requires"}, {before.Returns, after.Returns, "no longer returns"}} {
 			for _, line := range check.items {
 				if !slices.Contains(check.allowed, line) {
 					list = append(list, fmt.Sprintf("%s %s %s", name, check.problem, line))
@@ -263,17 +263,17 @@ func TestBreakingChangesAreDetected(t *testing.T) {
 		want    []string
 	}{
 		{contractSet{"POST /x": {Accepts: []string{"a string", "b string"}, Returns: []string{"id string", "more string"}}, "GET /y": {Requires: []string{"z"}}}, nil},
-		{contractSet{}, []string{"POST /x is gone"}},
-		{contractSet{"POST /x": {Accepts: []string{"a integer"}, Requires: []string{"a", "b"}}}, []string{"POST /x no longer takes a string", "POST /x needs now b", "POST /x no longer gives id string"}},
+		{contractSet{}, []string{"POST /x was removed"}},
+		{contractSet{"POST /x": {Accepts: []string{"a integer"}, Requires: []string{"a", "b"}}}, []string{"POST /x no longer accepts a string", "POST /x now requires b", "POST /x no longer returns id string"}},
 	} {
 		if got := tt.current.breakingChanges(old); !reflect.DeepEqual(got, tt.want) {
-			t.Errorf("%q, want %q", got, tt.want)
+			t.Errorf("breakingChanges() = %q, want %q", got, tt.want)
 		}
 	}
 	if n := len(commandContracts(t)); n < 50 {
-		t.Errorf("only %d commands", n)
+		t.Errorf("found %d commands, want at least 50", n)
 	}
 	if n := len(apiContracts(t, "../../api/openapi.json", "../../api/openapi-operators.json")); n < 100 {
-		t.Errorf("only %d requests", n)
+		t.Errorf("found %d API operations, want at least 100", n)
 	}
 }

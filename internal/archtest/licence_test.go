@@ -35,11 +35,11 @@ func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 	}
 	script := filepath.Join(dir, ".ci/licence")
 	if out, err := exec.Command(script, "Example-1.0", filepath.Join(dir, "none.txt")).CombinedOutput(); err == nil || !strings.Contains(string(out), "no text of a licence") {
-		t.Errorf("without a text: %v %s", err, out)
+		t.Errorf("licence script with a missing text file = %v, %s; want an error that there is no text", err, out)
 	}
 	for range 2 { // the script must be repeatable
 		if out, err := exec.Command(script, "Example-1.0", licenceFile).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("licence script failed: %v: %s", err, out)
 		}
 	}
 	for _, name := range files {
@@ -48,7 +48,7 @@ func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.Count(string(text), "Example-1.0") != 1 || strings.Contains(string(text), "No licence") {
-			t.Errorf("%s does not name the licence once:\n%s", name, text)
+			t.Errorf("%s: want the licence named exactly once and no \"No licence\", got:\n%s", name, text)
 		}
 	}
 }

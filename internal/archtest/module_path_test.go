@@ -67,7 +67,7 @@ func TestMakeModulePathRenamesModule(t *testing.T) {
 	}
 	run(moduleDir, "make", "module-path", "PATH=example.com/mail/authd")
 	if stale := run(moduleDir, "sh", "-c", `grep -rl '"authd/' --include=*.go . || true`); stale != "" {
-		t.Errorf("the old path is left in %s", stale)
+		t.Errorf("files still import the old module path: %s", stale)
 	}
 	run(moduleDir, "go", "list", "-deps", "./...") // fails if any import does not resolve
 	if err := os.MkdirAll(programDir, 0o755); err != nil {
@@ -84,6 +84,6 @@ func TestMakeModulePathRenamesModule(t *testing.T) {
 	run(programDir, "go", "build", "-mod=mod", "-o", os.DevNull, ".")
 	if got := run(programDir, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/api" {
 		// The client must import only the standard library.
-		t.Errorf("the client needs %s", got)
+		t.Errorf("non-standard dependencies of package api = %s, want only the package itself", got)
 	}
 }

@@ -41,11 +41,11 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 	}
 	for line := range strings.Lines(want) {
 		if strings.HasPrefix(line, "* ") && !strings.Contains(string(got), line) {
-			t.Errorf("missing: %s", line[2:])
+			t.Errorf("THIRD_PARTY_NOTICES is missing %s", line[2:])
 		}
 	}
 	if string(got) != want {
-		t.Errorf("%s differs from what the linked modules say: run make notices", filepath.Base(noticesFile))
+		t.Errorf("%s does not match the licences of the linked modules; run make notices", filepath.Base(noticesFile))
 	}
 }
 
@@ -126,12 +126,12 @@ func linkedPackages(t *testing.T) (linked []linkedPackage) {
 		}
 		licensed[p.Module.Path] = licensed[p.Module.Path] || len(findLicenceFiles(t, p.Module.Dir)) > 0
 		if !licensed[p.Module.Path] {
-			t.Errorf("%s has no licence that this test finds: look into %s", p.Module.Path, p.Module.Dir)
+			t.Errorf("found no licence file for %s in %s", p.Module.Path, p.Module.Dir)
 		}
 		linked = append(linked, p)
 	}
 	if len(licensed) < 20 {
-		t.Fatalf("only %d modules: the test looks at the wrong thing", len(licensed))
+		t.Fatalf("found %d linked modules, want at least 20", len(licensed))
 	}
 	return linked
 }

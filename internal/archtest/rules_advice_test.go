@@ -64,7 +64,7 @@ func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []st
 		root := connector.NewCommandParser().Model.Node
 		isCommand := func(n *kong.Node) bool { return n.Name == m[1] }
 		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProseWords, m[1]) {
-			problems = append(problems, m[0]+": there is no such command")
+			problems = append(problems, m[0]+": no such command")
 		}
 		for _, f := range flagMentionPattern.FindAllStringSubmatch(m[0], -1) {
 			if !hasFlag(root, f[1]) {
@@ -87,7 +87,7 @@ func checkMentionedCommands(k *kong.Kong, text string) (found int, problems []st
 		}
 		found++
 		if cmd.Type == kong.CommandNode && len(cmd.Children) > 0 && len(words) > 0 {
-			problems = append(problems, strings.TrimSpace("authd"+m[1])+": there is no such command")
+			problems = append(problems, strings.TrimSpace("authd"+m[1])+": no such command")
 		}
 		for _, f := range flagMentionPattern.FindAllStringSubmatch(m[0], -1) {
 			if !hasFlag(cmd, f[1]) {
@@ -112,19 +112,19 @@ func TestCommandsInMessagesExist(t *testing.T) {
 				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
 			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/connector", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && flagMentionPattern.MatchString(rest) {
-				t.Errorf("%s: %q names a flag and no command: who reads it may use another", s.fset.Position(text.pos), text.value)
+				t.Errorf("%s: %q mentions a flag without its command, but the reader may be using another command or the API", s.fset.Position(text.pos), text.value)
 			}
 		}
 	}
 	if found < 80 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+		t.Errorf("found %d commands in messages, want at least 80", found)
 	}
 }
 
 func TestCommandsInDocsExist(t *testing.T) {
 	k := authdParser(t)
 	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token create --token x; authd-connector test; authd-connector check --once"); len(problems) != 4 {
-		t.Fatalf("the test overlooks wrong commands: %q", problems)
+		t.Fatalf("checkMentionedCommands(4 invalid commands) reported %q, want 4 problems", problems)
 	}
 	paths, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
@@ -143,7 +143,7 @@ func TestCommandsInDocsExist(t *testing.T) {
 		total += found
 	}
 	if total < 300 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", total)
+		t.Errorf("found %d commands in documents, want at least 300", total)
 	}
 }
 
@@ -302,7 +302,7 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 			}
 		}
 		if run == nil {
-			t.Errorf("%s: no method Run found", leaf.FullPath())
+			t.Errorf("%s: found no Run method", leaf.FullPath())
 			continue
 		}
 		for f := range g.reachableFrom(run) {
@@ -313,14 +313,14 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 				_, _, rest := checkMentionedCommands(k, text.value)
 				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
 					if checked++; !hasFlag(leaf, m[1]) && !slices.Contains(unreachableFlagMentions[leaf.FullPath()], m[1]) {
-						t.Errorf("%s: %q may be said by %s, which has no --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
+						t.Errorf("%s: %q can be printed by %s, which has no flag --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
 					}
 				}
 			}
 		}
 	}
 	if checked < 30 {
-		t.Errorf("only %d flags found: the test looks for the wrong thing", checked)
+		t.Errorf("found %d flags in messages, want at least 30", checked)
 	}
 }
 
@@ -343,13 +343,13 @@ func TestFlagsInHelpBelongToCommand(t *testing.T) {
 			numTexts++
 			for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
 				if !hasFlag(n, m[1]) {
-					t.Errorf("the help of %s names --%s, which it has not: %q", n.FullPath(), m[1], text)
+					t.Errorf("help of %s mentions unknown flag --%s: %q", n.FullPath(), m[1], text)
 				}
 			}
 		}
 		return next(nil)
 	})
 	if err != nil || numTexts < 200 {
-		t.Errorf("%d texts checked, error %v", numTexts, err)
+		t.Errorf("checked %d help texts with error %v, want at least 200 and no error", numTexts, err)
 	}
 }

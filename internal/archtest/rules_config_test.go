@@ -16,20 +16,21 @@ import (
 // testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
 // program uses instead.
 var testOnlyConfigFields = map[string]string{
-	"internal/apiserver.Config.BodyTime":      "a limit, which tests cannot wait for",
-	"internal/apiserver.Config.ConfirmWait":   "the same",
-	"internal/apiserver.Config.Heartbeat":     "the same",
-	"internal/apiserver/listen.Config.Limits": "those of DefaultLimits",
-	"internal/leader.Config.Idle":             "the clock",
-	"internal/leader.Config.Sleep":            "the same",
-	"cluster.Config.TLS":                      "that of Identity, which reads files",
-	"internal/dnsdiag.Config.Prober":          "the Internet's DNS, which needs no configuration",
-	"internal/dnsprobe.Config.Exchange":       "DNS over the network; tests have a world of their own",
+	"internal/apiserver.Config.BodyReadTimeout":   "a default that is too long for tests",
+	"internal/apiserver.Config.ConfirmTimeout":    "a default that is too long for tests",
+	"internal/apiserver.Config.HeartbeatInterval": "a default that is too long for tests",
+	"internal/apiserver/listen.Config.Limits":     "DefaultLimits",
+	"internal/leader.Config.MinRoundInterval":     "no minimum",
+	"internal/leader.Config.MaxRoundInterval":     "a default",
+	"internal/leader.Config.RejectionBackoff":     "a default",
+	"cluster.Config.TLS":                          "the configuration from Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":              "the public DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange":           "the real network; tests use a fake",
 }
 
 // defaultedConfigFields lists the fields that a constructor may replace if they are nil. All
 // callers want the same default, and only that constructor reads them.
-var defaultedConfigFields = []string{"cluster/peer.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
+var defaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange", "internal/dnsprobe.RateLimiter"}
 
 func TestProductSetsAllConfigFields(t *testing.T) {
 	fields, set := map[string]bool{}, map[string]bool{}
@@ -53,8 +54,7 @@ func TestProductSetsAllConfigFields(t *testing.T) {
 			case *ast.AssignStmt:
 				// The type is not known here, so match by field name only.
 				for _, lhs := range n.Lhs {
-					if lhs, ok := lhs.(*ast.SelectorExpr); ok && fmt.Sprint(lhs.X) != "c" {
-						// Skip c and cfg, a constructor's own Config, and op, a huma.Operation.
+					if lhs, ok := lhs.(*ast.SelectorExpr); ok && !slices.Contains([]string{"c", "cfg", "op"}, fmt.Sprint(lhs.X)) {
 						set["."+lhs.Sel.Name] = true
 					}
 				}
@@ -63,12 +63,12 @@ func TestProductSetsAllConfigFields(t *testing.T) {
 		})
 	}
 	if len(fields) < 50 {
-		t.Errorf("only %d fields found: the test looks for the wrong thing", len(fields))
+		t.Errorf("found %d Config fields, want at least 50", len(fields))
 	}
 	for field := range fields {
 		suffix := field[strings.LastIndex(field, "."):]
 		if _, ok := testOnlyConfigFields[field]; ok == (set[field] || set[suffix]) {
-			t.Errorf("%s: does the program set it? %t. Is it in onlyTests? %t", field, set[field] || set[suffix], ok)
+			t.Errorf("%s: set by the program = %t, listed in testOnlyConfigFields = %t, want exactly one", field, set[field] || set[suffix], ok)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func TestConstructorsDoNotDefaultNilFields(t *testing.T) {
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			if n, ok := n.(*ast.IfStmt); ok {
 				if field := defaultedNilField(n); field != "" && !slices.Contains(defaultedConfigFields, s.pkg+"."+field) {
-					t.Errorf("%s: if %s is nil, refuse it, and have the program set it", s.fset.Position(n.Pos()), field)
+					t.Errorf("%s: constructor replaces a nil %s; reject it instead, and set it in the program", s.fset.Position(n.Pos()), field)
 				}
 			}
 			return true
@@ -131,7 +131,7 @@ func defaultedNilField(n *ast.IfStmt) string {
 		return ""
 	}
 	field, ok := cond.X.(*ast.SelectorExpr)
-	if !ok || !slices.Contains([]string{"c", "config"}, fmt.Sprint(field.X)) {
+	if !ok || !slices.Contains([]string{"c", "cfg", "config"}, fmt.Sprint(field.X)) {
 		return ""
 	}
 	for _, stmt := range n.Body.List {

@@ -33,17 +33,17 @@ func TestLogKeysAreUniqueAndSnakeCase(t *testing.T) {
 			}
 			for i, key := range keys {
 				if slices.Contains(reservedLogKeys, key) || slices.Contains(keys[:i], key) {
-					t.Errorf("%s: the log line has the key %q twice", s.fset.Position(call.Pos()), key)
+					t.Errorf("%s: log key %q is duplicated or reserved", s.fset.Position(call.Pos()), key)
 				}
 				if !snakeCase.MatchString(key) {
-					t.Errorf("%s: the key %q is not spelt like_this", s.fset.Position(call.Pos()), key)
+					t.Errorf("%s: log key %q is not in snake_case", s.fset.Position(call.Pos()), key)
 				}
 			}
 			return true
 		})
 	}
 	if numCalls < 50 {
-		t.Errorf("only %d lines found: the test looks for the wrong thing", numCalls)
+		t.Errorf("found %d log calls, want at least 50", numCalls)
 	}
 }
 
@@ -67,7 +67,7 @@ func logAttributeKeys(call *ast.CallExpr) []string {
 		if receiver != "logger" && receiver != "Logger" {
 			return nil
 		}
-	case "refuse":
+	case "reportRejectionf":
 		first = 2 // skip the client's address too
 	default:
 		return nil

@@ -33,7 +33,7 @@ func runsCommand(text string, command []string, isScript bool) bool {
 func TestEveryCommandIsRunByATest(t *testing.T) {
 	for text, want := range map[string]bool{"exec authd tenant list\n": true, "# authd tenant list\n": false, "exits 1 authd tenant list\n": false, "stdout 'authd tenant list'\n": false} {
 		if runsCommand(text, []string{"tenant", "list"}, true) != want {
-			t.Errorf("%q is taken for the opposite", text)
+			t.Errorf("runsCommand(%q) = %t, want %t", text, !want, want)
 		}
 	}
 	scripts, err := filepath.Glob("../../testdata/scripts/*")

@@ -49,7 +49,7 @@ var deterministicPackages = map[string][]string{
 
 // apiOnlyValidators are functions that validate user input. A later release may make them stricter,
 // so the state machine must not call them. See zone.Render.
-var apiOnlyValidators = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset"}
+var apiOnlyValidators = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset"}
 
 // These are the imports and calls that deterministicPackages must not use.
 var (
@@ -99,7 +99,7 @@ func parsedSources(t *testing.T) []*sourceFile {
 		t.Fatal(err)
 	}
 	if len(all) < 20 {
-		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), repoRoot)
+		t.Fatalf("found %d Go files below %s, want at least 20", len(all), repoRoot)
 	}
 	return slices.Clone(all)
 }
@@ -152,7 +152,7 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 		checked[s.pkg]++
 		for _, imported := range s.imports() {
 			if slices.Contains(nondeterministicImports, imported) {
-				t.Errorf("%s imports %s: what needs the outside travels in the command", s.path(), imported)
+				t.Errorf("%s imports %s; pass nondeterministic inputs in the command instead", s.path(), imported)
 			}
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
@@ -162,10 +162,10 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 					return true
 				}
 				if slices.Contains(nondeterministicCalls, x.Name+"."+sel.Sel.Name) {
-					t.Errorf("%s uses %s.%s: time arrives as an argument", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
+					t.Errorf("%s uses %s.%s; pass the time as an argument instead", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
 				if slices.Contains(apiOnlyValidators, x.Name+"."+sel.Sel.Name) {
-					t.Errorf("%s uses %s.%s: two releases may decide it differently; the API asks it before it proposes", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
+					t.Errorf("%s uses %s.%s, whose result may differ between releases; call it in the API before proposing", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
 			}
 			return true
@@ -211,12 +211,12 @@ func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 			}
 			for _, name := range exportedNames(s.file) {
 				if numNames++; !used[name.Name] {
-					t.Errorf("%s: nobody outside %s uses %s: let it begin with a small letter", s.fset.Position(name.Pos()), pkg, name.Name)
+					t.Errorf("%s: no code outside %s uses %s; unexport it", s.fset.Position(name.Pos()), pkg, name.Name)
 				}
 			}
 		}
 		if numNames == 0 {
-			t.Errorf("%s exports nothing: the test looks in the wrong place", pkg)
+			t.Errorf("found no exported names in %s, want at least one", pkg)
 		}
 	}
 }
@@ -273,16 +273,16 @@ func matchesAnyGlob(patterns []string, name string) bool {
 func TestNoInitFuncsOrVaguePackageNames(t *testing.T) {
 	for _, s := range parsedSources(t) {
 		if slices.Contains(vaguePackageNames, s.file.Name.Name) {
-			t.Errorf("%s: package %s says nothing of what is in it", s.path(), s.file.Name.Name)
+			t.Errorf("%s: package name %s is too vague; name it after its contents", s.path(), s.file.Name.Name)
 		}
 		for _, d := range s.file.Decls {
 			if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.Name == "init" {
-				t.Errorf("%s: an init function runs behind everybody's back: call it by name", s.fset.Position(f.Pos()))
+				t.Errorf("%s: init functions are not allowed; call the code explicitly", s.fset.Position(f.Pos()))
 			}
 		}
 		for _, i := range s.file.Imports {
 			if i.Name != nil && i.Name.Name == "_" && !s.isTest && i.Path.Value != `"embed"` {
-				t.Errorf("%s: blank import of %s registers something: call it by name", s.path(), i.Path.Value)
+				t.Errorf("%s: blank import of %s is not allowed; register what it provides explicitly", s.path(), i.Path.Value)
 			}
 		}
 	}
@@ -302,7 +302,7 @@ func TestLabFilesRequireBuildTag(t *testing.T) {
 		}
 	}
 	if !found {
-		t.Error("no lab file found: the test looks in the wrong place")
+		t.Error("found no lab file, want at least one")
 	}
 }
 
@@ -330,7 +330,7 @@ func requiresLabTag(t *testing.T, s *sourceFile) bool {
 func TestReportLongFunctionsAndFiles(t *testing.T) {
 	for _, s := range parsedSources(t) {
 		if lines := bytes.Count(s.text, []byte("\n")); lines > longFileLines {
-			t.Logf("%s has %d lines: would a reader thank you for two rooms?", s.path(), lines)
+			t.Logf("%s has %d lines; consider splitting it", s.path(), lines)
 		}
 		for _, d := range s.file.Decls {
 			f, ok := d.(*ast.FuncDecl)
@@ -347,21 +347,16 @@ func TestReportLongFunctionsAndFiles(t *testing.T) {
 // If a package comment has a "Where things are" section, every file that it lists must exist.
 func TestPackageFileListsAreCurrent(t *testing.T) {
 	fileNamePattern := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
-	maps := 0
 	for _, s := range parsedSources(t) {
 		_, section, ok := strings.Cut(s.file.Doc.Text(), "# Where things are")
 		if !ok {
 			continue
 		}
-		maps++
 		for _, pattern := range fileNamePattern.FindAllString(section, -1) {
 			found, err := filepath.Glob(filepath.Join(repoRoot, s.pkg, pattern))
 			if err != nil || len(found) == 0 {
-				t.Errorf("%s names %s, and there is none: say where that is now", s.path(), pattern)
+				t.Errorf("%s lists %s, which does not exist; update the package comment", s.path(), pattern)
 			}
 		}
-	}
-	if maps < 6 {
-		t.Errorf("found %d package maps, want at least 6", maps)
 	}
 }

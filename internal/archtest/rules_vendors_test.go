@@ -27,14 +27,14 @@ func TestEachMailVendorHasOneFile(t *testing.T) {
 	for _, vendor := range mailvendor.Names() {
 		vendorFile := "internal/connector/" + vendor + ".go"
 		if !slices.ContainsFunc(all, func(s *sourceFile) bool { return s.path() == vendorFile }) {
-			t.Errorf("there is no %s", vendorFile)
+			t.Errorf("vendor file %s does not exist", vendorFile)
 		}
 		for _, s := range all {
 			if s.isTest || testSupport.contains(s.pkg) || s.path() == vendorFile || slices.Contains(vendorAwareFiles, s.path()) {
 				continue
 			}
 			for _, n := range findVendorReferences(s.file, vendor) {
-				t.Errorf("%s knows the mail vendor %s: only %s may", s.fset.Position(n.Pos()), vendor, vendorFile)
+				t.Errorf("%s refers to mail vendor %s; move that code to %s", s.fset.Position(n.Pos()), vendor, vendorFile)
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func TestFindVendorReferences(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := len(findVendorReferences(f, "ses")); got != want {
-			t.Errorf("%s: %d places know SES, want %d", code, got, want)
+			t.Errorf("findVendorReferences(%s) found %d references to ses, want %d", code, got, want)
 		}
 	}
 }

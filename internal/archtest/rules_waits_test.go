@@ -9,30 +9,30 @@ import (
 
 // delayingFuncs are the names of the functions with which the leader postpones work or waits before
 // a retry.
-var delayingFuncs = []string{"postpone", "putOff", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
+var delayingFuncs = []string{"postpone", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
 
 // waitsWithoutDeadline lists the leader's functions that delay work without calling
 // term.waitExpired, each with the reason why its wait cannot go unnoticed.
 var waitsWithoutDeadline = map[string]string{
-	"term.sleep":              "it is the pause itself",
-	"dnsChecks.run":           "a pause between rounds",
-	"dnsChecks.runValidate":   "a pause between rounds",
-	"endedKeys.run":           "a pause between rounds",
-	"parentChecks.run":        "a pause between rounds",
-	"rotator.run":             "a pause between rounds",
-	"rotator.runFleet":        "a pause between rounds",
-	"secondaries.run":         "a pause between rounds",
-	"follower.checkDelegated": "a pause between batches",
-	"follower.run":            "the entry secondary_behind tells, and an operator can declare the secondary off",
-	"watch.queued":            "tenants take turns, and the entry dns_checks_late tells",
-	"dnsChecks.settle":        "a busy DNS host has its turn later, and the entry dns_checks_late tells",
-	"certificates.run":        "the entry public_certificate tells, and only the CA can end the wait",
-	"certificates.prove":      "its context ends, and then the entry public_certificate tells",
-	"rotator.runConfirm":      "no key may sign before all nodes have it: the entry rotation tells, and an operator can declare a node off",
-	"rotator.retired":         "the policy's RetireMax ends it, and the entries rotation and mail_server_lags tell",
-	"rotator.advanceAll":      "it waits for a majority of the nodes: without one, the term ends, and the entry leader tells",
-	"rotator.runReseal":       "authd kek shows how many keys are left, and the entry kek tells of a node that lacks a version",
-	"webhooks.run":            "giveUp ends it after five days, and an event tells",
+	"term.sleep":                           "it implements the pause",
+	"dnsChecker.run":                       "pause between rounds",
+	"dnsChecker.monitorResolvers":          "pause between rounds",
+	"revokedKeyMonitor.run":                "pause between rounds",
+	"parentChecker.run":                    "pause between rounds",
+	"rotator.run":                          "pause between rounds",
+	"rotator.runBulkRotations":             "pause between rounds",
+	"secondaryMonitor.run":                 "pause between rounds",
+	"secondaryWatcher.checkDelegatedZones": "pause between batches",
+	"secondaryWatcher.run":                 "reported as issue secondary_behind; an operator can mark the secondary down",
+	"checkScheduler.popDue":                "tenants are served in turn; reported as issue dns_checks_late",
+	"dnsChecker.finishCheck":               "a busy DNS provider is retried later; reported as issue dns_checks_late",
+	"certRenewer.run":                      "only the CA can end the wait; reported as issue public_certificate",
+	"certRenewer.publishChallenges":        "bounded by its context; then reported as issue public_certificate",
+	"rotator.runConfirmations":             "no key may sign before all nodes serve it; reported as issue rotation, and an operator can mark a node down",
+	"rotator.revokeRetiredKeys":            "bounded by the policy's MaxRetireInterval; reported as issues rotation and mail_server_lags",
+	"rotator.advanceBulkRotations":         "waits for a quorum, without which the term ends; reported as issue leader",
+	"rotator.runReseal":                    "authd kek shows the remaining keys; a node without the version is reported as issue kek",
+	"webhookDispatcher.run":                "bounded by deliveryGiveUpTimeout, five days; reported in an event",
 }
 
 // A function of the leader that delays work must call term.waitExpired, which has a deadline and a
@@ -49,17 +49,17 @@ func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 				continue
 			}
 			name, called := qualifiedFuncName(f), calledSelectorNames(f)
-			if slices.Contains(called, "over") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(delayingFuncs, c) }) {
+			if slices.Contains(called, "waitExpired") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(delayingFuncs, c) }) {
 				continue
 			}
 			if found[name] = true; waitsWithoutDeadline[name] == "" {
-				t.Errorf("%s: %s puts work off. Ask term.over there, or say in withoutOver what ends the wait and who tells of it", s.fset.Position(f.Pos()), name)
+				t.Errorf("%s: %s delays work; call term.waitExpired there, or add it to waitsWithoutDeadline with what ends and reports the wait", s.fset.Position(f.Pos()), name)
 			}
 		}
 	}
 	for name := range waitsWithoutDeadline {
 		if !found[name] {
-			t.Errorf("%s needs no reason any more: take it out of withoutOver", name)
+			t.Errorf("%s no longer needs an exemption; remove it from waitsWithoutDeadline", name)
 		}
 	}
 }

@@ -52,11 +52,11 @@ func TestRunbookCommandsParse(t *testing.T) {
 		t.Setenv("AUTHD_ADDR", "http://127.0.0.1:8301")
 		t.Setenv("AUTHD_TOKEN", "authd_test")
 		if _, err := parser.Parse(args); err != nil {
-			t.Errorf("%s: %v", m[1], err)
+			t.Errorf("runbook command %s does not parse: %v", m[1], err)
 		}
 	}
 	if found < 15 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+		t.Errorf("found %d commands in the runbook, want at least 15", found)
 	}
 }
 
@@ -69,11 +69,11 @@ func TestRunbookSectionsBeginWithSymptom(t *testing.T) {
 	sections := regexp.MustCompile(`(?m)^##+ (.*)\n\n(.*)`).FindAllStringSubmatch(string(text), -1)
 	for _, s := range sections {
 		if !strings.HasPrefix(s[2], "**You see** ") {
-			t.Errorf("%q begins with: %s", s[1], s[2])
+			t.Errorf("section %q begins with %s, want \"**You see** \"", s[1], s[2])
 		}
 	}
 	if len(sections) < 30 {
-		t.Errorf("only %d sections found: the test looks for the wrong thing", len(sections))
+		t.Errorf("found %d runbook sections, want at least 30", len(sections))
 	}
 }
 
@@ -86,11 +86,11 @@ func TestRunbookMetricsExist(t *testing.T) {
 	source := readMetricsSource(t)
 	names := regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(string(text), -1)
 	if len(names) < 8 {
-		t.Fatalf("only %d metrics found", len(names))
+		t.Fatalf("found %d metrics in the runbook, want at least 8", len(names))
 	}
 	for _, m := range names {
 		if !definesMetric(source, m[1]) {
-			t.Errorf("no metric %s", m[0])
+			t.Errorf("runbook mentions unknown metric %s", m[0])
 		}
 	}
 }
@@ -118,12 +118,12 @@ func TestRunbookQuotesAppearInSource(t *testing.T) {
 				continue
 			}
 			if found++; !strings.Contains(program.String(), quoted) {
-				t.Errorf("the runbook quotes %q, which nothing says", quoted)
+				t.Errorf("the runbook quotes %q, which is not in the source", quoted)
 			}
 		}
 	}
 	if found < 15 {
-		t.Errorf("only %d quotes found: the test looks for the wrong thing", found)
+		t.Errorf("found %d quotes in the runbook, want at least 15", found)
 	}
 }
 
@@ -161,14 +161,14 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	for _, m := range regexp.MustCompile(`expr:(?: >-\n)?[^:]*`).FindAllString(text, -1) {
 		for _, name := range regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(m, -1) {
 			if !definesMetric(source, name[1]) {
-				t.Errorf("no metric %s", name[0])
+				t.Errorf("alert uses unknown metric %s", name[0])
 			}
 		}
 	}
 	alerts := strings.Count(text, "- alert:")
 	sections := regexp.MustCompile(`runbook: "([^"]+)"`).FindAllStringSubmatch(text, -1)
 	if alerts < 10 || alerts > 16 || len(sections) != alerts {
-		t.Errorf("%d alerts, %d sections", alerts, len(sections))
+		t.Errorf("found %d alerts and %d runbook references, want 10 to 16 alerts with one reference each", alerts, len(sections))
 	}
 	for _, m := range sections {
 		if !strings.Contains(string(runbook), "\n## "+m[1]+"\n") {
@@ -191,7 +191,7 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	tokenArgPattern := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
 	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`, `curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
 		if !tokenArgPattern.MatchString(example) {
-			t.Errorf("the test overlooks %s", example)
+			t.Errorf("the pattern does not match %s, want a match", example)
 		}
 	}
 	numRead := 0
@@ -203,12 +203,12 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 		numRead++
 		for i, line := range strings.Split(string(text), "\n") {
 			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // the agent requires this header, but "none" is not a token
-				t.Errorf("%s:%d: %s", path, i+1, strings.TrimSpace(line))
+				t.Errorf("%s:%d: token passed as an argument: %s", path, i+1, strings.TrimSpace(line))
 			}
 		}
 	}
 	if numRead < 50 {
-		t.Errorf("only %d files read", numRead)
+		t.Errorf("read %d files, want at least 50", numRead)
 	}
 }
 
@@ -216,7 +216,7 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 func TestSystemdUnitCommandsParse(t *testing.T) {
 	units, err := filepath.Glob("../../deploy/*.service")
 	if err != nil || len(units) < 2 {
-		t.Fatal(units, err)
+		t.Fatalf("systemd units = %q, %v, want at least 2", units, err)
 	}
 	for _, path := range units {
 		text, err := os.ReadFile(path)
@@ -233,7 +233,7 @@ func TestSystemdUnitCommandsParse(t *testing.T) {
 				parser = connector.NewCommandParser()
 			}
 			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[2], -1)); err != nil {
-				t.Errorf("%s: %s: %v", path, m[0], err)
+				t.Errorf("%s: command %s does not parse: %v", path, m[0], err)
 			}
 		}
 	}
