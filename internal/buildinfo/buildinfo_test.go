@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-func TestVersionSaysReleaseCommitAndDate(t *testing.T) {
-	recorded := func(version string, settings ...string) *debug.BuildInfo {
+func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
+	buildInfo := func(version string, settings ...string) *debug.BuildInfo {
 		info := &debug.BuildInfo{GoVersion: "go1.26.8"}
 		info.Main.Version = version
 		for i := 0; i < len(settings); i += 2 {
@@ -14,20 +14,20 @@ func TestVersionSaysReleaseCommitAndDate(t *testing.T) {
 		}
 		return info
 	}
-	for name, c := range map[string]struct {
+	for name, tt := range map[string]struct {
 		info                  *debug.BuildInfo
 		release, commit, date string
 		want                  string
 	}{
-		"make build":               {recorded("(devel)"), "v1.2.0", "4c88482f", "2026-12-19", "v1.2.0 commit 4c88482f of 2026-12-19 go1.26.8"},
-		"make build before a tag":  {recorded("(devel)"), "v0.0.0+7.g4c88482f", "4c88482f+changes", "2026-12-19", "v0.0.0+7.g4c88482f commit 4c88482f+changes of 2026-12-19 go1.26.8"},
-		"go install of a release":  {recorded("v1.2.0"), "", "", "", "v1.2.0 go1.26.8"},
-		"go build in a repository": {recorded("v1.2.1-0.20261219", "vcs.revision", "4c88482f", "vcs.time", "2026-12-19T20:00:00Z", "vcs.modified", "true"), "", "", "", "v1.2.1-0.20261219 commit 4c88482f+changes of 2026-12-19 go1.26.8"},
-		"go run without git":       {recorded("(devel)"), "", "", "", "(devel) go1.26.8"},
+		"make build":               {buildInfo("(devel)"), "v1.2.0", "4c88482f", "2026-12-19", "v1.2.0 commit 4c88482f of 2026-12-19 go1.26.8"},
+		"make build before a tag":  {buildInfo("(devel)"), "v0.0.0+7.g4c88482f", "4c88482f+changes", "2026-12-19", "v0.0.0+7.g4c88482f commit 4c88482f+changes of 2026-12-19 go1.26.8"},
+		"go install of a release":  {buildInfo("v1.2.0"), "", "", "", "v1.2.0 go1.26.8"},
+		"go build in a repository": {buildInfo("v1.2.1-0.20261219", "vcs.revision", "4c88482f", "vcs.time", "2026-12-19T20:00:00Z", "vcs.modified", "true"), "", "", "", "v1.2.1-0.20261219 commit 4c88482f+changes of 2026-12-19 go1.26.8"},
+		"go run without git":       {buildInfo("(devel)"), "", "", "", "(devel) go1.26.8"},
 		"nothing recorded":         {&debug.BuildInfo{}, "", "", "", "(devel)"},
 	} {
-		if got := describeBuild(c.info, c.release, c.commit, c.date); got != c.want {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+		if got := describeBuild(tt.info, tt.release, tt.commit, tt.date); got != tt.want {
+			t.Errorf("%s: %q, want %q", name, got, tt.want)
 		}
 	}
 }
