@@ -27,12 +27,13 @@ func Release() string {
 	}
 	name, _, _ := strings.Cut(String(), " of ")
 	if version, _, _ := strings.Cut(name, " "); strings.HasPrefix(version, "v") {
-		return version // Go's own version of a build has the commit in it
+		return version // a pseudo-version already contains the commit
 	}
 	return name
 }
 
-// describeBuild takes from what Go recorded what make did not say.
+// describeBuild formats the version string. It takes values that the Makefile did not set from
+// info.
 func describeBuild(info *debug.BuildInfo, release, commit, date string) string {
 	if commit == "" {
 		recorded := map[string]string{}
