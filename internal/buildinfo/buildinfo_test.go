@@ -27,7 +27,7 @@ func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
 		"nothing recorded":         {&debug.BuildInfo{}, "", "", "", "(devel)"},
 	} {
 		if got := describeBuild(tt.info, tt.release, tt.commit, tt.date); got != tt.want {
-			t.Errorf("%s: %q, want %q", name, got, tt.want)
+			t.Errorf("%s: describeBuild() = %q, want %q", name, got, tt.want)
 		}
 	}
 }
