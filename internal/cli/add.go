@@ -48,9 +48,9 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	before := s.before(&added.Domain)
+	preflight := s.preflightDelegation(&added.Domain)
 	pool, _ := s.api.Pool(s.Ctx, added.Pool) // a tenant's token can't see it, and needs no more than the records
-	return s.show(added, func(w io.Writer) {
+	return s.printTable(added, func(w io.Writer) {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "The customer adds these records:")
 		} else {
@@ -58,18 +58,18 @@ func (c *domainAddCmd) Run(s *session) error {
 		}
 		for _, r := range added.Records {
 			if !r.OnlyForTXTKeys() {
-				row(w, "  "+absolute(r.Name), r.Type, r.Value)
+				writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
 			}
 		}
 		if added.Mode == "cname" && mailvendor.HasOwnKeys(pool.Vendor) {
 			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
 		}
-		if in, _ := hostsOf(added.Records); in != added.RegisteredDomain {
-			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", in)
+		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {
+			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
-		printReplies(w, &added.Domain)
-		if before != nil && !before.IsConflictFree() {
-			printEnds(w, added.Domain.Domain, before)
+		printReplyWarning(w, &added.Domain)
+		if preflight != nil && !preflight.IsConflictFree() {
+			printDelegationConflicts(w, added.Domain.Domain, preflight)
 		}
 	})
 }

@@ -33,27 +33,27 @@ Examples:
 `
 }
 
-func (c *agentCmd) Run(a *cmdenv.Env) error {
-	o := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(a.Stderr, nil))}
+func (c *agentCmd) Run(env *cmdenv.Env) error {
+	opts := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
 	if c.Action != "check" {
 		if err := node.HardenProcess(); err != nil {
 			return err
 		}
-		return agent.Run(a.Ctx, o)
+		return agent.Run(env.Ctx, opts)
 	}
-	troubles, err := agent.Check(a.Ctx, o, a.Stdout)
+	issues, err := agent.Check(env.Ctx, opts, env.Stdout)
 	if err != nil {
 		return err
 	}
-	for _, t := range troubles {
-		fmt.Fprintf(a.Stderr, "%s: %s\n", t.Subject, explain(t.Err))
-		if hint := t.Hint(); hint != "" {
-			fmt.Fprintf(a.Stderr, "  %s\n", hint)
+	for _, issue := range issues {
+		fmt.Fprintf(env.Stderr, "%s: %s\n", issue.Subject, formatError(issue.Err))
+		if hint := issue.Hint(); hint != "" {
+			fmt.Fprintf(env.Stderr, "  %s\n", hint)
 		}
 	}
-	if len(troubles) > 0 {
+	if len(issues) > 0 {
 		return fmt.Errorf("%s: fix the problems above", c.Config)
 	}
-	_, err = fmt.Fprintf(a.Stdout, "%s: good\n", c.Config)
+	_, err = fmt.Fprintf(env.Stdout, "%s: good\n", c.Config)
 	return err
 }

@@ -47,19 +47,19 @@ func (c *backupSaveCmd) Run(s *session) error {
 	if text, set := os.LookupEnv("AUTHD_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
 		return cmdenv.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
 	}
-	to, err := node.ParseRecipients(c.Recipient)
+	recipients, err := node.ParseRecipients(c.Recipient)
 	if err != nil {
 		return err
 	}
 	if _, err := os.Lstat(c.File); err == nil {
 		return fmt.Errorf("%s exists: choose another name", c.File)
 	}
-	image, err := s.api.SaveSnapshot(s.Ctx)
+	snapshot, err := s.api.SaveSnapshot(s.Ctx)
 	if err != nil {
 		return err
 	}
-	defer image.Close()
-	size, summary, err := node.SaveSnapshot(image, c.File, to)
+	defer snapshot.Close()
+	size, summary, err := node.SaveSnapshot(snapshot, c.File, recipients)
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (c *backupRestoreCmd) Run(s *session) error {
 	}
 	defer f.Close()
 	if in, ok := s.Stdin.(*os.File); ok && !c.Yes && term.IsTerminal(int(in.Fd())) {
-		if err := c.agreed(s, summary); err != nil {
+		if err := c.confirmRestore(s, summary); err != nil {
 			return err
 		}
 	}
@@ -126,7 +126,7 @@ Records and transfers are as in the backup too. Repeat each transfer since then,
 }
 
 // agreed asks, since a command for another cluster's address is soon typed.
-func (c *backupRestoreCmd) agreed(s *session, summary string) error {
+func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
 	answer, err := s.Prompter()(fmt.Sprintf("It holds %s.\nEverything that changed in the cluster at %s since then is lost. Type yes to continue: ", summary, s.addr))
 	if answer != "yes" {
 		return errors.Join(errors.New("nothing was changed: type yes, or give --yes"), err)

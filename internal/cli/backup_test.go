@@ -14,38 +14,38 @@ import (
 )
 
 // A restore ends what the cluster has, so the command asks which cluster is meant.
-func TestARestoreIsMeant(t *testing.T) {
-	var image bytes.Buffer
-	if err := state.Empty().WriteSnapshot(&image); err != nil {
+func TestRestoreRequiresConfirmation(t *testing.T) {
+	var snapshot bytes.Buffer
+	if err := state.Empty().WriteSnapshot(&snapshot); err != nil {
 		t.Fatal(err)
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		if r.Method == http.MethodGet {
-			w.Write(image.Bytes())
+			w.Write(snapshot.Bytes())
 		}
 	}))
 	defer server.Close()
-	said := &bytes.Buffer{}
-	talk := func(answer string) *session {
-		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: said, Stderr: said}, &clientFlags{Addr: server.URL})
+	out := &bytes.Buffer{}
+	sessionWithInput := func(answer string) *session {
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: out, Stderr: out}, &clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return s
 	}
 	path := filepath.Join(t.TempDir(), "x.snapshot")
-	if err := (&backupSaveCmd{File: path}).Run(talk("")); err != nil {
+	if err := (&backupSaveCmd{File: path}).Run(sessionWithInput("")); err != nil {
 		t.Fatal(err)
 	}
 	restore := &backupRestoreCmd{File: path}
-	if err := restore.Run(talk("")); err != nil {
+	if err := restore.Run(sessionWithInput("")); err != nil {
 		t.Fatal(err)
 	}
-	if err := restore.agreed(talk("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+	if err := restore.confirmRestore(sessionWithInput("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
 		t.Errorf("%v", err)
 	}
-	if err := restore.agreed(talk("yes\n"), "something"); err != nil || !strings.Contains(said.String(), "It holds something.\nEverything that changed in the cluster at "+server.URL) {
-		t.Errorf("%v: %s", err, said)
+	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil || !strings.Contains(out.String(), "It holds something.\nEverything that changed in the cluster at "+server.URL) {
+		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -53,54 +53,54 @@ send DNS queries to the Internet.
 func (c *checkCmd) Run(s *session) error {
 	switch {
 	case c.Outside:
-		return c.outside(s)
+		return c.runExternalCheck(s)
 	case c.Address == "":
 		return cmdenv.Usagef("say what to check, such as orders@customer.example")
 	case c.New != "":
-		return c.before(s)
+		return c.runPreflight(s)
 	case c.Records:
-		return c.records(s)
+		return c.runVerifyRecords(s)
 	}
-	return c.explain(s)
+	return c.runExplain(s)
 }
 
 // records has authd check the customer's DNS now.
-func (c *checkCmd) records(s *session) error {
-	v, err := s.api.VerifyDomain(s.Ctx, c.Address)
+func (c *checkCmd) runVerifyRecords(s *session) error {
+	result, err := s.api.VerifyDomain(s.Ctx, c.Address)
 	if err != nil {
 		return err
 	}
-	if err := s.show(v, func(w io.Writer) {
-		fmt.Fprintf(w, "%s\nasked %s\n", v.Detail, strings.Join(v.Servers, " "))
-		printReplies(w, &v.Domain)
-		printFound(w, &v.Domain)
+	if err := s.printTable(result, func(w io.Writer) {
+		fmt.Fprintf(w, "%s\nasked %s\n", result.Detail, strings.Join(result.Servers, " "))
+		printReplyWarning(w, &result.Domain)
+		printRecordStatus(w, &result.Domain)
 	}); err != nil {
 		return err
 	}
-	if !v.Complete {
-		return fmt.Errorf("not all records of %s are in the customer's DNS", v.Domain.Domain)
+	if !result.Complete {
+		return fmt.Errorf("not all records of %s are in the customer's DNS", result.Domain.Domain)
 	}
 	return nil
 }
 
 // printFound prints each record that the customer must add, with what their DNS has in its place.
-func printFound(w io.Writer, d *api.Domain) {
+func printRecordStatus(w io.Writer, d *api.Domain) {
 	fmt.Fprintln(w)
 	for _, r := range d.CustomerRecords() {
 		if r.OnlyForTXTKeys() {
 			r.Status = d.BounceStatus() // authd judges the bounce host as a whole
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, absolute(r.Name), r.Type, inTable(&r))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, fqdn(r.Name), r.Type, formatRecordValue(&r))
 	}
-	printVisible(w, d)
-	printAdvice(w, d)
+	printCacheDelay(w, d)
+	printRecordAdvice(w, d)
 }
 
 // before says what a domain's records would end, before it is added.
-func (c *checkCmd) before(s *session) error {
+func (c *checkCmd) runPreflight(s *session) error {
 	p, err := s.api.Preflight(s.Ctx, c.Address, c.New)
 	if err != nil {
 		return err
 	}
-	return s.show(p, func(w io.Writer) { printPreflight(w, &p) })
+	return s.printTable(p, func(w io.Writer) { printPreflight(w, &p) })
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // explain follows mail from an address to its receivers.
-func (c *checkCmd) explain(s *session) error {
+func (c *checkCmd) runExplain(s *session) error {
 	address, tenant, keys := c.Address, c.Tenant, []string(nil)
 	var message *dkimdiag.Message
 	if address == "-" {
@@ -30,118 +30,118 @@ func (c *checkCmd) explain(s *session) error {
 		}
 		address, tenant = d.Domain, d.Tenant
 	}
-	found, err := s.api.Explain(s.Ctx, address, tenant, keys)
+	explanation, err := s.api.Explain(s.Ctx, address, tenant, keys)
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
 		return fmt.Errorf("%w\n  This needs no node: authd check --outside %s", err, address)
 	}
 	if err != nil {
 		return err
 	}
-	verified := message == nil || verifies(message, &found)
-	if err := s.show(found, func(w io.Writer) {
-		printExplanation(w, &found, verified)
-		for i := range found.Compromised {
+	verified := message == nil || verifyMessageSignature(message, &explanation)
+	if err := s.printTable(explanation, func(w io.Writer) {
+		printExplanation(w, &explanation, verified)
+		for i := range explanation.Compromised {
 			fmt.Fprintln(w)
-			printCompromise(w, &found.Compromised[i])
+			printCompromise(w, &explanation.Compromised[i])
 		}
 	}); err != nil {
 		return err
 	}
-	if found.Problem != nil && found.Problem.Code == api.DiagnosisNotMigrated {
-		return compromisedError(&found)
+	if explanation.Problem != nil && explanation.Problem.Code == api.DiagnosisNotMigrated {
+		return compromisedError(&explanation)
 	}
-	if !s.json && found.ID != "" {
-		if err := s.showMissing(found.ID, found.Problem); err != nil {
+	if !s.json && explanation.ID != "" {
+		if err := s.printMissingRecords(explanation.ID, explanation.Problem); err != nil {
 			return err
 		}
 	}
-	if found.Problem == nil {
-		return compromisedError(&found)
+	if explanation.Problem == nil {
+		return compromisedError(&explanation)
 	}
 	switch {
-	case found.Problem.Code == dkimdiag.CodeMessageChanged, found.Problem.Code == dkimdiag.CodeSignatureInvalid:
-		return errors.New("receivers cannot verify this message from " + found.From)
-	case found.State == api.MailUnknown:
-		return errors.New("nobody knows whether mail from " + found.From + " works")
-	case found.State == api.MailWaiting:
-		return errors.New("mail from " + found.From + " is not ready yet")
+	case explanation.Problem.Code == dkimdiag.CodeMessageChanged, explanation.Problem.Code == dkimdiag.CodeSignatureInvalid:
+		return errors.New("receivers cannot verify this message from " + explanation.From)
+	case explanation.State == api.MailUnknown:
+		return errors.New("nobody knows whether mail from " + explanation.From + " works")
+	case explanation.State == api.MailWaiting:
+		return errors.New("mail from " + explanation.From + " is not ready yet")
 	}
-	return errors.New("mail from " + found.From + " fails")
+	return errors.New("mail from " + explanation.From + " fails")
 }
 
 // verifies checks the signature of a message that was sent. The message stays on this machine: authd only told which records its keys have.
-func verifies(message *dkimdiag.Message, found *api.Explanation) bool {
-	if found.Problem != nil && found.State != api.MailUnknown {
+func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanation) bool {
+	if explanation.Problem != nil && explanation.State != api.MailUnknown {
 		return false
 	}
-	valid, text, wrong := message.Check(found.KeyRecords)
-	if wrong != nil {
-		found.State, found.Problem, text = api.MailFailed, wrong, wrong.Message
+	valid, text, diagnosis := message.Check(explanation.KeyRecords)
+	if diagnosis != nil {
+		explanation.State, explanation.Problem, text = api.MailFailed, diagnosis, diagnosis.Message
 	}
-	found.Steps = append(found.Steps, api.ExplanationStep{Step: "message", OK: wrong == nil, Message: text})
+	explanation.Steps = append(explanation.Steps, api.ExplanationStep{Step: "message", OK: diagnosis == nil, Message: text})
 	return valid
 }
 
 // showMissing prints the records of a domain if its customer's DNS lacks some. It leaves out the advice that the problem gave.
-func (s *session) showMissing(id string, cause *api.Diagnosis) error {
+func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == "missing" || r.Status == "wrong" }) {
 		return err
 	}
 	for i := range d.Records {
-		if cause != nil && d.Records[i].Advice == cause.Remedy {
+		if diagnosis != nil && d.Records[i].Advice == diagnosis.Remedy {
 			d.Records[i].Advice = ""
 		}
 	}
-	return s.show(d, func(w io.Writer) { printFound(w, &d) })
+	return s.printTable(d, func(w io.Writer) { printRecordStatus(w, &d) })
 }
 
 // printExplanation shows the way of mail. If it is about a message, verified says whether its signature is valid.
-func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
-	p := found.Problem
-	for _, step := range found.Steps {
-		printStep(w, step.OK || p != nil && p.Code == api.DiagnosisNotMigrated, step.Message)
+func printExplanation(w io.Writer, explanation *api.Explanation, verified bool) {
+	p := explanation.Problem
+	for _, step := range explanation.Steps {
+		printCheckStep(w, step.OK || p != nil && p.Code == api.DiagnosisNotMigrated, step.Message)
 	}
-	if p == nil && found.VerificationDisabled {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", found.From)
+	if p == nil && explanation.VerificationDisabled {
+		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", explanation.From)
 		return
 	}
 	if p == nil && !verified {
-		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify this message.\n", found.From)
+		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify this message.\n", explanation.From)
 		return
 	}
 	if p == nil {
-		fmt.Fprintf(w, "\nMail from %s can be signed, and receivers can verify it.\n", found.From)
+		fmt.Fprintf(w, "\nMail from %s can be signed, and receivers can verify it.\n", explanation.From)
 		return
 	}
-	fmt.Fprintf(w, "\n%s\n", whoMust(p))
+	fmt.Fprintf(w, "\n%s\n", formatRemedy(p))
 	if p.Until != nil {
-		fmt.Fprintf(w, "This clears up on %s.\n", when(p.Until))
+		fmt.Fprintf(w, "This clears up on %s.\n", formatTime(p.Until))
 	}
 }
 
 // printCompromise prints the warning that compromised keys of a domain still verify.
 func printCompromise(w io.Writer, c *api.Compromise) {
-	printStep(w, false, c.Message)
-	fmt.Fprintln(w, whoMust(&c.Diagnosis))
+	printCheckStep(w, false, c.Message)
+	fmt.Fprintln(w, formatRemedy(&c.Diagnosis))
 }
 
 // compromisedError returns an error if forged mail from the checked address verifies.
-func compromisedError(found *api.Explanation) error {
-	if len(found.Compromised) == 0 {
+func compromisedError(explanation *api.Explanation) error {
+	if len(explanation.Compromised) == 0 {
 		return nil
 	}
-	return fmt.Errorf("a compromised key of %s still verifies", found.Compromised[0].Domain)
+	return fmt.Errorf("a compromised key of %s still verifies", explanation.Compromised[0].Domain)
 }
 
 // whoMust says who must do what to end a problem.
-func whoMust(p *api.Diagnosis) string {
-	who := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Responsible]
-	return who + ": " + p.Remedy
+func formatRemedy(p *api.Diagnosis) string {
+	party := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Responsible]
+	return party + ": " + p.Remedy
 }
 
 // printStep prints one part of a way.
-func printStep(w io.Writer, ok bool, text string) {
+func printCheckStep(w io.Writer, ok bool, text string) {
 	mark := "ok   "
 	if !ok {
 		mark = "WRONG"

@@ -20,57 +20,57 @@ import (
 // Whoever reaches the address can have domains checked. So few checks run at once, few wait for a place, and one of a
 // domain counts for a while.
 const (
-	maxProbes   = 4
-	maxQueued   = 100
-	probeWaits  = 20 * time.Second
-	probeLasts  = 30 * time.Second
-	maxReports  = 1000 // that are remembered
-	probeHeader = 5 * time.Second
+	maxConcurrentProbes    = 4
+	maxQueuedProbes        = 100
+	probeQueueTimeout      = 20 * time.Second
+	probeCacheTTL          = 30 * time.Second
+	maxCachedProbes        = 1000 // that are remembered
+	probeReadHeaderTimeout = 5 * time.Second
 )
 
 // exporter checks domains for Prometheus.
-type exporter struct {
-	check   func(context.Context, zone.Name) (dnsdiag.Report, error)
-	ctx     context.Context // ends with the command
-	flights singleflight.Group
-	places  chan struct{} // holds one value for each check that runs
-	queue   chan struct{} // the same, and for each that waits
+type probeExporter struct {
+	check      func(context.Context, zone.Name) (dnsdiag.Report, error)
+	ctx        context.Context // ends with the command
+	inFlight   singleflight.Group
+	runSlots   chan struct{} // holds one value for each check that runs
+	queueSlots chan struct{} // the same, and for each that waits
 
-	mu      sync.Mutex // guards reports
-	reports map[zone.Name]probed
+	mu    sync.Mutex // guards reports
+	cache map[zone.Name]probeResult
 }
 
 // probed is a check that ended.
-type probed struct {
+type probeResult struct {
 	dnsdiag.Report
-	at   time.Time
-	took time.Duration
+	finishedAt time.Time
+	duration   time.Duration
 }
 
-func newExporter(ctx context.Context, check func(context.Context, zone.Name) (dnsdiag.Report, error)) *exporter {
-	return &exporter{check: check, ctx: ctx, places: make(chan struct{}, maxProbes), queue: make(chan struct{}, maxQueued), reports: map[zone.Name]probed{}}
+func newProbeExporter(ctx context.Context, check func(context.Context, zone.Name) (dnsdiag.Report, error)) *probeExporter {
+	return &probeExporter{check: check, ctx: ctx, runSlots: make(chan struct{}, maxConcurrentProbes), queueSlots: make(chan struct{}, maxQueuedProbes), cache: map[zone.Name]probeResult{}}
 }
 
-func listenForProbes(a *cmdenv.Env, address string, config dnsdiag.Config) error {
+func serveProbeExporter(env *cmdenv.Env, address string, config dnsdiag.Config) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		return fmt.Errorf("listening for Prometheus: %w", err)
 	}
 	config = config.WithSharedRateLimiter() // whoever reaches this address must not have many checks flood one server
-	e := newExporter(a.Ctx, func(ctx context.Context, name zone.Name) (dnsdiag.Report, error) {
+	e := newProbeExporter(env.Ctx, func(ctx context.Context, name zone.Name) (dnsdiag.Report, error) {
 		return dnsdiag.Check(ctx, config, name)
 	})
-	server := &http.Server{Handler: e, ReadHeaderTimeout: probeHeader, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14}
-	stop := context.AfterFunc(a.Ctx, func() { _ = server.Close() }) // an error: it was closed
+	server := &http.Server{Handler: e, ReadHeaderTimeout: probeReadHeaderTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14}
+	stop := context.AfterFunc(env.Ctx, func() { _ = server.Close() }) // an error: it was closed
 	defer stop()
-	fmt.Fprintf(a.Stdout, "Prometheus can ask http://%s/probe?target=DOMAIN\n", l.Addr())
+	fmt.Fprintf(env.Stdout, "Prometheus can ask http://%s/probe?target=DOMAIN\n", l.Addr())
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("answering Prometheus: %w", err)
 	}
 	return nil
 }
 
-func (e *exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (e *probeExporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path != "/probe" {
 		http.Error(w, "ask for /probe?target=DOMAIN", http.StatusNotFound)
 		return
@@ -80,70 +80,70 @@ func (e *exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "target: "+err.Error(), http.StatusBadRequest)
 		return
 	}
-	found, err := e.probe(r.Context(), name)
-	if err == nil && found.Result == dnsdiag.ResultUnknown {
-		err = errors.New(found.Problem.Message + " " + found.Problem.Remedy)
+	result, err := e.probe(r.Context(), name)
+	if err == nil && result.Result == dnsdiag.ResultUnknown {
+		err = errors.New(result.Problem.Message + " " + result.Problem.Remedy)
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	_, _ = w.Write([]byte(found.metrics())) // whoever asked may be gone
+	_, _ = w.Write([]byte(result.formatMetrics())) // whoever asked may be gone
 }
 
-var errProbesBusy = errors.New("too many other domains are checked at the moment: ask again later")
+var errTooManyProbes = errors.New("too many other domains are checked at the moment: ask again later")
 
 // probe gives the last check of a name, or makes one. All who ask for a name meanwhile get the same.
-func (e *exporter) probe(ctx context.Context, name zone.Name) (probed, error) {
+func (e *probeExporter) probe(ctx context.Context, name zone.Name) (probeResult, error) {
 	e.mu.Lock()
-	last, ok := e.reports[name]
+	cached, ok := e.cache[name]
 	e.mu.Unlock()
-	if ok && time.Since(last.at) < probeLasts {
-		return last, nil
+	if ok && time.Since(cached.finishedAt) < probeCacheTTL {
+		return cached, nil
 	}
-	result := e.flights.DoChan(string(name), func() (any, error) {
+	resultCh := e.inFlight.DoChan(string(name), func() (any, error) {
 		select {
-		case e.queue <- struct{}{}:
-			defer func() { <-e.queue }()
+		case e.queueSlots <- struct{}{}:
+			defer func() { <-e.queueSlots }()
 		default:
-			return probed{}, errProbesBusy
+			return probeResult{}, errTooManyProbes
 		}
 		select {
-		case e.places <- struct{}{}:
-			defer func() { <-e.places }()
-		case <-time.After(probeWaits):
-			return probed{}, errProbesBusy
+		case e.runSlots <- struct{}{}:
+			defer func() { <-e.runSlots }()
+		case <-time.After(probeQueueTimeout):
+			return probeResult{}, errTooManyProbes
 		}
-		began := time.Now()
-		found, err := e.check(e.ctx, name)
-		p := probed{found, time.Now(), time.Since(began)}
+		start := time.Now()
+		report, err := e.check(e.ctx, name)
+		p := probeResult{report, time.Now(), time.Since(start)}
 		if err == nil {
-			e.remember(name, p)
+			e.cacheResult(name, p)
 		}
 		return p, err
 	})
 	select {
-	case s := <-result:
-		return s.Val.(probed), s.Err
+	case res := <-resultCh:
+		return res.Val.(probeResult), res.Err
 	case <-ctx.Done():
-		return probed{}, ctx.Err()
+		return probeResult{}, ctx.Err()
 	}
 }
 
-func (e *exporter) remember(name zone.Name, p probed) {
+func (e *probeExporter) cacheResult(name zone.Name, p probeResult) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.reports) >= maxReports {
-		clear(e.reports)
+	if len(e.cache) >= maxCachedProbes {
+		clear(e.cache)
 	}
-	e.reports[name] = p
+	e.cache[name] = p
 }
 
 // metrics has the names that blackbox_exporter gave them, and the cause as labels.
-func (p probed) metrics() string {
+func (p probeResult) formatMetrics() string {
 	var b strings.Builder
-	one := func(name, help, labels string, value any) {
+	writeGauge := func(name, help, labels string, value any) {
 		fmt.Fprintf(&b, "# HELP %s %s\n# TYPE %s gauge\n%s%s %v\n", name, help, name, name, labels, value)
 	}
 	success := 0
@@ -154,10 +154,10 @@ func (p probed) metrics() string {
 		if p.Problem.AffectsAll {
 			receivers = "all"
 		}
-		one("authd_probe_problem", "What is wrong with the domain, and for which receivers: 1. The runbook lists the codes.",
+		writeGauge("authd_probe_problem", "What is wrong with the domain, and for which receivers: 1. The runbook lists the codes.",
 			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.Zone), 1)
 	}
-	one("probe_success", "1 if nothing is wrong with the domain.", "", success)
-	one("probe_duration_seconds", "How long the check took.", "", p.took.Seconds())
+	writeGauge("probe_success", "1 if nothing is wrong with the domain.", "", success)
+	writeGauge("probe_duration_seconds", "How long the check took.", "", p.duration.Seconds())
 	return b.String()
 }

@@ -16,20 +16,20 @@ import (
 )
 
 // scrape asks an exporter as Prometheus does.
-func scrape(e *exporter, target string) (status int, text string) {
+func scrapeProbe(e *probeExporter, target string) (status int, text string) {
 	w := httptest.NewRecorder()
 	e.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/probe?target="+url.QueryEscape(target), nil))
 	return w.Code, w.Body.String()
 }
 
-func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
-	old := dnsdiag.Diagnosis{Code: "glue_old", Responsible: dnsdiag.ResponsibleOwner, Zone: "p-dns.test", Message: "Old.", Remedy: "Change it."}
-	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
+func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
+	staleGlue := dnsdiag.Diagnosis{Code: "glue_old", Responsible: dnsdiag.ResponsibleOwner, Zone: "p-dns.test", Message: "Old.", Remedy: "Change it."}
+	e := newProbeExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
 		switch name.Host() {
 		case "good.test":
 			return dnsdiag.Report{Result: dnsdiag.ResultOK}, nil
 		case "wrong.test":
-			return dnsdiag.Report{Result: dnsdiag.ResultFailed, Problem: &old}, nil
+			return dnsdiag.Report{Result: dnsdiag.ResultFailed, Problem: &staleGlue}, nil
 		}
 		return dnsdiag.Report{Result: dnsdiag.ResultUnknown, Problem: &dnsdiag.Diagnosis{Message: "No network.", Remedy: "Mend it."}}, nil
 	})
@@ -44,46 +44,46 @@ func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
 		"":             {http.StatusBadRequest, "empty"},
 		"192.0.2.1":    {http.StatusBadRequest, "an address is not a name"},
 	} {
-		if status, text := scrape(e, target); status != want.status || !strings.Contains(text, want.text) {
+		if status, text := scrapeProbe(e, target); status != want.status || !strings.Contains(text, want.text) {
 			t.Errorf("%q: %d %s\nwant %d %s", target, status, text, want.status, want.text)
 		}
 	}
 }
 
 // Anybody who reaches the port can ask for any domain.
-func TestRequestsOfStrangersCostLittle(t *testing.T) {
-	var checks, running, most atomic.Int64
-	all, end := make(chan struct{}), make(chan struct{})
-	e := newExporter(t.Context(), func(context.Context, zone.Name) (dnsdiag.Report, error) {
+func TestExporterLimitsAndCachesProbes(t *testing.T) {
+	var checks, running, maxRunning atomic.Int64
+	overloaded, release := make(chan struct{}), make(chan struct{})
+	e := newProbeExporter(t.Context(), func(context.Context, zone.Name) (dnsdiag.Report, error) {
 		checks.Add(1)
-		if n := running.Add(1); n > most.Load() {
-			most.Store(n)
+		if n := running.Add(1); n > maxRunning.Load() {
+			maxRunning.Store(n)
 		}
 		defer running.Add(-1)
-		<-end
+		<-release
 		return dnsdiag.Report{Result: dnsdiag.ResultOK}, nil
 	})
-	var refused atomic.Int64
-	var group sync.WaitGroup
-	for i := range 4 * maxQueued {
-		group.Go(func() {
-			status, _ := scrape(e, fmt.Sprintf("customer%d.test", i/2))
-			if status == http.StatusServiceUnavailable && refused.Add(1) == maxQueued/2 {
-				close(all)
+	var rejected atomic.Int64
+	var wg sync.WaitGroup
+	for i := range 4 * maxQueuedProbes {
+		wg.Go(func() {
+			status, _ := scrapeProbe(e, fmt.Sprintf("customer%d.test", i/2))
+			if status == http.StatusServiceUnavailable && rejected.Add(1) == maxQueuedProbes/2 {
+				close(overloaded)
 			}
 		})
 	}
-	<-all
-	close(end)
-	group.Wait()
-	if most.Load() > maxProbes {
-		t.Errorf("%d checks at once", most.Load())
+	<-overloaded
+	close(release)
+	wg.Wait()
+	if maxRunning.Load() > maxConcurrentProbes {
+		t.Errorf("%d checks at once", maxRunning.Load())
 	}
 	before := checks.Load()
-	if status, _ := scrape(e, "customerz.test"); status != http.StatusOK {
+	if status, _ := scrapeProbe(e, "customerz.test"); status != http.StatusOK {
 		t.Errorf("after the others: %d", status)
 	}
-	if scrape(e, "customerz.test"); checks.Load() != before+1 {
+	if scrapeProbe(e, "customerz.test"); checks.Load() != before+1 {
 		t.Errorf("%d checks of one domain within a moment", checks.Load()-before)
 	}
 }

@@ -57,24 +57,24 @@ type commands struct {
 }
 
 // newParser makes the parser of a command line. It calls exit once it has printed help.
-func newParser(a *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
+func newParser(env *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
 		{Key: "files", Title: "Several machines at once, Kubernetes, Ansible:"},
 		{Key: "look", Title: "What customers see:"},
 		{Key: "one-click", Title: "One click at the customer's DNS provider:"},
 	}
-	for _, key := range slices.Concat(helpLines, helpNames) {
+	for _, key := range slices.Concat(detailedHelpGroups, compactHelpGroups) {
 		groups = append(groups, kong.Group{Key: key, Title: "Commands:"})
 	}
 	parser, err := kong.New(cli,
 		kong.Name("authd"),
-		kong.Writers(a.Stdout, a.Stderr),
+		kong.Writers(env.Stdout, env.Stderr),
 		kong.Exit(exit),
 		kong.Help(printHelp),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, FlagsLast: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups(groups),
-		kong.Bind(a),
+		kong.Bind(env),
 	)
 	if err != nil {
 		panic(err) // the grammar is wrong
@@ -83,23 +83,23 @@ func newParser(a *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
 }
 
 // execute runs one command line and says how to exit.
-func execute(a *cmdenv.Env, args []string) int {
+func execute(env *cmdenv.Env, args []string) int {
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
 	case len(args) == 1 && args[0] == "--version":
 		args = []string{"version"} // no flag: commands have flags of this name
 	}
-	helped := false
-	parser := newParser(a, new(commands), func(int) { helped = true })
-	parsed, err := parser.Parse(sortArguments(parser.Model.Node, args))
-	if helped {
+	printedHelp := false
+	parser := newParser(env, new(commands), func(int) { printedHelp = true })
+	parsed, err := parser.Parse(reorderArgs(parser.Model.Node, args))
+	if printedHelp {
 		return ExitOK
 	}
 	command := ""
 	if err == nil {
 		command = parsed.Selected().FullPath()
-		if err = cmp.Or(checkArgs(parsed), checkFlags(parsed)); err == nil {
+		if err = cmp.Or(checkNoEmptyArgs(parsed), checkFlagCombinations(parsed)); err == nil {
 			err = parsed.Run()
 		}
 	} else if _, ok := errors.AsType[*kong.ParseError](err); ok {
@@ -108,34 +108,34 @@ func execute(a *cmdenv.Env, args []string) int {
 	if err == nil {
 		return ExitOK
 	}
-	return fail(a, command, err)
+	return reportError(env, command, err)
 }
 
 // fail prints an error as people need it, and says how to exit. command is what ran.
-func fail(a *cmdenv.Env, command string, err error) int {
-	fmt.Fprintf(a.Stderr, "authd: %s\n", explain(err))
-	if hint := remedy(err); hint != "" {
-		fmt.Fprintf(a.Stderr, "  %s\n", hint)
+func reportError(env *cmdenv.Env, command string, err error) int {
+	fmt.Fprintf(env.Stderr, "authd: %s\n", formatError(err))
+	if hint := errorHint(err); hint != "" {
+		fmt.Fprintf(env.Stderr, "  %s\n", hint)
 	}
 	if usage, ok := errors.AsType[cmdenv.UsageError](err); ok {
-		if parse, ok := errors.AsType[*kong.ParseError](usage.Err); ok && parse.Context != nil {
-			if node := parse.Context.Selected(); node != nil {
+		if parseErr, ok := errors.AsType[*kong.ParseError](usage.Err); ok && parseErr.Context != nil {
+			if node := parseErr.Context.Selected(); node != nil {
 				command = "authd " + node.Path()
 			}
 		}
-		fmt.Fprintf(a.Stderr, "  try: %s --help\n", cmp.Or(command, "authd"))
+		fmt.Fprintf(env.Stderr, "  try: %s --help\n", cmp.Or(command, "authd"))
 		return ExitUsage
 	}
-	if _, ok := errors.AsType[partlyDone](err); ok {
+	if _, ok := errors.AsType[partialError](err); ok {
 		return ExitPartial
 	}
 	return ExitFailure
 }
 
 // partlyDone says which part of the input was not done. The rest was.
-type partlyDone string
+type partialError string
 
-func (p partlyDone) Error() string { return string(p) }
+func (e partialError) Error() string { return string(e) }
 
 // Exit codes.
 const (
@@ -147,8 +147,8 @@ const (
 
 // Run is the program: main without the process around it.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	a := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.SanitizingWriter{W: stdout}, Stderr: cmdenv.SanitizingWriter{W: stderr}}
-	return execute(a, args)
+	env := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.SanitizingWriter{W: stdout}, Stderr: cmdenv.SanitizingWriter{W: stderr}}
+	return execute(env, args)
 }
 
 // Grammar returns the parser of the command line, for tests that check documents against it.

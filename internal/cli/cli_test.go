@@ -13,36 +13,36 @@ import (
 )
 
 // A command that asks for a session it is not given fails whenever it is run.
-func TestEveryCommandGetsWhatItRunsWith(t *testing.T) {
+func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 	parser, err := kong.New(&commands{}, kong.Name("authd"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	found := 0
+	numCommands := 0
 	for _, leaf := range parser.Model.Leaves(false) {
 		run := leaf.Target.Addr().MethodByName("Run")
 		if !run.IsValid() || run.Type().NumIn() != 1 {
 			t.Errorf("%s: no Run with one parameter", leaf.FullPath())
 			continue
 		}
-		found++
-		client := false
-		for at := leaf; at != nil; at = at.Parent {
-			_, own := at.Target.Type().FieldByName("clientFlags")
-			client = client || own
+		numCommands++
+		hasClientFlags := false
+		for n := leaf; n != nil; n = n.Parent {
+			_, ok := n.Target.Type().FieldByName("clientFlags")
+			hasClientFlags = hasClientFlags || ok
 		}
-		if session := run.Type().In(0) == reflect.TypeFor[*session](); session != client {
-			t.Errorf("%s: runs with a %s, and has client flags: %t", leaf.FullPath(), run.Type().In(0), client)
+		if takesSession := run.Type().In(0) == reflect.TypeFor[*session](); takesSession != hasClientFlags {
+			t.Errorf("%s: runs with a %s, and has client flags: %t", leaf.FullPath(), run.Type().In(0), hasClientFlags)
 		}
 	}
-	if found < 40 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+	if numCommands < 40 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", numCommands)
 	}
 }
 
 // On a node nobody listens at the API's port on loopback, so any user of the machine could,
 // and would be sent the tokens of those who give no address.
-func TestWithoutAnAddressATokenGoesToNobodyElse(t *testing.T) {
+func TestDefaultAddressIsUnixSocket(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "authd_x")
 	if old, set := os.LookupEnv("AUTHD_ADDR"); set {
 		t.Setenv("AUTHD_ADDR", old) // which puts it back
@@ -61,9 +61,9 @@ func TestWithoutAnAddressATokenGoesToNobodyElse(t *testing.T) {
 	}
 }
 
-func TestHelpHasAllCommandsOnOneScreen(t *testing.T) {
+func TestRootHelpFitsOneScreen(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
-	screen := helpScreen(root)
+	screen := formatRootHelp(root)
 	lines := strings.Split(strings.TrimSuffix(screen, "\n"), "\n")
 	if len(lines) > 24 {
 		t.Errorf("%d lines, and a terminal has 24", len(lines))
@@ -74,14 +74,14 @@ func TestHelpHasAllCommandsOnOneScreen(t *testing.T) {
 		}
 	}
 	for _, c := range root.Children {
-		if named := slices.Contains(strings.Fields(screen), c.Name); named == c.Hidden {
-			t.Errorf("authd %s: named is %t, hidden is %t; its group must be one of %q and %q", c.Name, named, c.Hidden, helpLines, helpNames)
+		if listed := slices.Contains(strings.Fields(screen), c.Name); listed == c.Hidden {
+			t.Errorf("authd %s: named is %t, hidden is %t; its group must be one of %q and %q", c.Name, listed, c.Hidden, detailedHelpGroups, compactHelpGroups)
 		}
 	}
 }
 
 // Nobody learns a command from its flags alone.
-func TestHelpHasAnExampleOfEachCommand(t *testing.T) {
+func TestEveryCommandHelpHasExample(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
 	var visit func(c *kong.Node)
 	visit = func(c *kong.Node) {
@@ -95,35 +95,35 @@ func TestHelpHasAnExampleOfEachCommand(t *testing.T) {
 	visit(root)
 }
 
-func TestOtherWordsNameACommand(t *testing.T) {
+func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
-	for word, command := range otherWords {
-		if childNamed(root, command) == nil || childNamed(root, word) != nil {
+	for word, command := range commandSynonyms {
+		if findSubcommand(root, command) == nil || findSubcommand(root, word) != nil {
 			t.Errorf("authd %s does not exist, or authd %s does", command, word)
 		}
 	}
-	var said strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(said.String(), `did you mean "authd check"?`) {
-		t.Errorf("code %d: %s", code, &said)
+	var out strings.Builder
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd check"?`) {
+		t.Errorf("code %d: %s", code, &out)
 	}
 }
 
-func TestHelpOfAGroupShowsExamplesAndCommandsBeforeFlags(t *testing.T) {
-	var said strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != ExitOK {
+func TestGroupHelpSectionOrder(t *testing.T) {
+	var out strings.Builder
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"signer", "--help"}); code != ExitOK {
 		t.Errorf("exit status %d", code)
 	}
 	last := 0
 	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer forget", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
-		at := strings.Index(said.String(), part)
-		if at <= last {
-			t.Errorf("%q is missing, or too early:\n%s", part, said.String())
+		pos := strings.Index(out.String(), part)
+		if pos <= last {
+			t.Errorf("%q is missing, or too early:\n%s", part, out.String())
 		}
-		last = at
+		last = pos
 	}
 }
 
-func TestEmptyArgumentIsAUsageError(t *testing.T) {
+func TestEmptyArgumentIsUsageError(t *testing.T) {
 	for want, args := range map[string][]string{
 		"<domain>": {"domain", "show", ""},
 		"<id>":     {"tenant", "show", ""},

@@ -30,8 +30,8 @@ type clientFlags struct {
 }
 
 // AfterApply gives the command its session.
-func (f *clientFlags) AfterApply(a *cmdenv.Env, parsed *kong.Context) error {
-	s, err := newSession(a, f)
+func (f *clientFlags) AfterApply(env *cmdenv.Env, parsed *kong.Context) error {
+	s, err := newSession(env, f)
 	if err != nil {
 		return err
 	}
@@ -48,13 +48,13 @@ type session struct {
 	json   bool
 }
 
-func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
+func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
 	// The local socket needs no token, and the one in the environment may be the one
 	// that was lost.
 	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
 		var err error
-		if config.Token, err = a.AccessToken(f.TokenFile); err != nil {
+		if config.Token, err = env.AccessToken(f.TokenFile); err != nil {
 			return nil, err
 		}
 	}
@@ -64,8 +64,8 @@ func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
 			return nil, fmt.Errorf("reading --ca: %w", err)
 		}
 	}
-	s := &session{Env: a, addr: f.Addr, json: f.Output == "json"}
-	config.ConfirmOptions = s.careful(f.Yes)
+	s := &session{Env: env, addr: f.Addr, json: f.Output == "json"}
+	config.ConfirmOptions = s.newConfirmOptions(f.Yes)
 	client, err := api.NewClient(config)
 	if err != nil {
 		return nil, cmdenv.Usagef("--addr: %w", err)
@@ -76,10 +76,10 @@ func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
 
 // explain is an error as people read it: a refusal in one line, and one more for
 // everything that helps.
-func explain(err error) string {
+func formatError(err error) string {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
-		return plainChoice(err.Error())
+		return simplifyEnumError(err.Error())
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s (%d", cmp.Or(p.Detail, p.Title), p.Status)
@@ -98,27 +98,27 @@ func explain(err error) string {
 		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.Conflicts, " "))
 	}
 	if p.ReadyAt != nil {
-		fmt.Fprintf(&b, "\n  possible from: %s", when(p.ReadyAt))
+		fmt.Fprintf(&b, "\n  possible from: %s", formatTime(p.ReadyAt))
 	}
 	// What was said around the refusal, such as which file it was about.
 	return strings.Replace(err.Error(), p.Error(), b.String(), 1)
 }
 
 // hinted is an error to which a command has added what to do.
-type hinted struct {
+type hintError struct {
 	error
 	hint string
 }
 
-func (h hinted) Unwrap() error { return h.error }
+func (e hintError) Unwrap() error { return e.error }
 
 // remedy says what to do about an error, where the error does not.
-func remedy(err error) string {
-	if h, ok := errors.AsType[hinted](err); ok {
+func errorHint(err error) string {
+	if h, ok := errors.AsType[hintError](err); ok {
 		return h.hint
 	}
-	network, _ := errors.AsType[*net.OpError](err)
-	socket := network != nil && network.Net == "unix"
+	opErr, _ := errors.AsType[*net.OpError](err)
+	isSocket := opErr != nil && opErr.Net == "unix"
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
 		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
@@ -135,21 +135,21 @@ func remedy(err error) string {
 		return "to see the nodes and the leader: authd status"
 	case errors.Is(err, syscall.EACCES):
 		return "the local socket is for the user that the node runs as, and root"
-	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && socket:
-		if socket && "unix:"+fmt.Sprint(network.Addr) == node.LocalAPISocket && node.IsInstalled() {
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && isSocket:
+		if isSocket && "unix:"+fmt.Sprint(opErr.Addr) == node.LocalAPISocket && node.IsInstalled() {
 			return "the node on this machine does not run. Start it: systemctl start authd-dns. If it ends again, its log says why: journalctl -u authd-dns"
 		}
 		return "is a node running there? Give another with --addr or AUTHD_ADDR; authd dev writes its own to a file: . authd-dev/env"
 	}
-	if parse, ok := errors.AsType[*kong.ParseError](err); ok && meant(parse.Error()) != "" {
-		return meant(parse.Error())
-	} else if ok && strings.Contains(parse.Error(), "unknown flag --token,") {
+	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok && suggestCommand(parseErr.Error()) != "" {
+		return suggestCommand(parseErr.Error())
+	} else if ok && strings.Contains(parseErr.Error(), "unknown flag --token,") {
 		return "everybody on this machine can read the arguments of a command: write the token to a file of your own for --token-file, or set AUTHD_TOKEN"
-	} else if ok && strings.Contains(parse.Error(), "unknown flag") {
+	} else if ok && strings.Contains(parseErr.Error(), "unknown flag") {
 		return "is it a value? Put -- before the values of the command"
 	}
-	if host, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "its certificate does not name " + host.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api " + host.Host + ", then authd join)"
+	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok {
+		return "its certificate does not name " + hostErr.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api " + hostErr.Host + ", then authd join)"
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "give the CA that vouches for the node with --ca or AUTHD_CA"

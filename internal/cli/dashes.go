@@ -9,46 +9,46 @@ import (
 
 // flagLike is what is read as a flag where a value could stand too, so that a mistyped
 // flag never becomes a value.
-var flagLike = regexp.MustCompile(`^(-[a-zA-Z]|--[a-z][a-z0-9-]*(=(?s:.*))?)$`)
+var flagPattern = regexp.MustCompile(`^(-[a-zA-Z]|--[a-z][a-z0-9-]*(=(?s:.*))?)$`)
 
 // sortArguments rewrites a command line, because the parser takes everything that begins with a
 // dash for a flag. It puts the command first, then its flags as --flag=value, then "--" and the
 // values. If the words name no command, it changes nothing, and the parser says what is wrong.
-func sortArguments(root *kong.Node, args []string) []string {
+func reorderArgs(root *kong.Node, args []string) []string {
 	node := root
-	var front, values []string
+	var head, values []string
 	for i := 0; i < len(args); i++ {
 		arg := args[i]
 		if arg == "--" {
 			values = append(values, args[i+1:]...)
 			break
 		}
-		flag := flagNamed(node, arg)
+		flag := findFlag(node, arg)
 		switch {
 		case flag != nil && !flag.IsBool() && i+1 < len(args) && !isFlag(node, args[i+1]):
 			i++
-			front = append(front, "--"+flag.Name+"="+args[i])
-		case flag != nil || flagLike.MatchString(arg):
-			front = append(front, arg)
+			head = append(head, "--"+flag.Name+"="+args[i])
+		case flag != nil || flagPattern.MatchString(arg):
+			head = append(head, arg)
 		case node.Leaf():
 			values = append(values, arg)
 		default:
-			if node = childNamed(node, arg); node == nil {
+			if node = findSubcommand(node, arg); node == nil {
 				return args
 			}
-			front = append(front, arg)
+			head = append(head, arg)
 		}
 	}
 	switch {
 	case !node.Leaf():
 		return args
 	case len(values) == 0:
-		return front
+		return head
 	}
-	return append(append(front, "--"), values...)
+	return append(append(head, "--"), values...)
 }
 
-func childNamed(node *kong.Node, name string) *kong.Node {
+func findSubcommand(node *kong.Node, name string) *kong.Node {
 	for _, child := range node.Children {
 		if child.Name == name {
 			return child
@@ -58,7 +58,7 @@ func childNamed(node *kong.Node, name string) *kong.Node {
 }
 
 // flagNamed is the flag of a command that an argument is the name of; nil where it is none.
-func flagNamed(node *kong.Node, arg string) *kong.Flag {
+func findFlag(node *kong.Node, arg string) *kong.Flag {
 	for _, group := range node.AllFlags(false) {
 		for _, f := range group {
 			if arg == "--"+f.Name || f.Short != 0 && arg == "-"+string(f.Short) {
@@ -72,5 +72,5 @@ func flagNamed(node *kong.Node, arg string) *kong.Flag {
 // isFlag says whether an argument is a flag of a command, perhaps with its value.
 func isFlag(node *kong.Node, arg string) bool {
 	name, _, _ := strings.Cut(arg, "=")
-	return arg == "--" || flagNamed(node, name) != nil
+	return arg == "--" || findFlag(node, name) != nil
 }

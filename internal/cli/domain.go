@@ -42,11 +42,11 @@ func (domainCmd) Help() string {
 }
 
 // printDomain prints a domain, above all what its owner must add. before is what these records would end; nil: that is not known.
-func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
+func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 	fmt.Fprintf(w, "%s: %s, %s, tenant %s, pool %s\n", d.Domain, d.Mode, d.State, d.Tenant, d.Pool)
 	fmt.Fprintf(w, "id %s\n", d.ID)
 	if len(d.Labels) > 0 {
-		fmt.Fprintf(w, "labels %s\n", labelText(d.Labels))
+		fmt.Fprintf(w, "labels %s\n", formatLabels(d.Labels))
 	}
 	if d.SigningScope != d.Domain {
 		fmt.Fprintf(w, "signs for %s too\n", d.SigningScope)
@@ -55,19 +55,19 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
 			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
-	printReplies(w, d)
+	printReplyWarning(w, d)
 	if d.DMARC != "" {
 		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARC)
 	}
-	if text := stateText(d); text != "" {
+	if text := describeDomainState(d); text != "" {
 		fmt.Fprintln(w, text)
 	}
-	printMail(w, d.Mail)
+	printMailStatus(w, d.Mail)
 	if d.Mail != nil && d.Mail.Compromised != nil {
 		printCompromise(w, d.Mail.Compromised)
 	}
 	for _, v := range d.Vendors {
-		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, when(&v.Since))
+		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, formatTime(&v.Since))
 		if v.Reason != "" {
 			fmt.Fprintf(w, ": %s", v.Reason)
 		}
@@ -75,27 +75,27 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 	}
 	fmt.Fprint(w, "\nThe customer adds, once:\n\n")
 	for _, r := range d.CustomerRecords() {
-		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", absolute(r.Name), r.TTL, r.Type, inTable(&r))
+		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", fqdn(r.Name), r.TTL, r.Type, formatRecordValue(&r))
 	}
 	if d.Mode == "cname" && !d.UsesTXTKeys {
 		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --paste\n", d.ID)
 	}
 	if d.Mode == "delegated" && d.State == "pending" {
-		printEnds(w, d.Domain, before)
+		printDelegationConflicts(w, d.Domain, preflight)
 	}
-	printAdvice(w, d)
-	if in, hosts := hostsOf(d.CustomerRecords()); len(hosts) > 0 {
+	printRecordAdvice(w, d)
+	if zoneName, hosts := relativeHostNames(d.CustomerRecords()); len(hosts) > 0 {
 		fmt.Fprintf(w, "\nMost DNS panels add %s to each name automatically. There, enter only: %s\n"+
 			"Switch proxying off (\"DNS only\"), and add no DS records.\n"+
 			"To check the records: authd check %s --records\n",
-			in, strings.Join(hosts, ", "), d.Domain)
+			zoneName, strings.Join(hosts, ", "), d.Domain)
 	}
 	if len(d.Keys) > 0 {
 		fmt.Fprintln(w)
 		printKeys(w, d.Keys)
-		printReceived(w, d)
+		printDMARCResults(w, d)
 	}
-	printVisible(w, d)
+	printCacheDelay(w, d)
 	if d.KeysExpectedAt != nil {
 		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.KeysExpectedAt.Format(time.RFC3339))
 	}
@@ -103,41 +103,41 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 }
 
 // printReplies warns if nobody can answer a domain's mail.
-func printReplies(w io.Writer, d *api.Domain) {
+func printReplyWarning(w io.Writer, d *api.Domain) {
 	if d.NoReplyHost {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
 	}
 }
 
 // inTable is a record's value. Nobody needs to copy a key that is there.
-func inTable(r *api.Record) string {
-	const longest = 60
-	if r.Type == "TXT" && r.Status == "found" && len(r.Value) > longest {
-		return r.Value[:longest] + "…"
+func formatRecordValue(r *api.Record) string {
+	const maxLen = 60
+	if r.Type == "TXT" && r.Status == "found" && len(r.Value) > maxLen {
+		return r.Value[:maxLen] + "…"
 	}
 	return r.Value
 }
 
 // printVisible says until when receivers may not find records that are there.
-func printVisible(w io.Writer, d *api.Domain) {
+func printCacheDelay(w io.Writer, d *api.Domain) {
 	if d.VisibleAt != nil {
 		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
 	}
 }
 
 // stateText explains a state in which something is to be done; empty: nothing is.
-func stateText(d *api.Domain) string {
+func describeDomainState(d *api.Domain) string {
 	next := ""
 	if d.DNSCheck != nil && d.DNSCheck.NextAt != nil {
 		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextAt.Format(time.RFC3339))
 	}
 	switch d.State {
 	case "pending":
-		ends := ""
+		expiry := ""
 		if d.DeleteAt != nil {
-			ends = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
+			expiry = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
 		}
-		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", ends, next, d.ID)
+		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", expiry, next, d.ID)
 	case "degraded":
 		if d.Unresolvable {
 			return "degraded: the customer's name servers do not answer." + next
@@ -154,11 +154,11 @@ func stateText(d *api.Domain) string {
 }
 
 // printAdvice prints what is wrong with records, and other trouble.
-func printAdvice(w io.Writer, d *api.Domain) {
-	advice, first := "", true
-	asked := d.CustomerRecords()
+func printRecordAdvice(w io.Writer, d *api.Domain) {
+	prevLine, first := "", true
+	required := d.CustomerRecords()
 	for _, r := range d.Records {
-		if r.Fix == "add" && !slices.ContainsFunc(asked, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
+		if r.Fix == "add" && !slices.ContainsFunc(required, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
 			continue // the customer adds another record instead
 		}
 		status := r.Status
@@ -166,13 +166,13 @@ func printAdvice(w io.Writer, d *api.Domain) {
 			status = "changed"
 		}
 		line := fmt.Sprintf("%s: %s: %s\n", r.Name, status, r.Advice)
-		if r.Advice == "" || line == advice { // NS records of one name have one advice
+		if r.Advice == "" || line == prevLine { // NS records of one name have one advice
 			continue
 		}
 		if first {
 			fmt.Fprintln(w)
 		}
-		advice, first = line, false
+		prevLine, first = line, false
 		fmt.Fprint(w, line)
 	}
 	for _, n := range d.Notes {
@@ -181,19 +181,19 @@ func printAdvice(w io.Writer, d *api.Domain) {
 }
 
 // hostsOf are the names to enter in the DNS settings of the customer's zone. Advice says which records belong elsewhere.
-func hostsOf(records []api.Record) (in string, hosts []string) {
+func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 	for _, r := range slices.Backward(records) { // another company may answer for keys, which come first
-		if in = cmp.Or(in, r.Zone); r.Zone == in && !slices.Contains(hosts, r.Host) {
+		if zoneName = cmp.Or(zoneName, r.Zone); r.Zone == zoneName && !slices.Contains(hosts, r.Host) {
 			hosts = append(hosts, r.Host)
 		}
 	}
 	slices.Reverse(hosts)
-	return in, hosts
+	return zoneName, hosts
 }
 
 // absolute is a name with its final dot, as zone files need it: without, it would
 // be taken as relative.
-func absolute(name string) string { return strings.TrimSuffix(name, ".") + "." }
+func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
 	Domain    string            `arg:"" help:"Domain or its ID."`
@@ -235,18 +235,18 @@ func (c *domainSetCmd) Run(s *session) error {
 		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
-		return s.print(nil, "all links to the set-up page of %s have ended", c.Domain)
+		return s.printLine(nil, "all links to the set-up page of %s have ended", c.Domain)
 	case c.Tenant != "":
 		d, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
-		return s.show(d, func(w io.Writer) {
+		return s.printTable(d, func(w io.Writer) {
 			fmt.Fprintf(w, "%s belongs to tenant %s\n", d.Domain, c.Tenant)
 			if d.Mail != nil && d.Mail.Compromised != nil {
 				printCompromise(w, d.Mail.Compromised)
 			}
-			printRemoved(w, d.RemovedRecords)
+			printRemovedRecords(w, d.RemovedRecords)
 		})
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
@@ -259,13 +259,13 @@ func (c *domainSetCmd) Run(s *session) error {
 		return s.showDomain(&d)
 	}
 	if c.DMARC != nil && *c.DMARC != "" && d.Mode == "delegated" && d.RegisteredDomain != d.Domain {
-		return s.print(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
+		return s.printLine(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
 	}
-	return s.print(d, "%s changed", d.Domain)
+	return s.printLine(d, "%s changed", d.Domain)
 }
 
 // printMail says whether a domain's mail can be sent, signed and verified.
-func printMail(w io.Writer, m *api.MailStatus) {
+func printMailStatus(w io.Writer, m *api.MailStatus) {
 	switch {
 	case m == nil: // not asked for
 	case m.Ready():
@@ -274,6 +274,6 @@ func printMail(w io.Writer, m *api.MailStatus) {
 			fmt.Fprintln(w, "authd does not check the customer's DNS, so nobody knows whether receivers can verify the mail.")
 		}
 	default:
-		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Message, whoMust(m.Problem))
+		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Message, formatRemedy(m.Problem))
 	}
 }

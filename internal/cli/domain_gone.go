@@ -11,9 +11,9 @@ before it calls these domains degraded or lost. After this command, it does not 
 }
 
 func (c *domainGoneCmd) Run(s *session) error {
-	done, err := s.api.ConfirmMissingRecords(s.Ctx)
+	result, err := s.api.ConfirmMissingRecords(s.Ctx)
 	if err != nil {
 		return err
 	}
-	return s.print(done, "authd believes now that the records of %s are gone", plural(done.Domains, "domain"))
+	return s.printLine(result, "authd believes now that the records of %s are gone", pluralize(result.Domains, "domain"))
 }

@@ -48,20 +48,20 @@ func (c *domainRemoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	left, err := c.remove(s, d.ID, c.Removes)
+	removed, err := c.removeDomain(s, d.ID, c.Removes)
 	switch {
 	case err != nil:
 		return err
 	case c.Now:
-		return s.print(nil, "%s is gone", d.Domain)
+		return s.printLine(nil, "%s is gone", d.Domain)
 	}
-	return s.print(left, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
+	return s.printLine(removed, "%s is leaving; bring it back with: authd domain restore %s", d.Domain, d.Domain)
 }
 
-func (c *domainRemoveCmd) remove(s *session, domain string, removes int) (d api.Domain, err error) {
+func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount int) (d api.Domain, err error) {
 	var options []api.Option
-	if removes > 0 {
-		options = append(options, api.WithConfirmCount(removes))
+	if confirmCount > 0 {
+		options = append(options, api.WithConfirmCount(confirmCount))
 	}
 	if c.Now {
 		return d, s.api.RemoveDomainNow(s.Ctx, domain, c.Reason, options...)
@@ -81,42 +81,42 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 	}
 	if c.Tenant != "" {
 		var err error
-		if list, err = collect(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant})); err != nil {
+		if list, err = collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant})); err != nil {
 			return err
 		}
 	}
-	tenants, going := map[string]bool{}, list[:0]
+	tenants, toRemove := map[string]bool{}, list[:0]
 	for _, d := range list {
 		if d.DeletionScheduledAt == nil || c.Now {
 			tenants[d.Tenant] = true
-			going = append(going, d)
+			toRemove = append(toRemove, d)
 		}
 	}
-	if len(going) == 0 {
-		return s.print(nil, "there is no domain to remove")
+	if len(toRemove) == 0 {
+		return s.printLine(nil, "there is no domain to remove")
 	}
-	if c.Removes != 0 && c.Removes != len(going) {
-		return fmt.Errorf("nothing was changed: --removes %d, but it would be %s", c.Removes, plural(len(going), "domain"))
+	if c.Removes != 0 && c.Removes != len(toRemove) {
+		return fmt.Errorf("nothing was changed: --removes %d, but it would be %s", c.Removes, pluralize(len(toRemove), "domain"))
 	}
 	if c.Removes == 0 {
 		answer, err := s.Prompter()(fmt.Sprintf("This removes %s of %s. From now on, their mail is no longer signed.\nType %d to continue: ",
-			plural(len(going), "domain"), plural(len(tenants), "tenant"), len(going)))
-		if answer != strconv.Itoa(len(going)) {
-			return errors.Join(fmt.Errorf("nothing was changed: type %d, or give --removes %[1]d", len(going)), err)
+			pluralize(len(toRemove), "domain"), pluralize(len(tenants), "tenant"), len(toRemove)))
+		if answer != strconv.Itoa(len(toRemove)) {
+			return errors.Join(fmt.Errorf("nothing was changed: type %d, or give --removes %[1]d", len(toRemove)), err)
 		}
 	}
-	bar := newProgress(s.Stderr, "removed", len(going))
-	defer bar.end()
-	for i, d := range going {
-		if _, err := c.remove(s, d.ID, len(going)); err != nil {
-			return fmt.Errorf("%d of %d are removed, then %s: %w", i, len(going), d.Domain, err)
+	bar := newProgressBar(s.Stderr, "removed", len(toRemove))
+	defer bar.finish()
+	for i, d := range toRemove {
+		if _, err := c.removeDomain(s, d.ID, len(toRemove)); err != nil {
+			return fmt.Errorf("%d of %d are removed, then %s: %w", i, len(toRemove), d.Domain, err)
 		}
-		bar.at(i + 1)
+		bar.update(i + 1)
 	}
 	if c.Now {
-		return s.print(nil, "%s permanently removed", plural(len(going), "domain"))
+		return s.printLine(nil, "%s permanently removed", pluralize(len(toRemove), "domain"))
 	}
-	return s.print(nil, "%s removed; authd domain restore brings them back", plural(len(going), "domain"))
+	return s.printLine(nil, "%s removed; authd domain restore brings them back", pluralize(len(toRemove), "domain"))
 }
 
 type domainRestoreCmd struct {
@@ -137,8 +137,8 @@ func (domainRestoreCmd) Help() string {
 }
 
 func (c *domainRestoreCmd) Run(s *session) error {
-	many := c.Tenant != "" || c.By != "" || c.Within > 0
-	if (len(c.Domains) == 0) != many {
+	hasFilter := c.Tenant != "" || c.By != "" || c.Within > 0
+	if (len(c.Domains) == 0) != hasFilter {
 		return cmdenv.Usagef("name the domains, or say which with --tenant, --by and --within")
 	}
 	if len(c.Domains) == 1 {
@@ -146,16 +146,16 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.print(d, "%s is back", d.Domain)
+		return s.printLine(d, "%s is back", d.Domain)
 	}
 	ids := c.Domains
-	if many {
+	if hasFilter {
 		var err error
-		if ids, err = c.find(s); err != nil {
+		if ids, err = c.findRemovedDomains(s); err != nil {
 			return err
 		}
 	}
-	bar := newProgress(s.Stderr, "restored", len(ids))
+	bar := newProgressBar(s.Stderr, "restored", len(ids))
 	failed := 0
 	for i, id := range ids {
 		if _, err := s.api.RestoreDomain(s.Ctx, id); err != nil {
@@ -165,21 +165,21 @@ func (c *domainRestoreCmd) Run(s *session) error {
 			failed++
 			fmt.Fprintf(s.Stderr, "%s: %v\n", id, err)
 		}
-		bar.at(i + 1)
+		bar.update(i + 1)
 	}
-	bar.end()
+	bar.finish()
 	if failed > 0 {
-		return fmt.Errorf("%s are back, and %d are not: run the same command again", plural(len(ids)-failed, "domain"), failed)
+		return fmt.Errorf("%s are back, and %d are not: run the same command again", pluralize(len(ids)-failed, "domain"), failed)
 	}
-	return s.print(nil, "%s restored", plural(len(ids), "domain"))
+	return s.printLine(nil, "%s restored", pluralize(len(ids), "domain"))
 }
 
 // find lists the removed domains that are meant.
-func (c *domainRestoreCmd) find(s *session) (ids []string, err error) {
-	leaving, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: "leaving"}))
-	for _, d := range leaving {
-		late := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
-		if late && (c.By == "" || d.RemovedBy == c.By) {
+func (c *domainRestoreCmd) findRemovedDomains(s *session) (ids []string, err error) {
+	deleting, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: "leaving"}))
+	for _, d := range deleting {
+		inWindow := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
+		if inWindow && (c.By == "" || d.RemovedBy == c.By) {
 			ids = append(ids, d.ID)
 		}
 	}

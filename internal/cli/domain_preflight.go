@@ -11,16 +11,16 @@ import (
 )
 
 // printEnds says what a delegation would end.
-func printEnds(w io.Writer, name string, before *api.Preflight) {
+func printDelegationConflicts(w io.Writer, name string, preflight *api.Preflight) {
 	switch {
-	case before == nil:
+	case preflight == nil:
 		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
-	case before.IsConflictFree():
+	case preflight.IsConflictFree():
 		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
 	default:
 		fmt.Fprintln(w)
-		for i, note := range before.Notes {
-			if strings.HasPrefix(before.NotesData[i].Code, "before-") {
+		for i, note := range preflight.Notes {
+			if strings.HasPrefix(preflight.NotesData[i].Code, "before-") {
 				fmt.Fprintf(w, "Before the customer adds them: %s\n", note)
 			}
 		}
@@ -28,11 +28,11 @@ func printEnds(w io.Writer, name string, before *api.Preflight) {
 }
 
 func printPreflight(w io.Writer, p *api.Preflight) {
-	by := ""
+	provider := ""
 	if p.Provider != "" {
-		by = " (" + p.Provider + ")"
+		provider = " (" + p.Provider + ")"
 	}
-	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), by)
+	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), provider)
 	for _, e := range p.ConflictingRecords {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
@@ -49,16 +49,16 @@ func printPreflight(w io.Writer, p *api.Preflight) {
 
 // showDomain prints a domain. If its customer has yet to delegate a name, it says what that would end.
 func (s *session) showDomain(d *api.Domain) error {
-	before := s.before(d)
-	return s.show(d, func(w io.Writer) { printDomain(w, d, before) })
+	preflight := s.preflightDelegation(d)
+	return s.printTable(d, func(w io.Writer) { printDomain(w, d, preflight) })
 }
 
 // before is what a customer's DNS has where a name is yet to be delegated; nil: that is not known, or nothing ends.
-func (s *session) before(d *api.Domain) *api.Preflight {
+func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
 	if s.json || d.Mode != "delegated" || d.State != "pending" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(s.Ctx, preflightPatience)
+	ctx, cancel := context.WithTimeout(s.Ctx, preflightTimeout)
 	defer cancel()
 	p, err := s.api.Preflight(ctx, d.Domain, d.Mode)
 	if err != nil {
@@ -68,4 +68,4 @@ func (s *session) before(d *api.Domain) *api.Preflight {
 }
 
 // preflightPatience is how long a command waits for the customer's name servers, if the answer is only a part of what it prints.
-const preflightPatience = 5 * time.Second
+const preflightTimeout = 5 * time.Second

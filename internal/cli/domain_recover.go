@@ -38,7 +38,7 @@ transfer it again afterwards.
 }
 
 // recovered is what a recovery came to.
-type recovered struct {
+type recoveryResult struct {
 	Recovered    int                      `json:"recovered"`
 	Exists       int                      `json:"exists"`
 	NotRecovered []importfile.SkippedLine `json:"left" nullable:"false"` // domains that were not recovered, and why
@@ -46,62 +46,62 @@ type recovered struct {
 }
 
 func (c *domainRecoverCmd) Run(s *session) error {
-	if err := s.patient(); err != nil {
+	if err := s.useImportRetryTimeout(); err != nil {
 		return err
 	}
-	list, err := readSheet(s, c.File)
+	list, err := readImportFile(s, c.File)
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
-	p := newProgress(s.Stderr, "looked for", len(list.Items))
-	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.Unproven, p.at)
-	p.end()
+	bar := newProgressBar(s.Stderr, "looked for", len(list.Items))
+	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.Unproven, bar.update)
+	bar.finish()
 	if err != nil {
 		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)
 	}
 	if missing := found.SortedMissingResources(); len(missing) > 0 {
-		for _, what := range missing {
-			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", what, plural(found.MissingResources[what], "domain"))
+		for _, resource := range missing {
+			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", resource, pluralize(found.MissingResources[resource], "domain"))
 		}
-		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandFor(missing[0]))
+		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandToCreate(missing[0]))
 	}
-	out := recovered{Recovered: len(found.Items), Exists: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
+	result := recoveryResult{Recovered: len(found.Items), Exists: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
 	for _, b := range list.BadLines {
-		out.NotRecovered = append(out.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
+		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
 	}
 	if !c.DryRun {
-		if err := c.add(s, found.Items, &out); err != nil {
+		if err := c.addRecoveredDomains(s, found.Items, &result); err != nil {
 			return err
 		}
 	}
-	slices.SortStableFunc(out.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
-	if err := s.show(out, out.print); err != nil {
+	slices.SortStableFunc(result.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
+	if err := s.printTable(result, result.printTable); err != nil {
 		return err
 	}
-	if len(out.NotRecovered) > 0 {
-		return partlyDone(fmt.Sprintf("%s not recovered: the reasons are above", plural(len(out.NotRecovered), "line")))
+	if len(result.NotRecovered) > 0 {
+		return partialError(fmt.Sprintf("%s not recovered: the reasons are above", pluralize(len(result.NotRecovered), "line")))
 	}
 	return nil
 }
 
 // add adds the domains, and notes which were refused.
-func (c *domainRecoverCmd) add(s *session, items []api.ImportItem, out *recovered) error {
-	p := newProgress(s.Stderr, "recovered", len(items))
-	done, err := importfile.Import(s.Ctx, s.api, items, p.at)
-	p.end()
+func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportItem, result *recoveryResult) error {
+	bar := newProgressBar(s.Stderr, "recovered", len(items))
+	imported, err := importfile.Import(s.Ctx, s.api, items, bar.update)
+	bar.finish()
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(done.Accepted))
+		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(imported.Accepted))
 	}
-	out.Recovered = len(done.AddedIndexes)
-	for _, b := range done.BadLines {
-		at := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
-		out.NotRecovered = append(out.NotRecovered, importfile.SkippedLine{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
+	result.Recovered = len(imported.AddedIndexes)
+	for _, b := range imported.BadLines {
+		i := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
+		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Tenant: items[i].Tenant, Domain: items[i].Domain, Reason: b.Reason})
 	}
 	return nil
 }
 
 // commandFor is how an operator adds what is missing: "zone p-dns.example" or "nameserver ns3".
-func commandFor(missing string) string {
+func commandToCreate(missing string) string {
 	kind, name, _ := strings.Cut(missing, " ")
 	if kind == "nameserver" {
 		kind, name = "server", name+" ADDRESS"
@@ -109,18 +109,18 @@ func commandFor(missing string) string {
 	return kind + " set " + name
 }
 
-func (r *recovered) print(w io.Writer) {
+func (r *recoveryResult) printTable(w io.Writer) {
 	verb := "recovered"
 	if r.DryRun {
 		verb = "can be recovered"
 	}
-	fmt.Fprintf(w, "%s %s, %d there already\n", plural(r.Recovered, "domain"), verb, r.Exists)
+	fmt.Fprintf(w, "%s %s, %d there already\n", pluralize(r.Recovered, "domain"), verb, r.Exists)
 	if len(r.NotRecovered) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
-	row(w, "LINE", "TENANT", "DOMAIN", "NOT RECOVERED BECAUSE")
+	writeRow(w, "LINE", "TENANT", "DOMAIN", "NOT RECOVERED BECAUSE")
 	for _, l := range r.NotRecovered {
-		row(w, l.Line, l.Tenant, l.Domain, l.Reason)
+		writeRow(w, l.Line, l.Tenant, l.Domain, l.Reason)
 	}
 }

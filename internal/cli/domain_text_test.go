@@ -8,32 +8,32 @@ import (
 	"authd/api"
 )
 
-func TestDomainIsShownWithWhatIsToBeDone(t *testing.T) {
+func TestPrintDomainExplainsState(t *testing.T) {
 	next := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
-	gone := next.Add(24 * time.Hour)
+	deleteAt := next.Add(24 * time.Hour)
 	check := &api.DNSCheck{NextAt: &next}
-	for _, x := range []struct {
+	for _, tt := range []struct {
 		domain api.Domain
-		says   []string
+		want   []string
 	}{
-		{api.Domain{State: "pending", DeleteAt: &gone, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: "pending", DeleteAt: &deleteAt, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
 		{api.Domain{State: "pending", DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
 		{api.Domain{State: "degraded", DNSCheck: check}, []string{"missing in DNS", "checks again"}},
 		{api.Domain{State: "degraded", Unresolvable: true}, []string{"name servers do not answer"}},
 		{api.Domain{State: "lost"}, []string{"no longer signed"}},
 		{api.Domain{State: "verified", Vendors: []api.DomainVendor{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
-		{api.Domain{State: "leaving", DeleteAt: &gone}, []string{"restored until 2027-01-03"}},
+		{api.Domain{State: "leaving", DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
 		{api.Domain{State: "verified", Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: "missing", Advice: "Add a CNAME record."},
 			{Name: "a2._domainkey.customer.example", Status: "found"},
 		}, Notes: []string{"no DMARC"}}, []string{"a1._domainkey.customer.example: missing: Add a CNAME record.", "note: no DMARC"}},
 	} {
-		x.domain.Domain = "customer.example"
+		tt.domain.Domain = "customer.example"
 		var b strings.Builder
-		printDomain(&b, &x.domain, nil)
-		for _, says := range x.says {
-			if !strings.Contains(b.String(), says) {
-				t.Errorf("%s is shown as\n%s\nwithout %q", x.domain.State, b.String(), says)
+		printDomain(&b, &tt.domain, nil)
+		for _, want := range tt.want {
+			if !strings.Contains(b.String(), want) {
+				t.Errorf("%s is shown as\n%s\nwithout %q", tt.domain.State, b.String(), want)
 			}
 		}
 		if strings.Contains(b.String(), "a2._domainkey.customer.example: ") {
@@ -42,16 +42,16 @@ func TestDomainIsShownWithWhatIsToBeDone(t *testing.T) {
 	}
 }
 
-func TestCustomerWhoPastesKeysIsTold(t *testing.T) {
+func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: "cname", State: "verified", Records: []api.Record{
 		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: "found", QuotedTXTValue: `"v=DKIM1; p=" "AAAA"`},
 		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: "missing"},
 		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: "spf", Value: `"v=spf1 include:x.test ~all"`},
 	}, NeedsRecord: &api.NeededRecord{Records: []string{"a2._domainkey.customer.example"}, DueAt: &due}}
-	var usual strings.Builder
-	printDomain(&usual, &d, nil)
-	if text := usual.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
+	var out strings.Builder
+	printDomain(&out, &d, nil)
+	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
 		!strings.Contains(text, "authd show abc --paste") || strings.Contains(text, "v=spf1") {
 		t.Errorf("%s", text)
 	}

@@ -35,13 +35,13 @@ Whoever can read the directory can sign mail as your customers. So only your use
 }
 
 // exportTime is for how long the token is valid with which the command gets the private keys.
-const exportTime = time.Hour
+const exportTokenTTL = time.Hour
 
 func (c *exportCmd) Run(s *session) error {
-	if err := emptyDirectory(c.Dir); err != nil {
+	if err := ensureEmptyDir(c.Dir); err != nil {
 		return err
 	}
-	zones, err := s.zoneFiles()
+	zones, err := s.buildZoneFiles()
 	if err != nil {
 		return err
 	}
@@ -57,30 +57,30 @@ func (c *exportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("writing the private keys: %w", err)
 	}
-	guide := filepath.Join(c.Dir, "README.txt")
-	if err := os.WriteFile(guide, fmt.Appendf(nil, exportGuide, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
+	readme := filepath.Join(c.Dir, "README.txt")
+	if err := os.WriteFile(readme, fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
 		return err
 	}
-	return s.print(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
-		plural(len(zones), "zone file"), plural(keys, "domain"), c.Dir, guide)
+	return s.printLine(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
+		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 
 // emptyDirectory makes a directory for the user alone, or says why it cannot be used.
-func emptyDirectory(dir string) error {
-	there, err := os.ReadDir(dir)
+func ensureEmptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return os.MkdirAll(dir, 0o700)
 	case err != nil:
 		return err
-	case len(there) > 0:
+	case len(entries) > 0:
 		return cmdenv.Usagef("%s is not empty: give a directory for the export alone", dir)
 	}
 	return nil
 }
 
 // zoneFiles are the texts of all zones that authd answers, by their names.
-func (s *session) zoneFiles() (map[string]string, error) {
+func (s *session) buildZoneFiles() (map[string]string, error) {
 	texts := map[string]*strings.Builder{}
 	add := func(zone string, records []api.RRset) {
 		if texts[zone] == nil {
@@ -102,7 +102,7 @@ func (s *session) zoneFiles() (map[string]string, error) {
 		}
 		add(z.Zone, served.Items)
 	}
-	platform := slices.Sorted(maps.Keys(texts))
+	platformZones := slices.Sorted(maps.Keys(texts))
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return nil, err
@@ -113,7 +113,7 @@ func (s *session) zoneFiles() (map[string]string, error) {
 		}
 		for _, r := range served.Items {
 			zone := d.Domain // what is not in a platform zone is in the one that the customer delegated
-			for _, apex := range platform {
+			for _, apex := range platformZones {
 				if strings.HasSuffix("."+r.Name, "."+apex+".") {
 					zone = apex
 				}
@@ -130,18 +130,18 @@ func (s *session) zoneFiles() (map[string]string, error) {
 
 // exportKeys gets the private keys as a mail server does, so the nodes write down that they gave them.
 func (s *session) exportKeys(dir string) (domains int, err error) {
-	made, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTime))})
+	created, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTokenTTL))})
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), made.Details.ID)) }()
+	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), created.Details.ID)) }()
 	config := s.config
-	config.Token = string(made.Token)
+	config.Token = string(created.Token)
 	return agent.Export(s.Ctx, config, dir)
 }
 
 // exportGuide is README.txt.
-const exportGuide = `authd export wrote these files at %s.
+const exportReadme = `authd export wrote these files at %s.
 
 PRIVATE KEYS ARE IN HERE. Whoever can read them can sign mail as your customers. Delete the files when you don't need them.
 

@@ -14,14 +14,14 @@ func printGrants(w io.Writer, heading string, grants []api.Grant) {
 		return
 	}
 	fmt.Fprintf(w, "\n%s\n\n", heading)
-	row(w, "GRANT", "NAME", "TYPE", "USABLE BY")
+	writeRow(w, "GRANT", "NAME", "TYPE", "USABLE BY")
 	for _, g := range grants {
-		row(w, g.Kind, g.Name, g.Type, g.DescribeHolder())
+		writeRow(w, g.Kind, g.Name, g.Type, g.DescribeHolder())
 	}
 }
 
 // printKeptGrants prints the grants that an emergency rotation of a domain does not end.
-func (s *session) printKeptGrants(domain string) error {
+func (s *session) printRemainingGrants(domain string) error {
 	grants, err := s.api.Grants(s.Ctx, domain)
 	if err != nil {
 		return fmt.Errorf("the rotation has started, but listing the domain's other grants failed: %w", err)
@@ -34,22 +34,22 @@ func (s *session) printKeptGrants(domain string) error {
 			grants[i].Type += " (" + g.Stage + " " + g.Selector + ")"
 		}
 	}
-	return s.show(nil, func(w io.Writer) {
+	return s.printTable(nil, func(w io.Writer) {
 		printGrants(w, "These keys and records came from outside authd, and can still be used to send as the domain.\n"+
 			"Remove any that you do not recognize, or run: authd token revoke ID --compromised", grants)
 	})
 }
 
 // printRemoved prints the records that a transfer or a stolen token's rotation removes.
-func printRemoved(w io.Writer, records []api.RRset) {
+func printRemovedRecords(w io.Writer, records []api.RRset) {
 	if len(records) == 0 {
 		return
 	}
 	fmt.Fprint(w, "\nThese records are removed. Add again those that the owner needs (authd record set):\n\n")
-	row(w, "NAME", "TTL", "TYPE", "VALUE")
+	writeRow(w, "NAME", "TTL", "TYPE", "VALUE")
 	for _, r := range records {
 		for _, value := range r.Values {
-			row(w, r.Name, r.TTL, r.Type, value)
+			writeRow(w, r.Name, r.TTL, r.Type, value)
 		}
 	}
 }

@@ -10,14 +10,14 @@ import (
 
 // Groups of commands, in the order in which `authd --help` has them.
 var (
-	helpLines = []string{"first", "daily"}                   // a line for each command
-	helpNames = []string{"customers", "platform", "service"} // names alone
+	detailedHelpGroups = []string{"first", "daily"}                   // a line for each command
+	compactHelpGroups  = []string{"customers", "platform", "service"} // names alone
 )
 
 const helpWidth = 80 // columns
 
 // otherWords are words that people may type for what authd calls otherwise, each with the command that they look for.
-var otherWords = map[string]string{
+var commandSynonyms = map[string]string{
 	"audit": "log", "events": "log", "history": "log", "explain": "check", "verify": "check", "probe": "check", "test": "check",
 	"nameserver": "server", "ns": "server", "secondary": "server", "dns": "record", "records": "record", "snapshot": "backup", "restore": "backup",
 	"delete": "domain", "remove": "domain", "import": "domain", "customer": "tenant", "account": "tenant", "report": "show", "link": "show",
@@ -25,12 +25,12 @@ var otherWords = map[string]string{
 }
 
 // meant says which command somebody looks for who typed an unknown word; empty: nobody knows.
-func meant(problem string) string {
-	words := strings.Fields(strings.TrimPrefix(problem, "unexpected argument "))
-	if len(words) == 0 || !strings.HasPrefix(problem, "unexpected argument ") {
+func suggestCommand(message string) string {
+	words := strings.Fields(strings.TrimPrefix(message, "unexpected argument "))
+	if len(words) == 0 || !strings.HasPrefix(message, "unexpected argument ") {
 		return ""
 	}
-	if command, ok := otherWords[strings.Trim(words[0], ",\"")]; ok {
+	if command, ok := commandSynonyms[strings.Trim(words[0], ",\"")]; ok {
 		return "did you mean \"authd " + command + "\"?"
 	}
 	return ""
@@ -44,23 +44,23 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 		}
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
-	_, err := io.WriteString(ctx.Stdout, helpScreen(ctx.Model.Node))
+	_, err := io.WriteString(ctx.Stdout, formatRootHelp(ctx.Model.Node))
 	return err
 }
 
-func helpScreen(root *kong.Node) string {
+func formatRootHelp(root *kong.Node) string {
 	var b strings.Builder
 	b.WriteString("authd answers DNS for platforms that send mail for their customers.\n\n")
-	for _, key := range helpLines {
-		for _, c := range inGroup(root, key) {
+	for _, key := range detailedHelpGroups {
+		for _, c := range commandsInGroup(root, key) {
 			fmt.Fprintf(&b, "  %-8s %s\n", c.Name, strings.TrimSuffix(c.Help, "."))
 		}
 		b.WriteString("\n")
 	}
 	b.WriteString("More, with \"authd COMMAND --help\":\n")
-	for _, key := range helpNames {
+	for _, key := range compactHelpGroups {
 		line := fmt.Sprintf("  %-9s", key)
-		for _, c := range inGroup(root, key) {
+		for _, c := range commandsInGroup(root, key) {
 			if len(line)+len("  "+c.Name) > helpWidth {
 				b.WriteString(line + "\n")
 				line = strings.Repeat(" ", len("  customers"))
@@ -73,7 +73,7 @@ func helpScreen(root *kong.Node) string {
 	return b.String()
 }
 
-func inGroup(root *kong.Node, key string) (list []*kong.Node) {
+func commandsInGroup(root *kong.Node, key string) (list []*kong.Node) {
 	for _, c := range root.Children {
 		if c.Group != nil && c.Group.Key == key && !c.Hidden {
 			list = append(list, c)

@@ -76,21 +76,21 @@ Examples:
 }
 
 // importPatience is how long an import waits while the cluster has no leader, or is busy.
-const importPatience = time.Minute
+const importRetryTimeout = time.Minute
 
 // patient lets the session wait as long as an import does.
-func (s *session) patient() (err error) {
+func (s *session) useImportRetryTimeout() (err error) {
 	config := s.config
-	config.RetryTimeout = importPatience
+	config.RetryTimeout = importRetryTimeout
 	s.api, err = api.NewClient(config)
 	return err
 }
 
 func (c *domainImportCmd) Run(s *session) error {
-	if err := s.patient(); err != nil {
+	if err := s.useImportRetryTimeout(); err != nil {
 		return err
 	}
-	list, err := readSheet(s, c.File)
+	list, err := readImportFile(s, c.File)
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
@@ -98,55 +98,55 @@ func (c *domainImportCmd) Run(s *session) error {
 	lines := len(items) + len(bad)
 	if c.CompareWith != "" {
 		if len(bad) > 0 && !c.SkipBad {
-			return fmt.Errorf("line %d: %s; %d of %s are bad: fix them, or compare the others with --skip-bad", bad[0].Line, bad[0].Reason, len(bad), plural(lines, "line"))
+			return fmt.Errorf("line %d: %s; %d of %s are bad: fix them, or compare the others with --skip-bad", bad[0].Line, bad[0].Reason, len(bad), pluralize(lines, "line"))
 		}
-		return c.compare(s, items)
+		return c.compareAnswers(s, items)
 	}
-	p := newProgress(s.Stderr, "checked", len(items))
-	checked, err := importfile.DryRun(s.Ctx, s.api, items, p.at)
-	p.end()
+	bar := newProgressBar(s.Stderr, "checked", len(items))
+	checked, err := importfile.DryRun(s.Ctx, s.api, items, bar.update)
+	bar.finish()
 	if err != nil {
 		return fmt.Errorf("checking %s: %w", c.File, err)
 	}
 	bad = append(bad, checked.BadLines...)
 	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
-	tellBad(s.Stderr, bad)
+	printBadLines(s.Stderr, bad)
 	if len(bad) > 0 && !c.SkipBad {
-		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), plural(lines, "line"))
+		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), pluralize(lines, "line"))
 	}
 	if c.DryRun {
-		return c.report(s, importTotals{Added: len(checked.AddedIndexes), Exists: checked.NumExisting(), Bad: len(bad), DryRun: true, MustChange: checked.Changes, Shared: checked.SharedTargets, Differs: checked.Differences})
+		return c.printTotals(s, importTotals{Added: len(checked.AddedIndexes), Exists: checked.NumExisting(), Bad: len(bad), DryRun: true, MustChange: checked.Changes, Shared: checked.SharedTargets, Differs: checked.Differences})
 	}
 	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.Threshold {
 		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
 			return err
 		}
 	}
-	p = newProgress(s.Stderr, "imported", len(checked.Accepted))
-	done, err := importfile.Import(s.Ctx, s.api, checked.Accepted, p.at)
-	p.end()
-	tellBad(s.Stderr, done.BadLines)
+	bar = newProgressBar(s.Stderr, "imported", len(checked.Accepted))
+	imported, err := importfile.Import(s.Ctx, s.api, checked.Accepted, bar.update)
+	bar.finish()
+	printBadLines(s.Stderr, imported.BadLines)
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(done.Accepted))
+		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(imported.Accepted))
 	}
-	totals := importTotals{Added: len(done.AddedIndexes), Exists: done.NumExisting(), Rejected: len(done.BadLines), Bad: len(bad), MustChange: done.Changes, Shared: checked.SharedTargets}
+	totals := importTotals{Added: len(imported.AddedIndexes), Exists: imported.NumExisting(), Rejected: len(imported.BadLines), Bad: len(bad), MustChange: imported.Changes, Shared: checked.SharedTargets}
 	if c.Update {
-		p = newProgress(s.Stderr, "changed", len(checked.Differences))
-		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, p.at)
-		p.end()
+		bar = newProgressBar(s.Stderr, "changed", len(checked.Differences))
+		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, bar.update)
+		bar.finish()
 	} else {
 		totals.Differs = checked.Differences
 	}
-	if err := errors.Join(err, c.report(s, totals)); err != nil {
+	if err := errors.Join(err, c.printTotals(s, totals)); err != nil {
 		return err
 	}
 	if totals.Rejected > 0 {
-		return fmt.Errorf("%s refused when they were applied", plural(totals.Rejected, "line"))
+		return fmt.Errorf("%s refused when they were applied", pluralize(totals.Rejected, "line"))
 	}
 	return nil
 }
 
-func tellBad(w io.Writer, bad []importfile.BadLine) {
+func printBadLines(w io.Writer, bad []importfile.BadLine) {
 	for _, b := range bad {
 		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
 	}
@@ -165,19 +165,19 @@ type importTotals struct {
 	DryRun   bool `json:"dry_run"`
 }
 
-func (c *domainImportCmd) report(s *session, t importTotals) error {
+func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 	verb := "added"
 	if t.DryRun {
 		verb = "would be added"
 	}
-	text := fmt.Sprintf("%s %s, %d there already", plural(t.Added, "domain"), verb, t.Exists)
+	text := fmt.Sprintf("%s %s, %d there already", pluralize(t.Added, "domain"), verb, t.Exists)
 	if t.Bad > 0 {
-		text += fmt.Sprintf(", %s skipped", plural(t.Bad, "bad line"))
+		text += fmt.Sprintf(", %s skipped", pluralize(t.Bad, "bad line"))
 	}
 	if t.Added == 0 && t.Rejected == 0 && len(t.Differs) == 0 {
 		text += ": nothing to change"
 	}
-	return s.show(t, func(w io.Writer) {
+	return s.printTable(t, func(w io.Writer) {
 		fmt.Fprintln(w, text)
 		if t.Bad > 0 {
 			fmt.Fprintln(w, "\nauthd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these\n"+
@@ -186,40 +186,40 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 		if len(t.Shared) > 0 {
 			fmt.Fprint(w, "\nSeveral customers' CNAMEs point to one name. Keep the records there. authd can't rotate a key at such a name, because\n"+
 				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --pasted).\n\n")
-			row(w, "NAME", "DOMAINS")
+			writeRow(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.Shared)) {
-				row(w, name, t.Shared[name])
+				writeRow(w, name, t.Shared[name])
 			}
 		}
 		if len(t.Differs) > 0 {
-			then := "--update changes them"
+			action := "--update changes them"
 			if c.Update {
-				then = "They would be changed"
+				action = "They would be changed"
 			}
-			fmt.Fprintf(w, "\nThese domains are there already, and differ from the file. %s.\n\n", then)
-			row(w, "LINE", "DOMAIN", "COLUMN", "THE DOMAIN HAS")
+			fmt.Fprintf(w, "\nThese domains are there already, and differ from the file. %s.\n\n", action)
+			writeRow(w, "LINE", "DOMAIN", "COLUMN", "THE DOMAIN HAS")
 			for _, d := range t.Differs {
-				row(w, d.Line, d.Domain, d.Field, d.CurrentValue)
+				writeRow(w, d.Line, d.Domain, d.Field, d.CurrentValue)
 			}
 		}
 		if len(t.MustChange) == 0 {
 			return
 		}
 		fmt.Fprintf(w, "\n%s must change, because authd does not serve the old names. If these are yours, customers have\n"+
-			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", plural(len(t.MustChange), "record"))
+			"nothing to do: make each old name a CNAME that points to the new one (docs/script.md).\n", pluralize(len(t.MustChange), "record"))
 		if t.DryRun {
 			fmt.Fprintln(w, "Or have the nodes answer for the old names, too. Add their zone before the import: authd zone set ZONE --no-customers")
 		}
 		fmt.Fprintln(w)
-		row(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
+		writeRow(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
 		for _, r := range t.MustChange {
-			row(w, r.Line, r.Name, r.Type, r.OldValue, r.Value)
+			writeRow(w, r.Line, r.Name, r.Type, r.OldValue, r.Value)
 		}
 	})
 }
 
 // readSheet reads a whole list; - is standard input. Key files are beside it.
-func readSheet(s *session, file string) (importfile.List, error) {
+func readImportFile(s *session, file string) (importfile.List, error) {
 	dir, in := ".", s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -233,6 +233,6 @@ func readSheet(s *session, file string) (importfile.List, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}
-		return readKey(file, strings.NewReader(""))
+		return readKeyFile(file, strings.NewReader(""))
 	}})
 }

@@ -7,10 +7,10 @@ import (
 	"authd/zone"
 )
 
-func TestComparedKeysAreTheSameHoweverTheyAreWritten(t *testing.T) {
-	for _, c := range []struct {
+func TestDKIMRecordComparisonIgnoresFormatting(t *testing.T) {
+	for _, tt := range []struct {
 		old, new string
-		same     bool
+		want     bool
 	}{
 		{"k=rsa; p=MIIB Ij", "v=DKIM1; k=rsa; p=MIIBIj", true},
 		{"v=DKIM1; p=AAAA", "v=DKIM1; p=BBBB", false},
@@ -22,19 +22,19 @@ func TestComparedKeysAreTheSameHoweverTheyAreWritten(t *testing.T) {
 		{"v=spf1 -all", zone.NoRecords, false},
 		{"v=spf1 -all", "v=spf1 ~all", false},
 	} {
-		if got := sameKey(c.old, c.new); got != c.same {
-			t.Errorf("%q and %q: %t", c.old, c.new, got)
+		if got := isCompatibleDKIMRecord(tt.old, tt.new); got != tt.want {
+			t.Errorf("%q and %q: %t", tt.old, tt.new, got)
 		}
 	}
 }
 
-func TestAddressesOfNameServersToCompare(t *testing.T) {
+func TestParseNameServerAddresses(t *testing.T) {
 	for in, want := range map[string]string{
 		"192.0.2.53": "192.0.2.53:53", "192.0.2.53:5300": "192.0.2.53:5300", "2001:db8::53": "[2001:db8::53]:53",
 		"[2001:db8::53]:5300": "[2001:db8::53]:5300", "ns1.old.test": "ns1.old.test:53",
 		"": "", "https://ns1.old.test": "", "one two": "",
 	} {
-		if got, err := withPort(in); got != want || (err == nil) != (want != "") {
+		if got, err := addDefaultDNSPort(in); got != want || (err == nil) != (want != "") {
 			t.Errorf("%q: %q, %v", in, got, err)
 		}
 	}
@@ -42,13 +42,13 @@ func TestAddressesOfNameServersToCompare(t *testing.T) {
 		"unix:/var/lib/authd-dns/api.sock": "127.0.0.1:53", "https://192.0.2.11:8301,https://192.0.2.12:8301": "192.0.2.11:53",
 		"node.p-dns.test:8301": "node.p-dns.test:53", "https://[2001:db8::1]:8301": "[2001:db8::1]:53", "://": "",
 	} {
-		if got, err := dnsAddressOf(in); got != want || (err == nil) != (want != "") {
+		if got, err := dnsAddrFromAPIAddr(in); got != want || (err == nil) != (want != "") {
 			t.Errorf("%q: %q, %v", in, got, err)
 		}
 	}
 }
 
-func TestTargetsAreAskedForWhatReceiversNeed(t *testing.T) {
+func TestTargetQuestions(t *testing.T) {
 	list, err := targetQuestions(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
 	if err != nil || len(list) != 6 {
 		t.Errorf("%v, %v", list, err)

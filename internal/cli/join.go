@@ -41,26 +41,26 @@ If this machine is a node already, it only gets a new certificate. Use this when
 }
 
 const (
-	joinTime = 10 * time.Minute // for all data
-	voteTime = time.Minute      // for the votes of a pair, which take ten seconds
-	slowJoin = 20 * time.Second // then a firewall may be the reason
-	joinPoll = 200 * time.Millisecond
+	joinTimeout           = 10 * time.Minute // for all data
+	voterPromotionTimeout = time.Minute      // for the votes of a pair, which take ten seconds
+	slowJoinHintDelay     = 20 * time.Second // then a firewall may be the reason
+	joinPollInterval      = 200 * time.Millisecond
 )
 
-func (c *joinCmd) Run(a *cmdenv.Env) error {
-	joined, err := c.JoinCluster(a)
+func (c *joinCmd) Run(env *cmdenv.Env) error {
+	joined, err := c.JoinCluster(env)
 	if err != nil {
-		return joinError(err)
+		return addJoinHint(err)
 	}
 	if c.NoStart {
-		_, err := fmt.Fprintf(a.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.ConfigPath())
+		_, err := fmt.Fprintf(env.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.ConfigPath())
 		return err
 	}
-	slow := time.AfterFunc(slowJoin, func() {
-		fmt.Fprintf(a.Stderr, "Still waiting for the data. If this machine has a firewall, let all other nodes in at %s, TCP\n", joined.Address)
+	hintTimer := time.AfterFunc(slowJoinHintDelay, func() {
+		fmt.Fprintf(env.Stderr, "Still waiting for the data. If this machine has a firewall, let all other nodes in at %s, TCP\n", joined.Address)
 	})
-	defer slow.Stop()
-	if err := joined.StartService(a); errors.Is(err, context.Canceled) {
+	defer hintTimer.Stop()
+	if err := joined.StartService(env); errors.Is(err, context.Canceled) {
 		return fmt.Errorf("interrupted, and %s is still starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
 			"(authd server list), and move one here: authd server set NAME ADDRESS. If this machine sends mail, give its milter a token: docs/install.md", joined.ID)
 	} else if err != nil {
@@ -70,24 +70,24 @@ func (c *joinCmd) Run(a *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	return c.settle(&session{Env: a, api: client}, &joined)
+	return c.finishJoin(&session{Env: env, api: client}, &joined)
 }
 
 // joinError adds what to do if nobody was reached.
-func joinError(err error) error {
-	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" {
-		return hinted{err, "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"}
+func addJoinHint(err error) error {
+	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "dial" {
+		return hintError{err, "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"}
 	}
 	return err
 }
 
 // settle waits until the node takes part, and says what that means.
-func (c *joinCmd) settle(s *session, joined *node.JoinedNode) error {
-	all, err := c.await(s, joined.ID, joinTime, func(_ *api.Cluster, own api.Member) bool { return own.Healthy && own.Serving && !own.Joining })
+func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
+	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.Serving && !self.Joining })
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, votesWhen(&all))
+	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, describeVoteStatus(&cluster))
 	if err := c.moveNameServer(s, joined); err != nil {
 		return err
 	}
@@ -96,42 +96,42 @@ func (c *joinCmd) settle(s *session, joined *node.JoinedNode) error {
 			return fmt.Errorf("%s has joined, but signs no mail (see \"The milter\" in docs/install.md): %w", joined.ID, err)
 		}
 	}
-	if len(all.Nodes)%2 == 0 {
+	if len(cluster.Nodes)%2 == 0 {
 		return nil
 	}
-	all, err = c.await(s, joined.ID, voteTime, func(all *api.Cluster, _ api.Member) bool { return voters(all) == len(all.Nodes) })
-	if err != nil || len(all.Nodes) == 1 {
+	cluster, err = c.waitForCluster(s, joined.ID, voterPromotionTimeout, func(cluster *api.Cluster, _ api.Member) bool { return countVoters(cluster) == len(cluster.Nodes) })
+	if err != nil || len(cluster.Nodes) == 1 {
 		return nil // one is off, or never votes: authd status has more
 	}
-	which := fmt.Sprintf("any %s of the %s machines may fail", inWords(voters(&all)/2), inWords(len(all.Nodes)))
-	if !printParents(s) {
-		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", which[1:])
+	tolerance := fmt.Sprintf("any %s of the %s machines may fail", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
+	if !printParentDifferences(s) {
+		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", tolerance[1:])
 		return err
 	}
-	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the old record's TTL has expired, %s.\n", which)
+	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the old record's TTL has expired, %s.\n", tolerance)
 	return err
 }
 
 // parentPatience is how long the servers of a parent zone may take. The leader asks them too, with more patience.
-const parentPatience = 5 * time.Second
+const parentCheckTimeout = 5 * time.Second
 
 // printParents says what to change in the parent zones, and whether there is anything. The leader needs two minutes to find that out.
-func printParents(s *session) (differ bool) {
-	zones, _ := collect(s.api.Zones(s.Ctx)) // after an error, authd status says it later
+func printParentDifferences(s *session) (hasDifferences bool) {
+	zones, _ := collectAll(s.api.Zones(s.Ctx)) // after an error, authd status says it later
 	for _, z := range zones {
-		ctx, cancel := context.WithTimeout(s.Ctx, parentPatience)
+		ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
 			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
-			differ = true
+			hasDifferences = true
 		}
 	}
-	return differ
+	return hasDifferences
 }
 
 // inWords writes small numbers as words.
-func inWords(n int) string {
+func spellNumber(n int) string {
 	if numerals := []string{"no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"}; n < len(numerals) {
 		return numerals[n]
 	}
@@ -139,22 +139,22 @@ func inWords(n int) string {
 }
 
 // votesWhen says what a new node waits for before it votes. Nodes get votes in pairs.
-func votesWhen(all *api.Cluster) string {
-	if lost := slices.IndexFunc(all.Nodes, func(n api.Member) bool { return n.Voter && !n.Healthy }); lost >= 0 {
-		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", all.Nodes[lost].ID)
+func describeVoteStatus(cluster *api.Cluster) string {
+	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.Voter && !n.Healthy }); lost >= 0 {
+		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", cluster.Nodes[lost].ID)
 	}
-	if len(all.Nodes)%2 == 1 {
+	if len(cluster.Nodes)%2 == 1 {
 		return ""
 	}
 	next := "another"
-	if len(all.Nodes) == 2 {
+	if len(cluster.Nodes) == 2 {
 		next = "a third"
 	}
 	return " It votes as soon as there is " + next + " machine."
 }
 
-func voters(all *api.Cluster) (count int) {
-	for _, n := range all.Nodes {
+func countVoters(cluster *api.Cluster) (count int) {
+	for _, n := range cluster.Nodes {
 		if n.Voter {
 			count++
 		}
@@ -163,20 +163,20 @@ func voters(all *api.Cluster) (count int) {
 }
 
 // await asks this node until the cluster is as it should be.
-func (c *joinCmd) await(s *session, id string, limit time.Duration, is func(all *api.Cluster, own api.Member) bool) (api.Cluster, error) {
-	for until := time.Now().Add(limit); ; {
-		all, err := s.api.Cluster(s.Ctx)
-		at := slices.IndexFunc(all.Nodes, func(n api.Member) bool { return n.ID == id })
-		if err == nil && at >= 0 && is(&all, all.Nodes[at]) {
-			return all, nil
+func (c *joinCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
+	for deadline := time.Now().Add(timeout); ; {
+		cluster, err := s.api.Cluster(s.Ctx)
+		i := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.ID == id })
+		if err == nil && i >= 0 && cond(&cluster, cluster.Nodes[i]) {
+			return cluster, nil
 		}
-		if time.Now().After(until) {
-			return all, errors.Join(fmt.Errorf("%s has joined, and is not ready after %s: authd status says why", id, limit), err)
+		if time.Now().After(deadline) {
+			return cluster, errors.Join(fmt.Errorf("%s has joined, and is not ready after %s: authd status says why", id, timeout), err)
 		}
 		select {
 		case <-s.Ctx.Done():
-			return all, s.Ctx.Err()
-		case <-time.After(joinPoll):
+			return cluster, s.Ctx.Err()
+		case <-time.After(joinPollInterval):
 		}
 	}
 }
@@ -188,41 +188,41 @@ func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
 	if err != nil {
 		return nil // it was added by a name, and may have any address
 	}
-	servers, err := collect(s.api.NameServers(s.Ctx))
+	servers, err := collectAll(s.api.NameServers(s.Ctx))
 	if err != nil {
 		return err
 	}
-	moves := secondOfTwo(servers, ip.String())
-	if moves == nil {
+	server := findNameServerToMove(servers, ip.String())
+	if server == nil {
 		return nil
 	}
-	was := strings.Join(moves.Addresses, " ")
-	if _, err := s.api.SetNameServer(s.Ctx, moves.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
-		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd server set %[1]s ADDRESS\n", moves.Label, was, err)
+	oldAddrs := strings.Join(server.Addresses, " ")
+	if _, err := s.api.SetNameServer(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
+		fmt.Fprintf(s.Stdout, "%s stays at %s: %v\nWhen this machine answers at its public address, type: authd server set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
 		return nil
 	}
-	record := "A"
+	recordType := "A"
 	if ip.Is6() {
-		record = "AAAA"
+		recordType = "AAAA"
 	}
-	fmt.Fprintf(s.Stdout, "%s is here now. ", moves.Label)
-	for _, name := range moves.Names {
+	fmt.Fprintf(s.Stdout, "%s is here now. ", server.Label)
+	for _, name := range server.Names {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
-		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", whoAbove(s, zone), name, record, ip, was)
+		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", describeParentOperator(s, zone), name, recordType, ip, oldAddrs)
 	}
 	return nil
 }
 
 // secondOfTwo is the last name server whose addresses another one has too. nil: there is none, or one has the new address already.
-func secondOfTwo(servers []api.NameServer, address string) (last *api.NameServer) {
+func findNameServerToMove(servers []api.NameServer, address string) (last *api.NameServer) {
 	for i := range servers {
 		if slices.Contains(servers[i].Addresses, address) {
 			return nil
 		}
-		shares := func(other api.NameServer) bool {
+		hasSameAddrs := func(other api.NameServer) bool {
 			return other.Label != servers[i].Label && slices.Equal(other.Addresses, servers[i].Addresses)
 		}
-		if slices.ContainsFunc(servers, shares) {
+		if slices.ContainsFunc(servers, hasSameAddrs) {
 			last = &servers[i]
 		}
 	}
@@ -230,8 +230,8 @@ func secondOfTwo(servers []api.NameServer, address string) (last *api.NameServer
 }
 
 // whoAbove says who has the addresses of a zone's name servers: the registrar, or the DNS provider of the domain above.
-func whoAbove(s *session, zone string) string {
-	ctx, cancel := context.WithTimeout(s.Ctx, parentPatience)
+func describeParentOperator(s *session, zone string) string {
+	ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
 	defer cancel()
 	check, err := s.api.CheckZoneParent(ctx, zone)
 	if err != nil || !strings.Contains(check.Parent, ".") {

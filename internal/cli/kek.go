@@ -28,13 +28,13 @@ func (kekCmd) Help() string {
 }
 
 // kekVersions lists the versions of the key-encryption key that are used, or are on a node.
-func kekVersions(w *api.KEKStatus) []uint16 {
+func kekVersions(status *api.KEKStatus) []uint16 {
 	var list []uint16
-	for v := range w.KeysByVersion {
+	for v := range status.KeysByVersion {
 		n, _ := strconv.ParseUint(v, 10, 16)
 		list = append(list, uint16(n))
 	}
-	for _, n := range w.Nodes {
+	for _, n := range status.Nodes {
 		list = append(list, n.Versions...)
 	}
 	slices.Sort(list)
@@ -42,24 +42,24 @@ func kekVersions(w *api.KEKStatus) []uint16 {
 }
 
 // kekMatters says whether the nodes differ in their versions, or there is more than one.
-func kekMatters(w *api.KEKStatus) bool {
-	versions := kekVersions(w)
-	return len(versions) > 1 || w.Remaining > 0 || slices.ContainsFunc(w.Nodes, func(n api.KEKNode) bool { return n.Reachable && len(n.Versions) < len(versions) })
+func shouldShowKEKStatus(status *api.KEKStatus) bool {
+	versions := kekVersions(status)
+	return len(versions) > 1 || status.Remaining > 0 || slices.ContainsFunc(status.Nodes, func(n api.KEKNode) bool { return n.Reachable && len(n.Versions) < len(versions) })
 }
 
-func printKEK(out io.Writer, w *api.KEKStatus) {
-	row(out, "KEY-ENCRYPTION KEY", "PRIVATE KEYS", "NODES")
-	for _, v := range kekVersions(w) {
-		var on []string
-		for _, n := range w.Nodes {
+func printKEKStatus(out io.Writer, status *api.KEKStatus) {
+	writeRow(out, "KEY-ENCRYPTION KEY", "PRIVATE KEYS", "NODES")
+	for _, v := range kekVersions(status) {
+		var nodeIDs []string
+		for _, n := range status.Nodes {
 			if slices.Contains(n.Versions, v) {
-				on = append(on, n.ID)
+				nodeIDs = append(nodeIDs, n.ID)
 			}
 		}
-		row(out, fmt.Sprintf("version %d", v), w.KeysByVersion[strconv.Itoa(int(v))], strings.Join(on, " "))
+		writeRow(out, fmt.Sprintf("version %d", v), status.KeysByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
 	}
-	if w.Remaining > 0 {
-		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", plural(w.Remaining, "private key"), w.Version)
+	if status.Remaining > 0 {
+		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", pluralize(status.Remaining, "private key"), status.Version)
 	}
 }
 
@@ -83,26 +83,26 @@ backups from before.
 }
 
 func (c *kekRotateCmd) Run(s *session) error {
-	w, err := s.api.RotateKEK(s.Ctx, api.KEKRotation{Version: c.Version, Reason: c.Reason})
+	status, err := s.api.RotateKEK(s.Ctx, api.KEKRotation{Version: c.Version, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
-	bar := newProgress(s.Stderr, "sealed anew", w.Remaining)
-	total := w.Remaining
-	for w.Remaining > 0 {
+	bar := newProgressBar(s.Stderr, "sealed anew", status.Remaining)
+	total := status.Remaining
+	for status.Remaining > 0 {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
 		case <-time.After(200 * time.Millisecond):
 		}
-		if w, err = s.api.KEK(s.Ctx); err != nil {
+		if status, err = s.api.KEK(s.Ctx); err != nil {
 			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
 		}
-		bar.at(max(0, total-w.Remaining))
+		bar.update(max(0, total-status.Remaining))
 	}
-	bar.end()
-	return s.show(w, func(out io.Writer) {
-		printKEK(out, &w)
+	bar.finish()
+	return s.printTable(status, func(out io.Writer) {
+		printKEKStatus(out, &status)
 		fmt.Fprintf(out, "Now add the line of version %d to the recovery file, or to the file kek, in your safe place. Without it, nobody can open the keys in new backups.\n", c.Version)
 	})
 }

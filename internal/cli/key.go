@@ -38,55 +38,55 @@ func printNeedsRecord(w io.Writer, d *api.Domain) {
 	}
 	due := ""
 	if d.NeedsRecord.DueAt != nil {
-		due = fmt.Sprintf(" It is to sign at %s.", when(d.NeedsRecord.DueAt))
+		due = fmt.Sprintf(" It is to sign at %s.", formatTime(d.NeedsRecord.DueAt))
 	}
 	fmt.Fprintf(w, "\nThe next key waits until the customer adds the DNS record %s.%s\n", strings.Join(d.NeedsRecord.Records, " or "), due)
 }
 
 func printKeys(w io.Writer, keys []api.Key) {
-	row(w, keyHeader()...)
+	writeRow(w, keyTableHeader()...)
 	for _, k := range keys {
-		row(w, keyCells(&k)...)
+		writeRow(w, keyTableRow(&k)...)
 	}
 }
 
 // keyHeader returns the column names for [keyCells].
-func keyHeader() []any {
+func keyTableHeader() []any {
 	return []any{"SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR"}
 }
 
 // keyCells returns the table row for k.
-func keyCells(k *api.Key) []any {
-	return []any{k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.NextStep, when(k.DueAt), waitingFor(k)}
+func keyTableRow(k *api.Key) []any {
+	return []any{k.Selector, k.Algorithm, k.Stage, formatTime(&k.CreatedAt), formatTime(k.ReadyAt), k.NextStep, formatTime(k.DueAt), formatKeyBlockers(k)}
 }
 
 // maxNamed is how many of those that are waited for a table has room for.
-const maxNamed = 4
+const maxBlockersShown = 4
 
 // waitingFor names what a key's next step waits for.
-func waitingFor(k *api.Key) string {
-	var all []string
-	for _, one := range k.WaitingFor[:min(len(k.WaitingFor), maxNamed)] {
-		all = append(all, waitName(&one))
+func formatKeyBlockers(k *api.Key) string {
+	var names []string
+	for _, blocker := range k.WaitingFor[:min(len(k.WaitingFor), maxBlockersShown)] {
+		names = append(names, formatKeyBlocker(&blocker))
 	}
-	if more := len(k.WaitingFor) - maxNamed; more > 0 {
-		all = append(all, fmt.Sprintf("and %d more", more))
+	if more := len(k.WaitingFor) - maxBlockersShown; more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(names, ", ")
 }
 
-func waitName(one *api.KeyBlocker) string {
+func formatKeyBlocker(blocker *api.KeyBlocker) string {
 	switch {
-	case one.Signer != nil:
-		return one.Signer.String()
-	case one.Node != "":
-		return one.Node + " since " + when(&one.Since)
+	case blocker.Signer != nil:
+		return blocker.Signer.String()
+	case blocker.Node != "":
+		return blocker.Node + " since " + formatTime(&blocker.Since)
 	}
 	return "the time it is due"
 }
 
 // when is a moment that need not have come.
-func when(t *time.Time) string {
+func formatTime(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return ""
 	}
@@ -94,21 +94,21 @@ func when(t *time.Time) string {
 }
 
 // printEmergency says in words what an emergency did and what is still to come.
-func printEmergency(w io.Writer, e *api.EmergencyResult) {
+func printEmergencyResult(w io.Writer, e *api.EmergencyResult) {
 	active, old := strings.Join(e.Active, " and "), strings.Join(e.Old, " and ")
-	signs, retires, is := "signs", "retires", "is" // with two algorithms there are two keys
+	signVerb, retireVerb, beVerb := "signs", "retires", "is" // with two algorithms there are two keys
 	if len(e.Active) > 1 {
-		signs = "sign"
+		signVerb = "sign"
 	}
 	if len(e.Old) > 1 {
-		retires, is = "retire", "are"
+		retireVerb, beVerb = "retire", "are"
 	}
-	action := retires
+	action := retireVerb
 	if e.OldKeyAction == "revoke" {
-		action = is + " revoked"
+		action = beVerb + " revoked"
 	}
 	if e.OldKeyAction == "revoke_when_switched" {
-		action = is + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
+		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
 	}
 	switch {
 	case e.WaitsFor == "" && active == "" && old == "":
@@ -116,29 +116,29 @@ func printEmergency(w io.Writer, e *api.EmergencyResult) {
 	case e.WaitsFor == "" && active == "":
 		fmt.Fprintf(w, "The domain signs no mail; %s %s.\n", old, action)
 	case e.WaitsFor == "":
-		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signs, old, action)
+		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signVerb, old, action)
 	case active == "":
 		fmt.Fprintf(w, "Nothing signs yet: %s.\n", e.WaitsFor)
 	default:
-		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signs, e.WaitsFor)
+		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signVerb, e.WaitsFor)
 		fmt.Fprintf(w, "The rest happens automatically: at the switch %s %s.\n", old, action)
 	}
 	switch {
 	case e.WaitsFor == "":
 	case e.ReadyAt != nil:
-		fmt.Fprintf(w, "Switch: %s.\n", when(e.ReadyAt))
+		fmt.Fprintf(w, "Switch: %s.\n", formatTime(e.ReadyAt))
 	case e.ExpectedAt != nil:
-		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", when(e.ExpectedAt))
+		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", formatTime(e.ExpectedAt))
 	}
 	if len(e.Revoked) > 0 {
 		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.Revoked, " and "))
 	}
 	exposed := "not known yet; ask again with --from, it changes nothing"
 	if e.ExposureEndsAt != nil {
-		exposed = when(e.ExposureEndsAt) + " at the latest"
+		exposed = formatTime(e.ExposureEndsAt) + " at the latest"
 	}
 	if len(e.SignersOnOldKey) > 0 {
-		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", signerNames(e.SignersOnOldKey))
+		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", formatSignerNames(e.SignersOnOldKey))
 	}
 	if len(e.RemainingTXTKeys) > 0 {
 		exposed = "the customer has deleted the TXT record " + strings.Join(e.RemainingTXTKeys, " and ") + ", which authd cannot change"
@@ -170,7 +170,7 @@ func (c *keyRevokeCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(d, "%s of %s is revoked", c.Selector, d.Domain)
+	return s.printLine(d, "%s of %s is revoked", c.Selector, d.Domain)
 }
 
 type keyFetchCmd struct {

@@ -11,7 +11,7 @@ import (
 
 // maxKeyFile bounds the file: a 4096-bit key in PEM needs 3.3 KiB, a document that has it
 // thrice 10 KiB.
-const maxKeyFile = 16 << 10
+const maxKeyFileSize = 16 << 10
 
 type keyImportCmd struct {
 	Domain   string `arg:"" help:"Domain or its ID."`
@@ -41,7 +41,7 @@ which the pool must ask for (authd pool set --wildcard).
 }
 
 func (c *keyImportCmd) Run(s *session) error {
-	text, err := readKey(c.File, s.Stdin)
+	text, err := readKeyFile(c.File, s.Stdin)
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (c *keyImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(d, func(w io.Writer) {
+	return s.printTable(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
 		if d.NotRotatingReason != "" {
 			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotatingReason)
@@ -65,7 +65,7 @@ func (c *keyImportCmd) Run(s *session) error {
 
 // readKey reads a key file, or standard input for "-". What the key is the server finds
 // out.
-func readKey(path string, stdin io.Reader) (string, error) {
+func readKeyFile(path string, stdin io.Reader) (string, error) {
 	source := stdin
 	if path != "-" {
 		f, err := os.Open(path)
@@ -75,13 +75,13 @@ func readKey(path string, stdin io.Reader) (string, error) {
 		defer f.Close()
 		source = f
 	}
-	data, err := io.ReadAll(io.LimitReader(source, maxKeyFile+1))
+	data, err := io.ReadAll(io.LimitReader(source, maxKeyFileSize+1))
 	if err != nil {
 		return "", fmt.Errorf("reading key from %s: %w", path, err)
 	}
 	text := keys.KeyFileToText(data)
-	if len(data) > maxKeyFile || len(text) > maxKeyFile {
-		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFile)
+	if len(data) > maxKeyFileSize || len(text) > maxKeyFileSize {
+		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFileSize)
 	}
 	return text, nil
 }

@@ -41,7 +41,7 @@ type listedKey struct {
 }
 
 func (c *keyListCmd) Run(s *session) error {
-	domains, err := c.domains(s)
+	domains, err := c.fetchDomains(s)
 	if err != nil {
 		return err
 	}
@@ -52,18 +52,18 @@ func (c *keyListCmd) Run(s *session) error {
 			keys = append(keys, listedKey{Domain: d.Domain, DomainID: d.ID, Tenant: d.Tenant, Key: k})
 		}
 	}
-	return s.show(keys, func(w io.Writer) {
-		row(w, append([]any{"DOMAIN", "TENANT"}, keyHeader()...)...)
+	return s.printTable(keys, func(w io.Writer) {
+		writeRow(w, append([]any{"DOMAIN", "TENANT"}, keyTableHeader()...)...)
 		for _, k := range keys {
-			row(w, append([]any{k.Domain, k.Tenant}, keyCells(&k.Key)...)...)
+			writeRow(w, append([]any{k.Domain, k.Tenant}, keyTableRow(&k.Key)...)...)
 		}
 	})
 }
 
 // domains returns the domain that the user named, or else all domains that the token can see.
-func (c *keyListCmd) domains(s *session) ([]api.Domain, error) {
+func (c *keyListCmd) fetchDomains(s *session) ([]api.Domain, error) {
 	if c.Domain == "" {
-		return collect(s.api.Domains(s.Ctx, api.DomainFilter{}))
+		return collectAll(s.api.Domains(s.Ctx, api.DomainFilter{}))
 	}
 	d, err := s.api.Domain(s.Ctx, c.Domain)
 	if err != nil {

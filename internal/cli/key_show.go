@@ -27,49 +27,49 @@ func (c *keyShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(k, func(w io.Writer) { printKey(w, &k) })
+	return s.printTable(k, func(w io.Writer) { printKeyDetail(w, &k) })
 }
 
-func printKey(w io.Writer, k *api.KeyDetail) {
+func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 	safe := "no"
 	if k.SafeToRevoke {
 		safe = "yes"
 	}
-	row(w, "selector:", k.Selector)
-	row(w, "domain:", k.Domain)
-	row(w, "algorithm:", k.Algorithm)
-	row(w, "stage:", k.Stage)
-	row(w, "next:", strings.TrimSpace(k.NextStep+" "+when(k.DueAt)))
-	if received := k.DMARCSummary(); received != "" {
-		row(w, "receivers:", received)
+	writeRow(w, "selector:", k.Selector)
+	writeRow(w, "domain:", k.Domain)
+	writeRow(w, "algorithm:", k.Algorithm)
+	writeRow(w, "stage:", k.Stage)
+	writeRow(w, "next:", strings.TrimSpace(k.NextStep+" "+formatTime(k.DueAt)))
+	if summary := k.DMARCSummary(); summary != "" {
+		writeRow(w, "receivers:", summary)
 	}
-	for _, one := range k.WaitingFor {
-		row(w, "waiting for:", waitName(&one)+": "+one.Reason)
+	for _, blocker := range k.WaitingFor {
+		writeRow(w, "waiting for:", formatKeyBlocker(&blocker)+": "+blocker.Reason)
 	}
-	row(w, "safe to revoke:", safe+": "+k.Reason)
+	writeRow(w, "safe to revoke:", safe+": "+k.Reason)
 	if len(k.Usage.UnreachableNodes) > 0 {
-		row(w, "not heard:", strings.Join(k.Usage.UnreachableNodes, ", "))
+		writeRow(w, "not heard:", strings.Join(k.Usage.UnreachableNodes, ", "))
 	}
-	row(w, "counted since:", when(k.Usage.CountedSince))
-	row(w, "last asked:", orNever(when(k.Usage.LastQueriedAt)))
+	writeRow(w, "counted since:", formatTime(k.Usage.CountedSince))
+	writeRow(w, "last asked:", orNever(formatTime(k.Usage.LastQueriedAt)))
 	for _, d := range k.Usage.QueriesByDay {
-		row(w, "", fmt.Sprintf("%s  %d queries", d.Day, d.Queries))
+		writeRow(w, "", fmt.Sprintf("%s  %d queries", d.Day, d.Queries))
 	}
-	row(w, "last handed out:", orNever(when(k.Usage.LastFetchedAt)))
+	writeRow(w, "last handed out:", orNever(formatTime(k.Usage.LastFetchedAt)))
 	for _, signer := range k.Usage.Signers {
-		later := "no later key that is known"
+		usage := "no later key that is known"
 		switch {
 		case signer.Name != "" && signer.MayUseKey():
-			later = "signs with it"
+			usage = "signs with it"
 		case signer.Name != "":
-			later = "does not sign with it any more"
+			usage = "does not sign with it any more"
 		case signer.NewerKeyFetchedAt != nil:
-			later = "a later key " + when(signer.NewerKeyFetchedAt)
+			usage = "a later key " + formatTime(signer.NewerKeyFetchedAt)
 		}
-		row(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, when(signer.FetchedAt), later))
+		writeRow(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, formatTime(signer.FetchedAt), usage))
 	}
 	if k.Usage.SignersIncomplete && len(k.Usage.UnreachableNodes) == 0 {
-		row(w, "", "others may have fetched it too: a node lost count, as after a crash")
+		writeRow(w, "", "others may have fetched it too: a node lost count, as after a crash")
 	}
 }
 

@@ -38,7 +38,7 @@ Examples:
 }
 
 func (c *domainListCmd) Run(s *session) error {
-	items, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{
+	items, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Mistaken, NeedsTXTKey: c.Pasted, DKIMFailing: c.MailFails, NeedsAttention: c.Wrong, IncludeDNSChecks: true,
 		Compromised: c.Compromised,
 	}))
@@ -48,18 +48,18 @@ func (c *domainListCmd) Run(s *session) error {
 	if !c.Wrong {
 		slices.SortStableFunc(items, api.Domain.CompareNames)
 	}
-	return s.show(items, func(w io.Writer) {
-		row(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "WHAT IS WRONG")
+	return s.printTable(items, func(w io.Writer) {
+		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "WHAT IS WRONG")
 		for i := range items {
 			d := &items[i]
-			row(w, d.Domain, d.Tenant, d.Mode, d.Pool, d.State, d.ID, wrongWith(d))
+			writeRow(w, d.Domain, d.Tenant, d.Mode, d.Pool, d.State, d.ID, describeDomainProblem(d))
 		}
 	})
 }
 
 // wrongWith says in one sentence why a domain's mail does not work; empty: it does, or the domain was removed, or has not moved to
 // authd yet. A compromised key takes precedence.
-func wrongWith(d *api.Domain) string {
+func describeDomainProblem(d *api.Domain) string {
 	if d.Mail != nil && d.Mail.Compromised != nil {
 		return d.Mail.Compromised.Message
 	}

@@ -66,25 +66,25 @@ With --node, the command also asks the cluster where that node's last file ended
 func (c *logCmd) Run(s *session) error {
 	switch {
 	case c.Verify:
-		return c.verify(s)
+		return c.runVerify(s)
 	case c.Undo != 0:
-		return c.undo(s)
+		return c.runUndo(s)
 	case c.Follow:
-		return c.follow(s)
+		return c.followEvents(s)
 	case c.Limit < 1:
 		return cmdenv.Usagef("--limit: %d is not a number of changes", c.Limit)
 	case c.Within < 0:
 		return cmdenv.Usagef("--within: %s is not a time such as 2h", c.Within)
 	}
-	items, err := c.items(s)
+	items, err := c.fetchEvents(s)
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) { printChanges(w, items) })
+	return s.printTable(items, func(w io.Writer) { printAuditEvents(w, items) })
 }
 
 // undo sends the request that the event of a change has.
-func (c *logCmd) undo(s *session) error {
+func (c *logCmd) runUndo(s *session) error {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
 	if err != nil {
 		return err
@@ -92,17 +92,17 @@ func (c *logCmd) undo(s *session) error {
 	if len(page.Items) == 0 || page.Items[0].Seq != c.Undo {
 		return fmt.Errorf("change %d does not exist, or is no longer kept: authd log shows the kept changes", c.Undo)
 	}
-	u := page.Items[0].Undo()
-	if u == nil {
+	request := page.Items[0].Undo()
+	if request == nil {
 		return fmt.Errorf("change %d cannot be undone: authd log marks with a star those that can", c.Undo)
 	}
-	if err := s.api.Undo(s.Ctx, *u, api.WithReason(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
+	if err := s.api.Undo(s.Ctx, *request, api.WithReason(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
 		return err
 	}
-	return s.print(u, "change %d is undone: %s %s %s", c.Undo, u.Method, u.Path, u.Body)
+	return s.printLine(request, "change %d is undone: %s %s %s", c.Undo, request.Method, request.Path, request.Body)
 }
 
-func (c *logCmd) filter() api.AuditFilter {
+func (c *logCmd) auditFilter() api.AuditFilter {
 	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, ManualOnly: c.People, Since: c.From.Time}
 	if c.Within > 0 {
 		f.Since = time.Now().Add(-c.Within)
@@ -114,13 +114,13 @@ func (c *logCmd) filter() api.AuditFilter {
 }
 
 // items are the changes after the one that was given, or the last ones. The oldest comes first.
-func (c *logCmd) items(s *session) ([]api.Event, error) {
-	const most = 1000 // of one page
-	f, items, after, before := c.filter(), []api.Event{}, c.After, uint64(0)
+func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
+	const maxPageSize = 1000 // of one page
+	f, items, after, before := c.auditFilter(), []api.Event{}, c.After, uint64(0)
 	for {
 		var page api.AuditPage
 		var err error
-		if limit := min(c.Limit-len(items), most); c.After >= 0 {
+		if limit := min(c.Limit-len(items), maxPageSize); c.After >= 0 {
 			page, err = s.api.Audit(s.Ctx, f, after, limit)
 		} else {
 			page, err = s.api.LatestAudit(s.Ctx, f, before, limit)
@@ -150,13 +150,13 @@ func (d *dayFlag) UnmarshalText(text []byte) (err error) {
 	return nil
 }
 
-func printChanges(w io.Writer, items []api.Event) {
-	row(w, "CHANGE", "AT", "ACTOR", "WHAT", "REASON")
+func printAuditEvents(w io.Writer, items []api.Event) {
+	writeRow(w, "CHANGE", "AT", "ACTOR", "WHAT", "REASON")
 	for _, e := range items {
 		star := ""
 		if e.Undo() != nil {
 			star = "*"
 		}
-		row(w, fmt.Sprint(e.Seq, star), when(&e.Time), e.Actor, sentence(e), e.Reason)
+		writeRow(w, fmt.Sprint(e.Seq, star), formatTime(&e.Time), e.Actor, describeEvent(e), e.Reason)
 	}
 }

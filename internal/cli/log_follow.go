@@ -9,7 +9,7 @@ import (
 )
 
 // follow prints changes when they happen, one in a line.
-func (c *logCmd) follow(s *session) error {
+func (c *logCmd) followEvents(s *session) error {
 	for e, err := range s.api.Events(s.Ctx, c.After) {
 		if s.Ctx.Err() != nil {
 			return nil
@@ -28,7 +28,7 @@ func (s *session) printEvent(w io.Writer, e api.Event) error {
 	if s.json {
 		return json.NewEncoder(w).Encode(e)
 	}
-	line := fmt.Sprintf("%d %s %s: %s", e.Seq, when(&e.Time), e.Actor, sentence(e))
+	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, describeEvent(e))
 	if e.Reason != "" {
 		line += " (" + e.Reason + ")"
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 // lineOf is a line as authd writes it: encoding/json has <, > and & in it as they are.
-func lineOf(v any) ([]byte, error) {
+func encodeLogLine(v any) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
@@ -29,20 +29,20 @@ func lineOf(v any) ([]byte, error) {
 }
 
 // auditLines are the lines of a file with some changes and a gap.
-func auditLines(t *testing.T) [][]byte {
+func sampleAuditLines(t *testing.T) [][]byte {
 	t.Helper()
-	m := state.Empty()
+	st := state.Empty()
 	for i := range 6 {
-		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{
+		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{
 			At: 1_800_000_000, Actor: "a1", Source: "192.0.2.1", Reason: "<why>",
 			Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"},
 		}})
 	}
 	var lines [][]byte
-	for e := range m.AuditLog().EventsAfter(0) {
-		line, err := lineOf(e)
+	for e := range st.AuditLog().EventsAfter(0) {
+		line, err := encodeLogLine(e)
 		if e.Seq == 4 {
-			line, err = lineOf(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Reason: "away"}, Hash: e.Hash})
+			line, err = encodeLogLine(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Reason: "away"}, Hash: e.Hash})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -52,49 +52,49 @@ func auditLines(t *testing.T) [][]byte {
 	return lines
 }
 
-func verified(t *testing.T, lines [][]byte) (*auditlog.Verifier, error) {
+func verifyLogLines(t *testing.T, lines [][]byte) (*auditlog.Verifier, error) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
 	if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return verifyFiles([]string{name}, nil)
+	return verifyLogFiles([]string{name}, nil)
 }
 
-func endOf(c *auditlog.Verifier) uint64 {
-	seq, _ := c.Head()
+func lastVerifiedSeq(v *auditlog.Verifier) uint64 {
+	seq, _ := v.Head()
 	return seq
 }
 
-func TestAuditFileIsVerified(t *testing.T) {
-	v, err := verified(t, auditLines(t))
-	if err != nil || v.Count != 5 || v.First != 1 || endOf(v) != 6 || len(v.Gaps) != 1 {
+func TestVerifyAcceptsValidAuditFile(t *testing.T) {
+	v, err := verifyLogLines(t, sampleAuditLines(t))
+	if err != nil || v.Count != 5 || v.First != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
 		t.Errorf("%+v: %v", v, err)
 	}
 	// Archived files are not needed: the chain begins where the files do.
-	v, err = verified(t, auditLines(t)[1:])
-	if err != nil || v.First != 2 || endOf(v) != 6 {
+	v, err = verifyLogLines(t, sampleAuditLines(t)[1:])
+	if err != nil || v.First != 2 || lastVerifiedSeq(v) != 6 {
 		t.Errorf("%+v: %v", v, err)
 	}
 }
 
-func TestGapsAndEmptyFilesAreFound(t *testing.T) {
-	if _, err := verified(t, nil); err == nil {
+func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
+	if _, err := verifyLogLines(t, nil); err == nil {
 		t.Error("an empty file is a whole chain")
 	}
-	if err := func() error { _, err := verifyFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
+	if err := func() error { _, err := verifyLogFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
 		t.Errorf("no files: %v", err)
 	}
-	lines := auditLines(t)
-	if _, err := verified(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
+	lines := sampleAuditLines(t)
+	if _, err := verifyLogLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
 		t.Errorf("changes in front of a gap were taken away: %v", err)
 	}
 }
 
 // A node's files are one chain: one that is missing between two others, or is read
 // out of turn, shows.
-func TestFilesOfANodeAreOneChain(t *testing.T) {
-	lines, dir := auditLines(t)[:3], t.TempDir()
+func TestVerifyDetectsMissingOrReorderedFiles(t *testing.T) {
+	lines, dir := sampleAuditLines(t)[:3], t.TempDir()
 	var names []string
 	for i, line := range lines {
 		name := filepath.Join(dir, "audit-000"+string(rune('1'+i))+".jsonl")
@@ -103,23 +103,23 @@ func TestFilesOfANodeAreOneChain(t *testing.T) {
 		}
 		names = append(names, name)
 	}
-	if v, err := verifyFiles(names, nil); err != nil || v.Count != 3 || endOf(v) != 3 {
+	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("all: %+v", v)
 	}
-	for says, files := range map[string][]string{
+	for wantErr, files := range map[string][]string{
 		"audit-0003.jsonl: line 1: entry 3 follows entry 1": {names[0], names[2]},
 		"audit-0001.jsonl: line 1: entry 1 follows entry 2": {names[1], names[0]},
 	} {
-		if _, err := verifyFiles(files, nil); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%v, want …%s…", err, says)
+		if _, err := verifyLogFiles(files, nil); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%v, want …%s…", err, wantErr)
 		}
 	}
 }
 
 // Of files that say what they follow, those at the beginning may be gone. The others are
 // checked in full, and none between two is missed.
-func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
-	lines := auditLines(t)
+func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
+	lines := sampleAuditLines(t)
 	var names []string
 	dir := t.TempDir()
 	write := func(name string, lines ...[]byte) {
@@ -133,23 +133,23 @@ func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
 			write(names[i], line)
 			continue
 		}
-		var before audit.Event
-		if err := json.Unmarshal(lines[i-1], &before); err != nil {
+		var prev audit.Event
+		if err := json.Unmarshal(lines[i-1], &prev); err != nil {
 			t.Fatal(err)
 		}
-		first, err := lineOf(auditlog.Line{PreviousSeq: before.Seq, Hash: before.Hash})
+		first, err := encodeLogLine(auditlog.Line{PreviousSeq: prev.Seq, Hash: prev.Hash})
 		if err != nil {
 			t.Fatal(err)
 		}
 		write(names[i], first, line)
 	}
-	if v, err := verifyFiles(names, nil); err != nil || v.Count != 3 || v.First != 1 {
+	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || v.First != 1 {
 		t.Errorf("all: %+v", v)
 	}
-	if v, err := verifyFiles(names[1:], nil); err != nil || v.Count != 2 || v.First != 2 || endOf(v) != 3 {
+	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.Count != 2 || v.First != 2 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("without the first: %+v", v)
 	}
-	if _, err := verifyFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
+	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
 		t.Errorf("without the second: %v", err)
 	}
 	text, err := os.ReadFile(names[1])
@@ -159,23 +159,23 @@ func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
 	if err := os.WriteFile(names[1], bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := verifyFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 is not what it was") {
+	if _, err := verifyLogFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 is not what it was") {
 		t.Errorf("the first change that is left was altered: %v", err)
 	}
 }
 
 // TestWindowThatIsNotWhatTheClusterSaysIsFound: its end, its hash, its beginning, and
 // what is between pages.
-func TestWindowThatIsNotWhatTheClusterSaysIsFound(t *testing.T) {
+func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	var entries []api.Event
-	m := state.Empty()
+	st := state.Empty()
 	for i := range 6 {
-		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}}})
+		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}}})
 	}
-	for e := range m.AuditLog().EventsAfter(0) {
+	for e := range st.AuditLog().EventsAfter(0) {
 		entries = append(entries, api.Event(*e))
 	}
-	for says, alter := range map[string]func(first, second *api.AuditPage){
+	for wantErr, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
 		"the cluster says 6 with " + entries[4].Hash:                        func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
 		"the cluster says 7 with":                                           func(_, second *api.AuditPage) { second.Last = 7 },
@@ -202,23 +202,23 @@ func TestWindowThatIsNotWhatTheClusterSaysIsFound(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = (&logCmd{}).verify(s)
-		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%v, want …%s…", err, says)
+		err = (&logCmd{}).runVerify(s)
+		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%v, want …%s…", err, wantErr)
 		}
 		server.Close()
 	}
 }
 
-func TestEveryAlteredByteOfAnAuditFileIsFound(t *testing.T) {
-	lines := auditLines(t)[:3]
+func TestVerifyDetectsEveryAlteredByte(t *testing.T) {
+	lines := sampleAuditLines(t)[:3]
 	for n, line := range lines {
 		for i := range line {
 			for _, flip := range []byte{1, 0x20, 0x80} {
 				altered := append([][]byte{}, lines...)
 				altered[n] = bytes.Clone(line)
 				altered[n][i] ^= flip
-				if _, err := verified(t, altered); err == nil {
+				if _, err := verifyLogLines(t, altered); err == nil {
 					t.Fatalf("line %d, byte %d: %s", n+1, i, altered[n])
 				}
 			}
@@ -226,9 +226,9 @@ func TestEveryAlteredByteOfAnAuditFileIsFound(t *testing.T) {
 	}
 }
 
-func TestAddedRemovedAndSwappedChangesAreFound(t *testing.T) {
-	l := auditLines(t)
-	for what, lines := range map[string][][]byte{
+func TestVerifyDetectsAddedRemovedAndSwappedEntries(t *testing.T) {
+	l := sampleAuditLines(t)
+	for name, lines := range map[string][][]byte{
 		"removed":  {l[0], l[2]},
 		"twice":    {l[0], l[1], l[1]},
 		"swapped":  {l[1], l[0]},
@@ -237,8 +237,8 @@ func TestAddedRemovedAndSwappedChangesAreFound(t *testing.T) {
 		"nothing":  {},
 		"no entry": {[]byte("{}")},
 	} {
-		if v, err := verified(t, lines); err == nil {
-			t.Errorf("%s: %+v", what, v)
+		if v, err := verifyLogLines(t, lines); err == nil {
+			t.Errorf("%s: %+v", name, v)
 		}
 	}
 }

@@ -14,18 +14,18 @@ import (
 )
 
 // verify checks the chain of hashes.
-func (c *logCmd) verify(s *session) (err error) {
-	var known *api.KeyAccessLog
+func (c *logCmd) runVerify(s *session) (err error) {
+	var keyLog *api.KeyAccessLog
 	if c.Node != "" {
-		if known, err = journalOf(s, c.Node); err != nil {
+		if keyLog, err = fetchKeyAccessLog(s, c.Node); err != nil {
 			return err
 		}
 	}
 	var chain *auditlog.Verifier
 	if len(c.Files) == 0 {
-		chain, err = verifyWindow(s)
+		chain, err = verifyClusterLog(s)
 	} else {
-		chain, err = verifyFiles(c.Files, known)
+		chain, err = verifyLogFiles(c.Files, keyLog)
 	}
 	if err != nil {
 		return err
@@ -36,31 +36,31 @@ func (c *logCmd) verify(s *session) (err error) {
 	for _, g := range chain.Gaps {
 		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Reason)
 	}
-	what := "change"
+	noun := "change"
 	if chain.HasKeyReads {
-		what = "key read"
+		noun = "key read"
 	}
 	seq, hash := chain.Head()
-	found := map[string]any{"entries": chain.Count, "first": chain.First, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
-	if err := s.print(found, "%s, %d to %d: the chain is whole%s; it ends with %s", plural(chain.Count, what), chain.First, seq, since(what, chain.First), hash); err != nil {
+	result := map[string]any{"entries": chain.Count, "first": chain.First, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
+	if err := s.printLine(result, "%s, %d to %d: the chain is whole%s; it ends with %s", pluralize(chain.Count, noun), chain.First, seq, describeChainStart(noun, chain.First), hash); err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.Gaps {
-		return fmt.Errorf("%s in the files: --gaps accepts them", plural(len(chain.Gaps), "gap"))
+		return fmt.Errorf("%s in the files: --gaps accepts them", pluralize(len(chain.Gaps), "gap"))
 	}
 	return nil
 }
 
 // since says from which entry on a chain was checked.
-func since(what string, first uint64) string {
+func describeChainStart(noun string, first uint64) string {
 	if first <= 1 {
 		return ""
 	}
-	return fmt.Sprintf(" from %s %d on, and says nothing of those before", what, first)
+	return fmt.Sprintf(" from %s %d on, and says nothing of those before", noun, first)
 }
 
 // verifyWindow checks what the cluster remembers.
-func verifyWindow(s *session) (*auditlog.Verifier, error) {
+func verifyClusterLog(s *session) (*auditlog.Verifier, error) {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err
@@ -92,14 +92,14 @@ func verifyWindow(s *session) (*auditlog.Verifier, error) {
 
 // verifyFiles checks files of one node, and that they have the entry that the cluster knows of;
 // known is nil where the cluster was not asked.
-func verifyFiles(names []string, known *api.KeyAccessLog) (*auditlog.Verifier, error) {
+func verifyLogFiles(names []string, keyLog *api.KeyAccessLog) (*auditlog.Verifier, error) {
 	chain := new(auditlog.Verifier)
-	agrees := known == nil || known.Entries == 0
+	matchesHead := keyLog == nil || keyLog.Entries == 0
 	for _, name := range names {
-		err := eachLine(name, func(line []byte) error {
+		err := forEachLine(name, func(line []byte) error {
 			_, err := chain.VerifyLine(line)
 			seq, hash := chain.Head()
-			agrees = agrees || seq == known.Entries && hash.String() == known.HeadHash
+			matchesHead = matchesHead || seq == keyLog.Entries && hash.String() == keyLog.HeadHash
 			return err
 		})
 		if err != nil {
@@ -109,47 +109,47 @@ func verifyFiles(names []string, known *api.KeyAccessLog) (*auditlog.Verifier, e
 	if err := chain.CheckNotEmpty(); err != nil {
 		return nil, err
 	}
-	if !agrees {
+	if !matchesHead {
 		seq, _ := chain.Head()
-		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", known.Entries, known.Node, known.HeadHash, seq)
+		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", keyLog.Entries, keyLog.Node, keyLog.HeadHash, seq)
 	}
 	return chain, nil
 }
 
-func journalOf(s *session, node string) (*api.KeyAccessLog, error) {
-	all, err := s.api.KeyAccessLogs(s.Ctx)
+func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLog, error) {
+	logs, err := s.api.KeyAccessLogs(s.Ctx)
 	if err != nil {
 		return nil, err
 	}
-	for i := range all.Items {
-		if all.Items[i].Node == node {
-			return &all.Items[i], nil
+	for i := range logs.Items {
+		if logs.Items[i].Node == node {
+			return &logs.Items[i], nil
 		}
 	}
 	return nil, fmt.Errorf("the cluster knows of no journal of key reads of %q", node)
 }
 
 // eachLine reads a file of whole lines.
-func eachLine(name string, each func(line []byte) error) error {
+func forEachLine(name string, fn func(line []byte) error) error {
 	file, err := os.Open(name)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	lines := bufio.NewReader(file)
-	for number := 1; ; number++ {
-		line, err := lines.ReadBytes('\n')
+	r := bufio.NewReader(file)
+	for lineNum := 1; ; lineNum++ {
+		line, err := r.ReadBytes('\n')
 		if err == io.EOF && len(line) == 0 {
 			return nil
 		}
 		if err == io.EOF {
-			return fmt.Errorf("line %d is cut short: is its node still writing it?", number)
+			return fmt.Errorf("line %d is cut short: is its node still writing it?", lineNum)
 		}
 		if err != nil {
 			return err
 		}
-		if err := each(bytes.TrimSuffix(line, []byte("\n"))); err != nil {
-			return fmt.Errorf("line %d: %w", number, err)
+		if err := fn(bytes.TrimSuffix(line, []byte("\n"))); err != nil {
+			return fmt.Errorf("line %d: %w", lineNum, err)
 		}
 	}
 }

@@ -51,11 +51,11 @@ func (c *nodeListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(reply, func(w io.Writer) { printNodes(w, &reply) })
+	return s.printTable(reply, func(w io.Writer) { printNodes(w, &reply) })
 }
 
 func printNodes(w io.Writer, c *api.Cluster) {
-	row(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED", "RELEASE")
+	writeRow(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED", "RELEASE")
 	for _, n := range c.Nodes {
 		role := "no vote"
 		if n.Voter {
@@ -71,10 +71,10 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		if n.MarkedDown != nil {
 			serving = "off"
 		}
-		row(w, n.ID, n.Address, role, healthy, serving, n.AppliedIndex, n.Release)
+		writeRow(w, n.ID, n.Address, role, healthy, serving, n.AppliedIndex, n.Release)
 	}
 	// The list of what is wrong tells of a second node, and of one that is lost.
-	if votes := voters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
+	if votes := countVoters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
 		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added as one that never votes.")
 	}
 }
@@ -99,7 +99,7 @@ func (c *nodeRemoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(reply, "%s removed", c.ID)
+	return s.printLine(reply, "%s removed", c.ID)
 }
 
 type nodeOffCmd struct {
@@ -124,7 +124,7 @@ func (c *nodeOffCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(reply, "changes no longer wait for %s", c.ID)
+	return s.printLine(reply, "changes no longer wait for %s", c.ID)
 }
 
 type nodeOnCmd struct {
@@ -145,7 +145,7 @@ func (c *nodeOnCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(reply, "changes wait for %s again", c.ID)
+	return s.printLine(reply, "changes wait for %s again", c.ID)
 }
 
 type nodeLeadCmd struct {
@@ -161,21 +161,21 @@ func (c *nodeLeadCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	for until := time.Now().Add(electionTime); reply.Leader == "" && time.Now().Before(until); time.Sleep(electionPoll) {
+	for deadline := time.Now().Add(leaderElectionTimeout); reply.Leader == "" && time.Now().Before(deadline); time.Sleep(leaderPollInterval) {
 		if reply, err = s.api.Cluster(s.Ctx); err != nil {
 			return err
 		}
 	}
 	if reply.Leader == "" {
-		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", electionTime)
+		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", leaderElectionTimeout)
 	}
-	return s.print(reply, "leading now: %s", reply.Leader)
+	return s.printLine(reply, "leading now: %s", reply.Leader)
 }
 
 // electionTime is how long an election may take before it is worth a word.
 const (
-	electionTime = 10 * time.Second
-	electionPoll = 30 * time.Millisecond
+	leaderElectionTimeout = 10 * time.Second
+	leaderPollInterval    = 30 * time.Millisecond
 )
 
 type nodeAddCmd struct {
@@ -211,30 +211,30 @@ clients reach its API at other addresses than ADDRESS, name them:
 
 func (c *nodeAddCmd) Run(s *session) error {
 	if c.Prepared {
-		return c.addPrepared(s)
+		return c.addPreparedNode(s)
 	}
-	var made api.CreatedInvitation
+	var invitation api.CreatedInvitation
 	body := api.NewInvitation{ID: c.ID, Address: c.Address, NonVoter: c.NoVote, APIHosts: c.API, TTL: c.Life.String()}
-	ask := func() (string, error) {
+	invite := func() (string, error) {
 		var err error
-		made, err = s.api.InviteNode(s.Ctx, body)
-		return string(made.Token), err
+		invitation, err = s.api.InviteNode(s.Ctx, body)
+		return string(invitation.Token), err
 	}
 	secret := "- <" + c.Save
 	if c.Save != "" {
-		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
+		if err := cmdenv.SaveSecret(c.Save, invite); err != nil {
 			return err
 		}
 	} else {
-		if _, err := ask(); err != nil {
+		if _, err := invite(); err != nil {
 			return err
 		}
-		secret = string(made.Token)
+		secret = string(invitation.Token)
 	}
-	return s.show(made, func(w io.Writer) { c.print(w, &made, secret) })
+	return s.printTable(invitation, func(w io.Writer) { c.printJoinCommand(w, &invitation, secret) })
 }
 
-func (c *nodeAddCmd) addPrepared(s *session) error {
+func (c *nodeAddCmd) addPreparedNode(s *session) error {
 	if c.ID == "" {
 		return cmdenv.Usagef("--prepared needs --id, the name in the node's files")
 	}
@@ -242,23 +242,23 @@ func (c *nodeAddCmd) addPrepared(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(reply, "%s added", c.ID)
+	return s.printLine(reply, "%s added", c.ID)
 }
 
-func (c *nodeAddCmd) print(w io.Writer, made *api.CreatedInvitation, secret string) {
-	if made.AlreadyMember {
-		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", made.ID)
+func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvitation, secret string) {
+	if invitation.AlreadyMember {
+		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", invitation.ID)
 	}
-	line := "authd join " + node.TrimDefaultPeerPort(made.Peer) + " "
-	within := "an hour"
+	line := "authd join " + node.TrimDefaultPeerPort(invitation.Peer) + " "
+	validity := "an hour"
 	if c.Life != time.Hour {
-		within = plural(int(c.Life.Minutes()), "minute")
+		validity = pluralize(int(c.Life.Minutes()), "minute")
 	}
-	if made.IncludesKEK {
-		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", within, line, secret)
+	if invitation.IncludesKEK {
+		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", validity, line, secret)
 		return
 	}
-	fmt.Fprintf(w, "Copy the file kek from a node to the new machine, and type this there within %s:\n  %s--kek kek %s\n", within, line, secret)
+	fmt.Fprintf(w, "Copy the file kek from a node to the new machine, and type this there within %s:\n  %s--kek kek %s\n", validity, line, secret)
 }
 
 type nodeMovedCmd struct {
@@ -280,17 +280,17 @@ DNS keeps working meanwhile.
 }
 
 func (c *nodeMovedCmd) Run(s *session) error {
-	known, err := s.api.Cluster(s.Ctx)
+	cluster, err := s.api.Cluster(s.Ctx)
 	if err != nil {
 		return err
 	}
-	for _, n := range known.Nodes {
+	for _, n := range cluster.Nodes {
 		if n.ID == c.ID {
 			reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: n.ID, Address: c.Address})
 			if err != nil {
 				return err
 			}
-			return s.print(reply, "%s is at %s", c.ID, c.Address)
+			return s.printLine(reply, "%s is at %s", c.ID, c.Address)
 		}
 	}
 	return fmt.Errorf("%s is not a member: authd node list shows them", c.ID)
@@ -329,5 +329,5 @@ func (c *nodeAuthorityCmd) Run(s *session) error {
 	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
 		return err
 	}
-	return s.print(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
+	return s.printLine(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
 }

@@ -12,22 +12,22 @@ import (
 )
 
 // show prints a reply: as JSON where that was asked for, otherwise by table.
-func (s *session) show(reply any, table func(w io.Writer)) error {
+func (s *session) printTable(reply any, writeTable func(w io.Writer)) error {
 	if s.json {
 		return printJSON(s.Stdout, reply)
 	}
 	var b bytes.Buffer
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	table(w)
+	writeTable(w)
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	_, err := s.Stdout.Write(trimLines(b.Bytes()))
+	_, err := s.Stdout.Write(trimTrailingSpaces(b.Bytes()))
 	return err
 }
 
 // print prints one line for people, or the reply with -o json. nil: there is none.
-func (s *session) print(reply any, format string, args ...any) error {
+func (s *session) printLine(reply any, format string, args ...any) error {
 	if s.json {
 		return printJSON(s.Stdout, reply)
 	}
@@ -46,9 +46,9 @@ func printJSON(w io.Writer, reply any) error {
 }
 
 // collect takes a whole list.
-func collect[T any](list iter.Seq2[T, error]) ([]T, error) {
+func collectAll[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	all := []T{}
-	for item, err := range list {
+	for item, err := range seq {
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +58,7 @@ func collect[T any](list iter.Seq2[T, error]) ([]T, error) {
 }
 
 // row writes one line of a table.
-func row(w io.Writer, cells ...any) {
+func writeRow(w io.Writer, cells ...any) {
 	for i, c := range cells {
 		if i > 0 {
 			fmt.Fprint(w, "\t")
@@ -73,7 +73,7 @@ func row(w io.Writer, cells ...any) {
 }
 
 // trimLines drops the spaces that the table writer leaves at the ends of lines.
-func trimLines(text []byte) []byte {
+func trimTrailingSpaces(text []byte) []byte {
 	lines := bytes.Split(text, []byte("\n"))
 	for i := range lines {
 		lines[i] = bytes.TrimRight(lines[i], " ")
@@ -82,7 +82,7 @@ func trimLines(text []byte) []byte {
 }
 
 // labelText is labels as people write them: a=b c=d.
-func labelText(labels map[string]string) string {
+func formatLabels(labels map[string]string) string {
 	parts := make([]string, 0, len(labels))
 	for k, v := range labels {
 		parts = append(parts, k+"="+v)
@@ -99,7 +99,7 @@ func yesNo(b bool) string {
 }
 
 // plural is "1 domain", "2 domains".
-func plural(n int, noun string) string {
+func pluralize(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}

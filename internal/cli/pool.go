@@ -96,59 +96,59 @@ Examples:
 
 func (c *poolSetCmd) Run(s *session) error {
 	if c.AddTenant != "" || c.RemoveTenant != "" {
-		return c.admit(s)
+		return c.updatePoolTenants(s)
 	}
-	set, before, err := c.write(s)
+	pool, before, err := c.savePool(s)
 	if err != nil {
 		return err
 	}
-	var left []string
-	if before.Vendor != set.Vendor {
-		left = s.vendorsLeft(before.Vendor)
+	var unusedVendors []string
+	if before.Vendor != pool.Vendor {
+		unusedVendors = s.unusedVendorAccounts(before.Vendor)
 	}
-	return s.show(set, func(w io.Writer) {
+	return s.printTable(pool, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s set\n", c.Pool)
 		if c.Vendor != "" {
-			printPool(w, &set)
+			printPool(w, &pool)
 		}
-		printWarnings(w, &set)
-		printLeft(w, left)
-		if was, now := before.DKIM.Algorithms, set.DKIM.Algorithms; len(was) > 0 && !slices.Equal(was, now) {
+		printPoolWarnings(w, &pool)
+		printUnusedVendors(w, unusedVendors)
+		if oldAlgs, newAlgs := before.DKIM.Algorithms, pool.DKIM.Algorithms; len(oldAlgs) > 0 && !slices.Equal(oldAlgs, newAlgs) {
 			fmt.Fprintf(w, "This is for domains that you add from now on. Those that are there keep signing with %s.\n"+
 				"New customers with CNAMEs add %d records for their keys, and not %d.\n",
-				strings.Join(was, " and "), len(now)*3, len(was)*3)
+				strings.Join(oldAlgs, " and "), len(newAlgs)*3, len(oldAlgs)*3)
 		}
 	})
 }
 
 // write also gives what a changed pool was before.
-func (c *poolSetCmd) write(s *session) (set api.Pool, before api.PoolSpec, err error) {
-	change := c.change
+func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, err error) {
+	change := c.applyFlags
 	if c.File != "" {
-		var whole api.PoolSpec
-		if err := s.readPool(c.File, &whole); err != nil {
-			return set, before, err
+		var spec api.PoolSpec
+		if err := s.readPoolFile(c.File, &spec); err != nil {
+			return pool, before, err
 		}
 		change = func(p *api.PoolSpec) error {
-			*p = whole
+			*p = spec
 			return nil
 		}
 	}
-	set, err = s.api.ChangePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
+	pool, err = s.api.ChangePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
 		before = *p
 		return change(p)
 	})
-	return set, before, err
+	return pool, before, err
 }
 
 // printWarnings prints what of a pool cannot work.
-func printWarnings(w io.Writer, p *api.Pool) {
+func printPoolWarnings(w io.Writer, p *api.Pool) {
 	for _, text := range p.Warnings {
 		fmt.Fprintf(w, "warning: %s\n", text)
 	}
 }
 
-func (s *session) readPool(file string, body *api.PoolSpec) error {
+func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 	in := s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -170,35 +170,35 @@ func (s *session) readPool(file string, body *api.PoolSpec) error {
 }
 
 // change applies the flags that were given.
-func (c *poolSetCmd) change(p *api.PoolSpec) error {
+func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 	if c.Vendor != "" {
 		if err := c.setVendor(p); err != nil {
 			return err
 		}
 	}
-	notEmpty := func(list []string) []string {
-		return slices.DeleteFunc(slices.Clone(list), func(one string) bool { return one == "" })
+	dropEmpty := func(list []string) []string {
+		return slices.DeleteFunc(slices.Clone(list), func(item string) bool { return item == "" })
 	}
 	if c.SPF != nil {
-		p.SPF = notEmpty(c.SPF)
+		p.SPF = dropEmpty(c.SPF)
 	}
-	among := func(list []string, one string) bool {
-		return slices.ContainsFunc(list, func(other string) bool { return usualSPF(other) == usualSPF(one) })
+	containsSPF := func(list []string, item string) bool {
+		return slices.ContainsFunc(list, func(other string) bool { return canonicalSPFMechanism(other) == canonicalSPFMechanism(item) })
 	}
-	for _, one := range c.AddSPF {
-		if !among(p.SPF, one) {
-			p.SPF = append(p.SPF, one)
+	for _, item := range c.AddSPF {
+		if !containsSPF(p.SPF, item) {
+			p.SPF = append(p.SPF, item)
 		}
 	}
-	for _, one := range c.RemoveSPF {
-		if !among(p.SPF, one) {
-			return fmt.Errorf("--remove-spf: the pool has no %q, only %s", one, strings.Join(p.SPF, " "))
+	for _, item := range c.RemoveSPF {
+		if !containsSPF(p.SPF, item) {
+			return fmt.Errorf("--remove-spf: the pool has no %q, only %s", item, strings.Join(p.SPF, " "))
 		}
 	}
-	p.SPF = slices.DeleteFunc(p.SPF, func(one string) bool { return among(c.RemoveSPF, one) })
+	p.SPF = slices.DeleteFunc(p.SPF, func(item string) bool { return containsSPF(c.RemoveSPF, item) })
 	if c.MX != nil {
 		p.MX = nil
-		for _, text := range notEmpty(c.MX) {
+		for _, text := range dropEmpty(c.MX) {
 			preference, host, _ := strings.Cut(strings.TrimSpace(text), " ")
 			n, err := strconv.ParseUint(preference, 10, 16)
 			if err != nil || strings.TrimSpace(host) == "" {
@@ -208,10 +208,10 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		}
 	}
 	if c.ClickA != nil {
-		p.TrackingHosts.A, p.TrackingHosts.CNAME = notEmpty(c.ClickA), ""
+		p.TrackingHosts.A, p.TrackingHosts.CNAME = dropEmpty(c.ClickA), ""
 	}
 	if c.ClickAAAA != nil {
-		p.TrackingHosts.AAAA, p.TrackingHosts.CNAME = notEmpty(c.ClickAAAA), ""
+		p.TrackingHosts.AAAA, p.TrackingHosts.CNAME = dropEmpty(c.ClickAAAA), ""
 	}
 	if c.ClickCNAME != nil {
 		if p.TrackingHosts.CNAME = *c.ClickCNAME; p.TrackingHosts.CNAME != "" {
@@ -219,7 +219,7 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		}
 	}
 	if c.CAA != nil {
-		p.CAA = notEmpty(c.CAA)
+		p.CAA = dropEmpty(c.CAA)
 	}
 	if c.Algorithm != nil {
 		p.DKIM.Algorithms = c.Algorithm
@@ -236,12 +236,12 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		}
 		p.Wildcard = *c.Wildcard
 	}
-	for _, of := range []struct{ given, to *string }{
+	for _, field := range []struct{ src, dst *string }{
 		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyTimeout},
 		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Tracking}, {c.AlsoSigns, &p.CosigningDomain}, {c.Replies, &p.ReplyHost},
 	} {
-		if of.given != nil {
-			*of.to = *of.given
+		if field.src != nil {
+			*field.dst = *field.src
 		}
 	}
 	delays := p.DKIM.DurationFields()
@@ -262,7 +262,7 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 
 // usualSPF writes a mechanism as the API does, where it is one: ip4:192.0.2.1/32 is
 // ip4:192.0.2.1.
-func usualSPF(mechanism string) string {
+func canonicalSPFMechanism(mechanism string) string {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if kind == "include" {
 		return kind + ":" + strings.ToLower(strings.TrimSuffix(text, "."))
@@ -283,26 +283,26 @@ type poolListCmd struct{}
 func (poolListCmd) Help() string { return "    authd pool list\n" }
 
 func (c *poolListCmd) Run(s *session) error {
-	items, err := collect(s.api.Pools(s.Ctx))
+	items, err := collectAll(s.api.Pools(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) {
-		row(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
+	return s.printTable(items, func(w io.Writer) {
+		writeRow(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
 		for _, p := range items {
-			row(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, mxText(p.MX), clickText(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.Period, tenantsText(p.Tenants))
+			writeRow(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, formatMXHosts(p.MX), formatTrackingHost(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.Period, formatTenants(p.Tenants))
 		}
 	})
 }
 
-func tenantsText(list []string) string {
+func formatTenants(list []string) string {
 	if len(list) == 0 {
 		return "all"
 	}
 	return strings.Join(list, " ")
 }
 
-func mxText(mx []api.MX) string {
+func formatMXHosts(mx []api.MX) string {
 	parts := make([]string, len(mx))
 	for i, m := range mx {
 		parts[i] = fmt.Sprintf("%d %s", m.Preference, m.Host)
@@ -310,7 +310,7 @@ func mxText(mx []api.MX) string {
 	return strings.Join(parts, ", ")
 }
 
-func clickText(p *api.PoolSpec) string {
+func formatTrackingHost(p *api.PoolSpec) string {
 	if p.TrackingHosts.CNAME != "" {
 		return p.TrackingHosts.CNAME
 	}
@@ -328,39 +328,39 @@ func (c *poolShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(p, func(w io.Writer) {
+	return s.printTable(p, func(w io.Writer) {
 		printPool(w, &p)
-		printWarnings(w, &p)
+		printPoolWarnings(w, &p)
 	})
 }
 
 func printPool(w io.Writer, p *api.Pool) {
-	row(w, "pool", p.ID)
+	writeRow(w, "pool", p.ID)
 	if p.Vendor != "" {
-		row(w, "mail vendor", p.Vendor)
+		writeRow(w, "mail vendor", p.Vendor)
 	}
-	row(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
-	row(w, "bounce MX", mxText(p.MX))
-	row(w, "replies to", p.ReplyHost)
-	row(w, "click", clickText(&p.PoolSpec))
-	row(w, "certificates from", strings.Join(p.CAA, ", "))
-	row(w, "DMARC", p.DMARC)
-	row(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
-	row(w, "emergency wait", p.DKIM.EmergencyTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
-	row(w, "also signs", p.CosigningDomain)
+	writeRow(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
+	writeRow(w, "bounce MX", formatMXHosts(p.MX))
+	writeRow(w, "replies to", p.ReplyHost)
+	writeRow(w, "click", formatTrackingHost(&p.PoolSpec))
+	writeRow(w, "certificates from", strings.Join(p.CAA, ", "))
+	writeRow(w, "DMARC", p.DMARC)
+	writeRow(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
+	writeRow(w, "emergency wait", p.DKIM.EmergencyTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
+	writeRow(w, "also signs", p.CosigningDomain)
 	if p.PrefersDelegation {
-		row(w, "customers add", "NS records")
+		writeRow(w, "customers add", "NS records")
 	}
 	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
-		row(w, "wildcard", "customers with CNAMEs also add *._domainkey")
+		writeRow(w, "wildcard", "customers with CNAMEs also add *._domainkey")
 	}
 	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Tracking), " "); names != "" {
-		row(w, "customers' names", names)
+		writeRow(w, "customers' names", names)
 	}
-	row(w, "labels", labelText(p.Labels))
-	row(w, "tenants", tenantsText(p.Tenants))
+	writeRow(w, "labels", formatLabels(p.Labels))
+	writeRow(w, "tenants", formatTenants(p.Tenants))
 	if p.KeepPending != nil && *p.KeepPending {
-		row(w, "pending domains", "stay")
+		writeRow(w, "pending domains", "stay")
 	}
 }
 
@@ -378,9 +378,9 @@ func (c *poolRemoveCmd) Run(s *session) error {
 	if err := s.api.RemovePool(s.Ctx, c.Pool); err != nil {
 		return err
 	}
-	left := s.vendorsLeft(pool.Vendor)
-	return s.show(nil, func(w io.Writer) {
+	unusedVendors := s.unusedVendorAccounts(pool.Vendor)
+	return s.printTable(nil, func(w io.Writer) {
 		fmt.Fprintf(w, "pool %s removed\n", c.Pool)
-		printLeft(w, left)
+		printUnusedVendors(w, unusedVendors)
 	})
 }

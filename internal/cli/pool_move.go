@@ -33,7 +33,7 @@ If some domains came from the other pool with this command, only these go back. 
 }
 
 // moveEvery is how often the command sees which domains are ready.
-const moveEvery = 5 * time.Second
+const poolMovePollInterval = 5 * time.Second
 
 func (c *poolMoveCmd) Run(s *session) error {
 	if c.From == c.To {
@@ -47,59 +47,59 @@ func (c *poolMoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	back, err := c.goesBack(s)
+	isRollback, err := c.detectRollback(s)
 	if err != nil {
 		return err
 	}
-	moved, shown, asked := 0, "", false
+	moved, lastStatus, confirmed := 0, "", false
 	for {
-		m, err := c.whoMoves(s, &from, &to, back)
+		plan, err := c.planMove(s, &from, &to, isRollback)
 		if err != nil {
 			return err
 		}
-		if n := len(m.ready) + m.waits; !asked && n >= s.config.ConfirmOptions.Threshold {
+		if n := len(plan.ready) + plan.numWaiting; !confirmed && n >= s.config.ConfirmOptions.Threshold {
 			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
 				return err
 			}
 		}
-		asked = true
-		for _, d := range m.ready {
-			if err := c.move(s, d, back); err != nil {
+		confirmed = true
+		for _, d := range plan.ready {
+			if err := c.moveDomain(s, d, isRollback); err != nil {
 				return fmt.Errorf("%d domains have moved, and %s has not: %w", moved, d, err)
 			}
 			moved++
 		}
-		if now := fmt.Sprintf("%d moved, %d wait, %d need help\n%s", moved, m.waits, len(m.fail), m.problem); now != shown {
-			shown = now
-			fmt.Fprint(s.Stderr, now)
+		if status := fmt.Sprintf("%d moved, %d wait, %d need help\n%s", moved, plan.numWaiting, len(plan.failures), plan.vendorIssues); status != lastStatus {
+			lastStatus = status
+			fmt.Fprint(s.Stderr, status)
 		}
-		if m.waits == 0 {
-			return c.finish(s, from.Vendor, moved, &m)
+		if plan.numWaiting == 0 {
+			return c.printMoveResult(s, from.Vendor, moved, &plan)
 		}
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
-		case <-time.After(moveEvery):
+		case <-time.After(poolMovePollInterval):
 		}
 	}
 }
 
 // movedFrom is the label of a domain that came into its pool with this command. It lists the pools before, the latest first.
-const movedFrom = "moved-from"
+const movedFromLabel = "moved-from"
 
 // movesKept is how many moves can be undone. A label has room for four of the longest IDs of pools.
-const movesKept = 4
+const maxMoveHistory = 4
 
 // cameFrom says whether the last move of a domain began in a pool.
-func cameFrom(d *api.Domain, pool string) bool {
-	last, _, _ := strings.Cut(d.Labels[movedFrom], " ")
+func wasMovedFrom(d *api.Domain, pool string) bool {
+	last, _, _ := strings.Cut(d.Labels[movedFromLabel], " ")
 	return last == pool
 }
 
 // goesBack says whether domains came from the other pool. Then those that were here before stay.
-func (c *poolMoveCmd) goesBack(s *session) (bool, error) {
+func (c *poolMoveCmd) detectRollback(s *session) (bool, error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: c.From}) {
-		if err != nil || cameFrom(&d, c.To) {
+		if err != nil || wasMovedFrom(&d, c.To) {
 			return err == nil, err
 		}
 	}
@@ -107,98 +107,98 @@ func (c *poolMoveCmd) goesBack(s *session) (bool, error) {
 }
 
 // move moves one domain, and notes from where, unless it goes back.
-func (c *poolMoveCmd) move(s *session, id string, back bool) error {
+func (c *poolMoveCmd) moveDomain(s *session, id string, isRollback bool) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil {
 		return err
 	}
 	labels := map[string]string{}
 	maps.Copy(labels, d.Labels)
-	switch before := strings.Fields(labels[movedFrom]); {
-	case !back:
-		labels[movedFrom] = strings.Join(append([]string{c.From}, before[:min(len(before), movesKept-1)]...), " ")
-	case len(before) > 1:
-		labels[movedFrom] = strings.Join(before[1:], " ")
+	switch history := strings.Fields(labels[movedFromLabel]); {
+	case !isRollback:
+		labels[movedFromLabel] = strings.Join(append([]string{c.From}, history[:min(len(history), maxMoveHistory-1)]...), " ")
+	case len(history) > 1:
+		labels[movedFromLabel] = strings.Join(history[1:], " ")
 	default:
-		delete(labels, movedFrom)
+		delete(labels, movedFromLabel)
 	}
 	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.WithReason("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
 	return err
 }
 
 // finish says what is still to do.
-func (c *poolMoveCmd) finish(s *session, vendor string, moved int, m *movers) error {
-	if len(m.fail) > 0 {
-		fmt.Fprintln(s.Stderr, strings.Join(m.fail, "\n"))
-		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(m.fail), c.From)
+func (c *poolMoveCmd) printMoveResult(s *session, vendor string, moved int, plan *poolMovePlan) error {
+	if len(plan.failures) > 0 {
+		fmt.Fprintln(s.Stderr, strings.Join(plan.failures, "\n"))
+		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(plan.failures), c.From)
 	}
-	next := ""
+	advice := ""
 	if vendor != "" {
 		list, err := s.api.Signers(s.Ctx)
 		if err != nil {
 			return err
 		}
-		for _, name := range sendersFor(vendor, &list) {
-			if slices.Contains(m.senders, name) {
+		for _, name := range sendersForVendor(vendor, &list) {
+			if slices.Contains(plan.senders, name) {
 				continue
 			}
-			next += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer forget %s", name, name)
+			advice += fmt.Sprintf("\nMail that %s has sent is still on its way. In a week, if no pool needs this vendor: authd signer forget %s", name, name)
 		}
 	}
-	if m.others > 0 {
-		return s.print(nil, "all domains that came from %s are there again. Still in %s: %s from before. To move them too, type the command again%s", c.To, c.From, plural(m.others, "domain"), next)
+	if plan.numSkipped > 0 {
+		return s.printLine(nil, "all domains that came from %s are there again. Still in %s: %s from before. To move them too, type the command again%s", c.To, c.From, pluralize(plan.numSkipped, "domain"), advice)
 	}
-	return s.print(nil, "all domains of %s are in %s%s", c.From, c.To, next)
+	return s.printLine(nil, "all domains of %s are in %s%s", c.From, c.To, advice)
 }
 
 // movers are the domains of a pool, by whether they can move to another one.
-type movers struct {
-	senders []string // who sends for the other pool
-	ready   []string // IDs of domains
-	waits   int
-	others  int      // were in the pool before those that go back
-	fail    []string // each with the reason
-	problem string   // of the next vendor's account, in lines; empty: it has none
+type poolMovePlan struct {
+	senders      []string // who sends for the other pool
+	ready        []string // IDs of domains
+	numWaiting   int
+	numSkipped   int      // were in the pool before those that go back
+	failures     []string // each with the reason
+	vendorIssues string   // of the next vendor's account, in lines; empty: it has none
 }
 
-func (c *poolMoveCmd) whoMoves(s *session, from, to *api.Pool, back bool) (out movers, err error) {
+func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) (plan poolMovePlan, err error) {
 	list, err := s.api.Signers(s.Ctx)
 	if err != nil {
-		return out, err
+		return plan, err
 	}
-	if out.senders, err = c.next(from, to, &list); err != nil {
-		return out, err
+	if plan.senders, err = c.targetSenders(from, to, &list); err != nil {
+		return plan, err
 	}
-	if out.problem, err = s.wrongAt(out.senders); err != nil {
-		return out, err
+	if plan.vendorIssues, err = s.formatVendorIssues(plan.senders); err != nil {
+		return plan, err
 	}
-	silent := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(out.senders, v.Name) })
+	unresponsive := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(plan.senders, v.Name) })
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
-			return out, err
+			return plan, err
 		}
-		at := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(out.senders, v.Name) })
+		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(plan.senders, v.Name) })
 		switch {
 		case d.State == "leaving":
-		case back && !cameFrom(&d, to.ID):
-			out.others++
+		case isRollback && !wasMovedFrom(&d, to.ID):
+			plan.numSkipped++
 		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain: // whose customer typed the registered domain
-			out.fail = append(out.fail, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
+			plan.failures = append(plan.failures, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
-		case d.State == "pending" || d.State == "lost" || to.Vendor == "" || at >= 0 && !silent && d.Vendors[at].State == api.VendorReady:
-			out.ready = append(out.ready, d.ID)
-		case at >= 0 && d.Vendors[at].State == api.VendorFailed:
-			out.fail = append(out.fail, d.Domain+": "+d.Vendors[at].Reason)
+		case d.State == "pending" || d.State == "lost" || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
+			plan.ready = append(plan.ready, d.ID)
+		case i >= 0 && d.Vendors[i].State == api.VendorFailed:
+			plan.failures = append(plan.failures, d.Domain+": "+d.Vendors[i].Reason)
 		default:
-			out.waits++
+			plan.numWaiting++
 		}
 	}
-	return out, nil
+	return plan, nil
 }
 
 // next names who will send: an account at the next vendor, or the platform's own mail servers.
-func (c *poolMoveCmd) next(from, to *api.Pool, list *api.SignerList) ([]string, error) {
-	names := sendersFor(to.Vendor, list)
+func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([]string, error) {
+	names := sendersForVendor(to.Vendor, list)
 	switch {
 	case len(names) == 0:
 		return nil, fmt.Errorf("pool %s sends through %s, and nobody has reported from there: start the connector, or connect a mail server (docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
@@ -215,16 +215,16 @@ func (c *poolMoveCmd) next(from, to *api.Pool, list *api.SignerList) ([]string, 
 }
 
 // sendersFor names the accounts at a mail vendor, or the platform's own mail servers that get keys now if vendor is empty.
-func sendersFor(vendor string, list *api.SignerList) (names []string) {
+func sendersForVendor(vendor string, list *api.SignerList) (names []string) {
 	connectors := map[string]bool{}
 	for _, v := range list.Vendors {
 		if connectors[v.Name] = true; v.Account.Kind == vendor {
 			names = append(names, v.Name)
 		}
 	}
-	for _, one := range list.Items {
-		if vendor == "" && one.TokenValid && !connectors[one.Signer.Name] {
-			names = append(names, one.Signer.String())
+	for _, signer := range list.Items {
+		if vendor == "" && signer.TokenValid && !connectors[signer.Signer.Name] {
+			names = append(names, signer.Signer.String())
 		}
 	}
 	return names

@@ -17,7 +17,7 @@ import (
 )
 
 // A domain is ready at an account, and not at a vendor. So the command must know which account sends for the next pool.
-func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
+func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 	list := &api.SignerList{
 		Vendors: []api.Vendor{
 			{Name: "ses-eu", Account: api.VendorAccount{Kind: "ses"}}, {Name: "ses-us", Account: api.VendorAccount{Kind: "ses"}},
@@ -25,9 +25,9 @@ func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
 		},
 		Items: []api.SignerStatus{{Signer: api.Signer{Name: "mx-1"}, TokenValid: true}, {Signer: api.Signer{Name: "ses-eu"}, TokenValid: true}},
 	}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		from, to, account string
-		want, wrong       string
+		want, wantErr     string
 	}{
 		{"ses", "postmark", "", "postmark", ""},
 		{"ses", "", "", "mx-1", ""},
@@ -38,19 +38,19 @@ func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
 		{"postmark", "postmark", "", "", "--account"},
 		{"ses", "mailgun", "", "", "nobody has reported"},
 	} {
-		names, err := (&poolMoveCmd{Account: c.account}).next(&api.Pool{PoolSpec: api.PoolSpec{Vendor: c.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: c.to}}, list)
-		if got := strings.Join(names, " "); got != c.want || (err == nil) != (c.wrong == "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
-			t.Errorf("%+v: %q, %v", c, got, err)
+		names, err := (&poolMoveCmd{Account: tt.account}).targetSenders(&api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.to}}, list)
+		if got := strings.Join(names, " "); got != tt.want || (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%+v: %q, %v", tt, got, err)
 		}
 		if slices.Contains(names, "ses-eu") {
-			t.Errorf("%+v: the old account, or a connector as a mail server", c)
+			t.Errorf("%+v: the old account, or a connector as a mail server", tt)
 		}
 	}
 }
 
 // The command sends one request for each domain, and none of them concerns many. So it counts them itself.
-func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
-	for count, asks := range map[int]bool{askFrom - 1: false, askFrom: true} {
+func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
+	for count, wantPrompt := range map[int]bool{confirmThreshold - 1: false, confirmThreshold: true} {
 		changes := 0
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			var out any = api.Domain{ID: "x"}
@@ -75,7 +75,7 @@ func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = (&poolMoveCmd{From: "a", To: "b"}).Run(s)
-		if asked := strings.Contains(fmt.Sprint(err), "this moves 10 domains from pool a to b"); asked != asks || (changes == 0) != asks {
+		if prompted := strings.Contains(fmt.Sprint(err), "this moves 10 domains from pool a to b"); prompted != wantPrompt || (changes == 0) != wantPrompt {
 			t.Errorf("%d domains, %d changes: %v", count, changes, err)
 		}
 		server.Close()
@@ -83,12 +83,12 @@ func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
 }
 
 // movePlatform is an API with pools and domains. The ID of a domain is its place in the list. The pool postmark has that vendor.
-type movePlatform struct {
+type fakePoolAPI struct {
 	*testing.T
 	domains []api.Domain
 }
 
-func (p *movePlatform) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *fakePoolAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var out any
 	switch last := path.Base(r.URL.Path); {
 	case r.URL.Path == "/v1/pools/postmark":
@@ -113,14 +113,14 @@ func (p *movePlatform) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (p *movePlatform) add(name, pool string, at ...api.DomainVendor) {
+func (p *fakePoolAPI) addDomain(name, pool string, vendors ...api.DomainVendor) {
 	p.domains = append(p.domains, api.Domain{
-		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: at,
+		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: vendors,
 	})
 }
 
 // move types the command. It gives the pool of each domain afterwards.
-func (p *movePlatform) move(from, to string) (pools []string, complaints string, err error) {
+func (p *fakePoolAPI) runMove(from, to string) (pools []string, errOutput string, err error) {
 	server := httptest.NewServer(p)
 	defer server.Close()
 	var stderr strings.Builder
@@ -135,13 +135,13 @@ func (p *movePlatform) move(from, to string) (pools []string, complaints string,
 	return pools, stderr.String(), err
 }
 
-func TestPoolMoveUndoesOneMoveAfterTheOther(t *testing.T) {
-	p := &movePlatform{T: t}
+func TestPoolMoveUndoesMovesInReverseOrder(t *testing.T) {
+	p := &fakePoolAPI{T: t}
 	for _, pool := range []string{"a", "b", "c"} {
-		p.add(pool+".example", pool)
+		p.addDomain(pool+".example", pool)
 	}
 	for _, step := range [][3]string{{"a", "b", "b b c"}, {"b", "c", "c c c"}, {"c", "b", "b b c"}, {"b", "a", "a b c"}} {
-		if pools, _, err := p.move(step[0], step[1]); err != nil || strings.Join(pools, " ") != step[2] {
+		if pools, _, err := p.runMove(step[0], step[1]); err != nil || strings.Join(pools, " ") != step[2] {
 			t.Fatalf("from %s to %s: the domains are in %s, want %s: %v", step[0], step[1], pools, step[2], err)
 		}
 	}
@@ -153,24 +153,24 @@ func TestPoolMoveUndoesOneMoveAfterTheOther(t *testing.T) {
 }
 
 // Some customers lack the wildcard, and one could no longer write from the address that they typed.
-func TestPoolMoveListsAllWhoStay(t *testing.T) {
-	p, ready := &movePlatform{T: t}, api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
-	p.add("moves.example", "own", ready)
-	p.add("send.zed.example", "own", ready)
+func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
+	p, ready := &fakePoolAPI{T: t}, api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
+	p.addDomain("moves.example", "own", ready)
+	p.addDomain("send.zed.example", "own", ready)
 	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
-	for i := range 2 * askFrom {
+	for i := range 2 * confirmThreshold {
 		name := fmt.Sprintf("c%d.example", i)
 		reason := "the customer's DNS lacks the record *._domainkey." + name
-		p.add(name, "own", api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
+		p.addDomain(name, "own", api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
 		want = append(want, name+": "+reason)
 	}
-	pools, complaints, err := p.move("own", "postmark")
+	pools, errOutput, err := p.runMove("own", "postmark")
 	if pools[0] != "postmark" || slices.Contains(pools[1:], "postmark") || !strings.Contains(fmt.Sprint(err), "21 stay in own") {
 		t.Errorf("the domains are in %s: %v", pools, err)
 	}
 	for _, line := range want {
-		if !strings.Contains(complaints, "\n"+line) {
-			t.Errorf("%q is not in\n%s", line, complaints)
+		if !strings.Contains(errOutput, "\n"+line) {
+			t.Errorf("%q is not in\n%s", line, errOutput)
 		}
 	}
 }

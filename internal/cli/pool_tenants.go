@@ -1,17 +1,17 @@
 package cli
 
 // admit lets one more tenant use a pool that is limited to some, or keeps the new domains of one out.
-func (c *poolSetCmd) admit(s *session) error {
+func (c *poolSetCmd) updatePoolTenants(s *session) error {
 	if c.RemoveTenant != "" {
 		if err := s.api.RemovePoolTenant(s.Ctx, c.Pool, c.RemoveTenant); err != nil {
 			return err
 		}
 	}
 	if c.AddTenant == "" {
-		return s.print(nil, "tenant %s can add no more domains to pool %s", c.RemoveTenant, c.Pool)
+		return s.printLine(nil, "tenant %s can add no more domains to pool %s", c.RemoveTenant, c.Pool)
 	}
 	if err := s.api.AddPoolTenant(s.Ctx, c.Pool, c.AddTenant); err != nil {
 		return err
 	}
-	return s.print(nil, "tenant %s can use pool %s", c.AddTenant, c.Pool)
+	return s.printLine(nil, "tenant %s can use pool %s", c.AddTenant, c.Pool)
 }

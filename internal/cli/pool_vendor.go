@@ -22,14 +22,14 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 	if err := mailvendor.ConfigurePool(p, c.Vendor, c.Region); err != nil {
 		return cmdenv.Usagef("%v", err)
 	}
-	spf = slices.DeleteFunc(slices.Clone(spf), func(one string) bool { return c.SPF != nil || slices.Contains(p.SPF, one) })
-	mx = slices.DeleteFunc(slices.Clone(mx), func(one api.MX) bool { return c.MX != nil || slices.Contains(p.MX, one) })
+	spf = slices.DeleteFunc(slices.Clone(spf), func(item string) bool { return c.SPF != nil || slices.Contains(p.SPF, item) })
+	mx = slices.DeleteFunc(slices.Clone(mx), func(item api.MX) bool { return c.MX != nil || slices.Contains(p.MX, item) })
 	var lost []string
 	if len(spf) > 0 {
 		lost = append(lost, "SPF "+strings.Join(spf, " "))
 	}
 	if len(mx) > 0 {
-		lost = append(lost, "bounce MX "+mxText(mx))
+		lost = append(lost, "bounce MX "+formatMXHosts(mx))
 	}
 	if len(lost) > 0 {
 		return cmdenv.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
@@ -40,7 +40,7 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 
 // vendorsLeft names the mail vendors of a kind if no pool sends through one any more. Without an answer, it names none: authd signer
 // list tells the same.
-func (s *session) vendorsLeft(kind string) (names []string) {
+func (s *session) unusedVendorAccounts(kind string) (names []string) {
 	if kind == "" {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (s *session) vendorsLeft(kind string) (names []string) {
 }
 
 // printLeft says what is still to do at vendors that no pool sends through any more.
-func printLeft(w io.Writer, vendors []string) {
+func printUnusedVendors(w io.Writer, vendors []string) {
 	for _, name := range vendors {
 		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.VendorExitAdvice(name))
 	}

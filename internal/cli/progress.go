@@ -13,28 +13,28 @@ import (
 
 // progress shows how far long work is: a bar that is drawn again on a terminal,
 // a plain line now and then elsewhere.
-type progress struct {
-	w        io.Writer
-	what     string
-	total    int
-	terminal bool
-	width    int
-	began    time.Time
-	shown    time.Time
-	every    time.Duration
+type progressBar struct {
+	w           io.Writer
+	label       string
+	total       int
+	isTerminal  bool
+	width       int
+	startedAt   time.Time
+	lastShownAt time.Time
+	interval    time.Duration
 }
 
 // How often progress is shown.
 const (
-	drawEvery  = 100 * time.Millisecond
-	lineEvery  = 5 * time.Second
-	barDefault = 80
+	progressRedrawInterval = 100 * time.Millisecond
+	progressLineInterval   = 5 * time.Second
+	defaultTerminalWidth   = 80
 )
 
-func newProgress(w io.Writer, what string, total int) *progress {
-	p := &progress{w: cmdenv.RawWriter(w), what: what, total: total, began: time.Now(), every: lineEvery, width: barDefault}
+func newProgressBar(w io.Writer, label string, total int) *progressBar {
+	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now(), interval: progressLineInterval, width: defaultTerminalWidth}
 	if f, ok := cmdenv.UnderlyingFile(w); ok && term.IsTerminal(int(f.Fd())) {
-		p.terminal, p.every = true, drawEvery
+		p.isTerminal, p.interval = true, progressRedrawInterval
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
 			p.width = width
 		}
@@ -43,14 +43,14 @@ func newProgress(w io.Writer, what string, total int) *progress {
 }
 
 // at shows that so many are done, where it is time to.
-func (p *progress) at(done int) {
+func (p *progressBar) update(done int) {
 	now := time.Now()
-	if done < p.total && now.Sub(p.shown) < p.every {
+	if done < p.total && now.Sub(p.lastShownAt) < p.interval {
 		return
 	}
-	p.shown = now
-	text := p.line(done, now.Sub(p.began))
-	if p.terminal {
+	p.lastShownAt = now
+	text := p.formatLine(done, now.Sub(p.startedAt))
+	if p.isTerminal {
 		fmt.Fprintf(p.w, "\r%s\x1b[K", text)
 	} else {
 		fmt.Fprintln(p.w, text)
@@ -58,26 +58,26 @@ func (p *progress) at(done int) {
 }
 
 // end leaves the last state on the screen.
-func (p *progress) end() {
-	if p.terminal && !p.shown.IsZero() {
+func (p *progressBar) finish() {
+	if p.isTerminal && !p.lastShownAt.IsZero() {
 		fmt.Fprintln(p.w)
 	}
 }
 
-func (p *progress) line(done int, spent time.Duration) string {
-	text := fmt.Sprintf("%s %d of %d", p.what, done, p.total)
+func (p *progressBar) formatLine(done int, elapsed time.Duration) string {
+	text := fmt.Sprintf("%s %d of %d", p.label, done, p.total)
 	if done > 0 && done < p.total {
-		left := time.Duration(float64(spent) / float64(done) * float64(p.total-done))
-		text += fmt.Sprintf(", %s left", left.Round(time.Second))
+		remaining := time.Duration(float64(elapsed) / float64(done) * float64(p.total-done))
+		text += fmt.Sprintf(", %s left", remaining.Round(time.Second))
 	}
-	if !p.terminal {
+	if !p.isTerminal {
 		return text
 	}
-	const frame = 3 // the brackets and a space
-	room := min(40, p.width-len(text)-frame-1)
-	if room < 10 || p.total == 0 {
+	const frameWidth = 3 // the brackets and a space
+	barWidth := min(40, p.width-len(text)-frameWidth-1)
+	if barWidth < 10 || p.total == 0 {
 		return text
 	}
-	full := room * done / p.total
-	return "[" + strings.Repeat("#", full) + strings.Repeat(".", room-full) + "] " + text
+	filled := barWidth * done / p.total
+	return "[" + strings.Repeat("#", filled) + strings.Repeat(".", barWidth-filled) + "] " + text
 }

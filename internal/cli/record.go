@@ -35,42 +35,42 @@ If several tenants claim a domain, write the domain's ID in place of its name: w
 }
 
 // owner is the platform zone or the domain that a name is in.
-type owner struct {
+type recordLocation struct {
 	api.RecordOwner
-	name string // of the zone or domain, or the domain's ID
-	rest string // the name within it; @ is the zone or domain itself
-	zone bool   // it is a platform zone
-	apex string // the name of the zone or domain, even if name is an ID
+	name           string // of the zone or domain, or the domain's ID
+	relativeName   string // the name within it; @ is the zone or domain itself
+	isPlatformZone bool   // it is a platform zone
+	apex           string // the name of the zone or domain, even if name is an ID
 }
 
 // ownerOf finds the zone or domain whose name is the longest end of a name.
-func (s *session) ownerOf(name string) (owner, error) {
-	zones, err := collect(s.api.Zones(s.Ctx))
+func (s *session) locateRecord(name string) (recordLocation, error) {
+	zones, err := collectAll(s.api.Zones(s.Ctx))
 	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token sees no zones, and changes none
-		return owner{}, err
+		return recordLocation{}, err
 	}
 	name = strings.TrimSuffix(name, ".")
-	for at, more := name, true; more; _, at, more = strings.Cut(at, ".") {
-		o := owner{name: at, rest: strings.TrimSuffix(strings.TrimSuffix(name, at), ".")}
-		if o.rest == "" {
-			o.rest = "@"
+	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
+		loc := recordLocation{name: suffix, relativeName: strings.TrimSuffix(strings.TrimSuffix(name, suffix), ".")}
+		if loc.relativeName == "" {
+			loc.relativeName = "@"
 		}
-		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), at) }) {
-			o.RecordOwner, o.zone = api.ZoneRecords(at), true
-			o.apex = at
-			return o, nil
+		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), suffix) }) {
+			loc.RecordOwner, loc.isPlatformZone = api.ZoneRecords(suffix), true
+			loc.apex = suffix
+			return loc, nil
 		}
-		d, err := s.api.Domain(s.Ctx, at)
-		if n, _ := zone.ParseHostInput(at); err == nil && (d.ID == at || d.Domain == n.Host()) { // not one below the name
-			o.RecordOwner = api.DomainRecords(at)
-			o.apex = d.Domain
-			return o, nil
+		d, err := s.api.Domain(s.Ctx, suffix)
+		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Domain == n.Host()) { // not one below the name
+			loc.RecordOwner = api.DomainRecords(suffix)
+			loc.apex = d.Domain
+			return loc, nil
 		}
 		if err != nil && !api.HasStatus(err, http.StatusNotFound) && !api.HasStatus(err, http.StatusUnprocessableEntity) {
-			return owner{}, err
+			return recordLocation{}, err
 		}
 	}
-	return owner{}, fmt.Errorf("%s is in no platform zone, and in no domain: authd list and authd zone list show them", bounded(name))
+	return recordLocation{}, fmt.Errorf("%s is in no platform zone, and in no domain: authd list and authd zone list show them", truncateInput(name))
 }
 
 type recordListCmd struct {
@@ -88,22 +88,22 @@ func (c *recordListCmd) Run(s *session) error {
 	if d, err := s.api.Domain(s.Ctx, c.Name); err == nil {
 		c.Name = d.ID
 	}
-	of, err := s.ownerOf(c.Name)
+	loc, err := s.locateRecord(c.Name)
 	if err != nil {
 		return err
 	}
-	if of.rest != "@" {
-		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", bounded(c.Name), of.name, of.name)
+	if loc.relativeName != "@" {
+		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", truncateInput(c.Name), loc.name, loc.name)
 	}
 	list := s.api.Records
 	if c.Served {
 		list = s.api.ServedRecords
 	}
-	all, err := list(s.Ctx, of.RecordOwner)
+	records, err := list(s.Ctx, loc.RecordOwner)
 	if err != nil {
 		return err
 	}
-	return s.show(all, func(w io.Writer) { printRecords(w, all.Items...) })
+	return s.printTable(records, func(w io.Writer) { printRecords(w, records.Items...) })
 }
 
 // printRecords prints records as a zone file has them.
@@ -138,26 +138,26 @@ In a domain, it is 300, and 3600 for TXT records at the domain itself, to match 
 `
 }
 
-const zoneRecordTTL = 3600 // of new records in a platform zone, in seconds
+const defaultZoneRecordTTL = 3600 // of new records in a platform zone, in seconds
 
 func (c *recordSetCmd) Run(s *session) error {
-	of, err := s.ownerOf(c.Name)
+	loc, err := s.locateRecord(c.Name)
 	if err != nil {
 		return err
 	}
 	spec := api.RecordSpec{TTL: c.TTL, Values: c.Values}
-	if spec.TTL == 0 && of.zone {
-		spec.TTL = zoneRecordTTL
+	if spec.TTL == 0 && loc.isPlatformZone {
+		spec.TTL = defaultZoneRecordTTL
 	}
 	var options []api.Option
 	if c.Only {
 		options = append(options, api.ReplaceAllTypes())
 	}
-	now, err := s.api.SetRecord(s.Ctx, of.RecordOwner, of.rest, c.Type, spec, options...)
+	rrset, err := s.api.SetRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type, spec, options...)
 	if err != nil {
 		return err
 	}
-	return s.print(now, "%s %s set", c.Name, strings.ToUpper(c.Type))
+	return s.printLine(rrset, "%s %s set", c.Name, strings.ToUpper(c.Type))
 }
 
 type recordAddCmd struct {
@@ -196,25 +196,25 @@ func (c *recordRemoveCmd) Run(s *session) error {
 	if len(c.Values) > 0 {
 		return s.changeRecord(c.Name, c.Type, api.RecordChange{Remove: c.Values})
 	}
-	of, err := s.ownerOf(c.Name)
+	loc, err := s.locateRecord(c.Name)
 	if err != nil {
 		return err
 	}
-	if err := s.api.RemoveRecord(s.Ctx, of.RecordOwner, of.rest, c.Type); err != nil {
+	if err := s.api.RemoveRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
 		return err
 	}
-	return s.print(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
+	return s.printLine(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
 }
 
 // changeRecord adds and removes values of one name and type.
 func (s *session) changeRecord(name, recordType string, change api.RecordChange) error {
-	of, err := s.ownerOf(name)
+	loc, err := s.locateRecord(name)
 	if err != nil {
 		return err
 	}
-	now, err := s.api.ChangeRecord(s.Ctx, of.RecordOwner, of.rest, recordType, change)
+	rrset, err := s.api.ChangeRecord(s.Ctx, loc.RecordOwner, loc.relativeName, recordType, change)
 	if err != nil {
 		return err
 	}
-	return s.print(now, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(now.Values))
+	return s.printLine(rrset, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(rrset.Values))
 }

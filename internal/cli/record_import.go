@@ -35,14 +35,14 @@ the NS records at the apex are skipped, because authd has its own. If any other 
 }
 
 func (c *recordImportCmd) Run(s *session) error {
-	of, err := s.ownerOf(c.Name)
+	loc, err := s.locateRecord(c.Name)
 	if err != nil {
 		return err
 	}
-	if of.rest != "@" {
-		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", bounded(c.Name), of.name)
+	if loc.relativeName != "@" {
+		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.name)
 	}
-	apex, err := zone.ParseName(of.apex)
+	apex, err := zone.ParseName(loc.apex)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("nothing was imported: %s: %w", source, err)
 	}
-	reply, err := s.api.SetRecords(s.Ctx, of.RecordOwner, api.RecordList{Items: file.sets})
+	reply, err := s.api.SetRecords(s.Ctx, loc.RecordOwner, api.RecordList{Items: file.sets})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
 		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lines)) {
@@ -77,7 +77,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	for _, note := range file.notes {
 		fmt.Fprintf(s.Stderr, "note: %s: %s\n", source, note)
 	}
-	return s.print(reply, "%s imported into %s", plural(len(file.sets), "record set"), apex.Host())
+	return s.printLine(reply, "%s imported into %s", pluralize(len(file.sets), "record set"), apex.Host())
 }
 
 // A zoneFile holds the records of a zone file, grouped into RRsets.

@@ -9,11 +9,11 @@ import (
 )
 
 // TestJoinBehindFirewallSaysWhatToOpen has the error of a machine that the first node's firewall does not let in.
-func TestJoinBehindFirewallSaysWhatToOpen(t *testing.T) {
+func TestJoinDialErrorHintsAtFirewall(t *testing.T) {
 	for _, cause := range []error{syscall.ETIMEDOUT, syscall.ECONNREFUSED} {
 		err := fmt.Errorf("joining by way of 192.0.2.11:7301: %w", &net.OpError{Op: "dial", Net: "tcp", Err: cause})
-		if said := remedy(joinError(err)); !strings.Contains(said, "port 7301, TCP. Then type the same line again") {
-			t.Errorf("%v: %q", err, said)
+		if hint := errorHint(addJoinHint(err)); !strings.Contains(hint, "port 7301, TCP. Then type the same line again") {
+			t.Errorf("%v: %q", err, hint)
 		}
 	}
 }

@@ -70,74 +70,74 @@ With the first two, some mail that is still on its way loses its valid signature
 }
 
 func (c *rotateCmd) Run(s *session) error {
-	scope := c.Tenant != "" || c.Pool != "" || c.All
-	if scope == (len(c.Domains) > 0) {
+	hasScope := c.Tenant != "" || c.Pool != "" || c.All
+	if hasScope == (len(c.Domains) > 0) {
 		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
 	}
-	one := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
+	isSingle := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
 	switch {
-	case c.Back && !one:
+	case c.Back && !isSingle:
 		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation end ID --back undoes one")
-	case c.From != "" && !one:
+	case c.From != "" && !isSingle:
 		return cmdenv.Usagef("--from is for one domain")
-	case c.Follow != nil && one:
+	case c.Follow != nil && isSingle:
 		return cmdenv.Usagef("--follow is for rotations of several domains: one domain is done at once")
 	case c.Back:
-		return c.back(s)
-	case one:
-		return c.one(s)
+		return c.rollBackDomain(s)
+	case isSingle:
+		return c.rotateDomain(s)
 	}
-	return c.many(s)
+	return c.startBulkRotation(s)
 }
 
 // back lets the key sign that a domain had before.
-func (c *rotateCmd) back(s *session) error {
+func (c *rotateCmd) rollBackDomain(s *session) error {
 	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollbackRequest{From: c.From, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
-	return s.show(d, func(w io.Writer) { printKeys(w, d.Keys) })
+	return s.printTable(d, func(w io.Writer) { printKeys(w, d.Keys) })
 }
 
 // one rotates the keys of one domain at once.
-func (c *rotateCmd) one(s *session) error {
+func (c *rotateCmd) rotateDomain(s *session) error {
 	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{From: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised})
 	if err != nil {
-		return tooEarly(err)
+		return rewriteTooEarlyError(err)
 	}
 	if s.json {
 		return printJSON(s.Stdout, rotated)
 	}
 	if rotated.Emergency != nil {
 		fmt.Fprintf(s.Stdout, "%s of tenant %s:\n", rotated.Domain.Domain, rotated.Tenant)
-		printEmergency(s.Stdout, rotated.Emergency)
+		printEmergencyResult(s.Stdout, rotated.Emergency)
 		fmt.Fprintln(s.Stdout)
-		if err := s.show(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) }); err != nil {
+		if err := s.printTable(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) }); err != nil {
 			return err
 		}
-		return s.printKeptGrants(rotated.ID)
+		return s.printRemainingGrants(rotated.ID)
 	}
 	d, err := s.api.Domain(s.Ctx, rotated.ID)
 	if err != nil {
 		return err
 	}
-	return s.show(d, func(w io.Writer) {
+	return s.printTable(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
 		printNeedsRecord(w, &d)
 	})
 }
 
 // tooEarly says when to try again, if the next key is not ready. Any other error stays as it is.
-func tooEarly(err error) error {
+func rewriteTooEarlyError(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok || p.Code != api.CodeTooEarly || p.ReadyAt == nil {
 		return err
 	}
-	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", when(p.ReadyAt))
+	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", formatTime(p.ReadyAt))
 }
 
 // many has the cluster rotate the keys of many domains.
-func (c *rotateCmd) many(s *session) error {
+func (c *rotateCmd) startBulkRotation(s *session) error {
 	body := api.NewBulkRotation{
 		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
 		Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
@@ -149,21 +149,21 @@ func (c *rotateCmd) many(s *session) error {
 	if err != nil {
 		return err
 	}
-	begun := fmt.Sprintf("rotation %s of %s begun", r.ID, plural(r.Total, "domain"))
+	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.Total, "domain"))
 	if r.ETA != nil { // a small rotation may be done already, or hold after its first stage
-		begun += "; all should have switched by " + when(r.ETA)
+		message += "; all should have switched by " + formatTime(r.ETA)
 	}
-	if s.json || !c.follows(s) {
-		return s.print(r, "%s\nauthd rotation show %s", begun, r.ID)
+	if s.json || !c.shouldFollow(s) {
+		return s.printLine(r, "%s\nauthd rotation show %s", message, r.ID)
 	}
-	fmt.Fprintln(s.Stderr, begun)
+	fmt.Fprintln(s.Stderr, message)
 	return s.followRotation(r.ID)
 }
 
-func (c *rotateCmd) follows(s *session) bool {
+func (c *rotateCmd) shouldFollow(s *session) bool {
 	if c.Follow != nil {
 		return *c.Follow
 	}
-	f, terminal := cmdenv.UnderlyingFile(s.Stderr)
-	return terminal && term.IsTerminal(int(f.Fd()))
+	f, ok := cmdenv.UnderlyingFile(s.Stderr)
+	return ok && term.IsTerminal(int(f.Fd()))
 }

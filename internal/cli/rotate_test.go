@@ -16,62 +16,62 @@ import (
 	"authd/keys"
 )
 
-func TestASecondRotationSaysWhenToTryAgain(t *testing.T) {
-	at := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
-	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &at}
-	if got, want := explain(tooEarly(early)), "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"; got != want {
+func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
+	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
+	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &readyAt}
+	if got, want := formatError(rewriteTooEarlyError(early)), "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	for _, other := range []error{errors.New("no node answers"), &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly}} {
-		if got := tooEarly(other); got != other {
+		if got := rewriteTooEarlyError(other); got != other {
 			t.Errorf("%v became %v", other, got)
 		}
 	}
 }
 
-func TestARotationInStagesNamesTheLostAndPendingDomains(t *testing.T) {
-	h := servertest.New(t)
-	h.ConfirmStandbys(h.AddDelegatedDomain("acme", "send.good.example").ID)
-	lost := h.AddDelegatedDomain("acme", "send.lost.example")
-	h.SetVerification(true)
-	h.AddDomain("acme", "send.pending.example", "cname")
+func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
+	fixture := servertest.New(t)
+	fixture.ConfirmStandbys(fixture.AddDelegatedDomain("acme", "send.good.example").ID)
+	lost := fixture.AddDelegatedDomain("acme", "send.lost.example")
+	fixture.SetVerification(true)
+	fixture.AddDomain("acme", "send.pending.example", "cname")
 	for range 2 {
-		h.ObserveRecords(lost, state.StatusMissing)
-		h.AdvanceTime(4 * 24 * time.Hour)
+		fixture.ObserveRecords(lost, state.StatusMissing)
+		fixture.AdvanceTime(4 * 24 * time.Hour)
 	}
-	if is := h.DomainByName("send.lost.example").State; is != state.DomainLost {
-		t.Fatalf("the domain is %s", is)
+	if got := fixture.DomainByName("send.lost.example").State; got != state.DomainLost {
+		t.Fatalf("the domain is %s", got)
 	}
-	server := httptest.NewServer(h.Handler)
+	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
-	t.Setenv("AUTHD_TOKEN", h.Tokens["admin"])
+	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
 	run := func(args ...string) string {
-		var said strings.Builder
-		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &said, Stderr: &said}, append(args, "--addr", server.URL)); code != ExitOK {
-			t.Fatalf("%s: exit status %d: %s", args, code, &said)
+		var out strings.Builder
+		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out}, append(args, "--addr", server.URL)); code != ExitOK {
+			t.Fatalf("%s: exit status %d: %s", args, code, &out)
 		}
-		return said.String()
+		return out.String()
 	}
 	run("rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
 	var id state.ID
 	for range 10 { // as the leader does
-		for _, id = range h.State().Rotations().DueIDs(h.ClusterTime) {
-			h.MustApply(state.AdvanceRotation{ID: id})
+		for _, id = range fixture.State().Rotations().DueIDs(fixture.ClusterTime) {
+			fixture.MustApply(state.AdvanceRotation{ID: id})
 		}
-		for _, task := range h.State().DueTasksAfter(state.DueTask{}, 10, h.ClusterTime) {
+		for _, task := range fixture.State().DueTasksAfter(state.DueTask{}, 10, fixture.ClusterTime) {
 			if task.Step.Kind == keys.StepActivate {
-				h.MustApply(state.StepKey{Domain: task.Domain, Step: task.Step})
+				fixture.MustApply(state.StepKey{Domain: task.Domain, Step: task.Step})
 			}
 		}
-		h.AdvanceTime(time.Hour)
+		fixture.AdvanceTime(time.Hour)
 	}
-	said := run("rotation", "show", id.String())
+	out := run("rotation", "show", id.String())
 	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: no key signs for it yet`} {
-		if !regexp.MustCompile(`(?m)^` + want + `$`).MatchString(said) {
-			t.Errorf("want %s:\n%s", want, said)
+		if !regexp.MustCompile(`(?m)^` + want + `$`).MatchString(out) {
+			t.Errorf("want %s:\n%s", want, out)
 		}
 	}
-	if followed := run("rotation", "show", id.String(), "--follow"); !strings.HasSuffix(followed, said) {
+	if followed := run("rotation", "show", id.String(), "--follow"); !strings.HasSuffix(followed, out) {
 		t.Errorf("whoever follows it reads:\n%s", followed)
 	}
 }

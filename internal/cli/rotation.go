@@ -31,29 +31,29 @@ func (rotationCmd) Help() string {
 }
 
 // followEvery is how often a rotation that is followed is asked for.
-const followEvery = 500 * time.Millisecond
+const rotationPollInterval = 500 * time.Millisecond
 
 // followRotation shows progress until a rotation ends or holds.
 func (s *session) followRotation(id string) error {
-	var p *progress
+	var bar *progressBar
 	for {
 		r, err := s.api.Rotation(s.Ctx, id)
 		if err != nil {
 			return err
 		}
-		if p == nil {
-			p = newProgress(s.Stderr, "switched", r.Total)
+		if bar == nil {
+			bar = newProgressBar(s.Stderr, "switched", r.Total)
 		}
-		p.total = r.Total
-		p.at(r.Done)
+		bar.total = r.Total
+		bar.update(r.Done)
 		if r.State != "running" {
-			p.end()
+			bar.finish()
 			return s.showRotation(&r)
 		}
 		select {
-		case <-time.After(followEvery):
+		case <-time.After(rotationPollInterval):
 		case <-s.Ctx.Done():
-			p.end()
+			bar.finish()
 			return fmt.Errorf("rotation %s continues; to see it: authd rotation show %s", id, id)
 		}
 	}
@@ -64,15 +64,15 @@ type rotationListCmd struct{}
 func (rotationListCmd) Help() string { return "    authd rotation list\n" }
 
 func (c *rotationListCmd) Run(s *session) error {
-	items, err := collect(s.api.Rotations(s.Ctx))
+	items, err := collectAll(s.api.Rotations(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) {
-		row(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
+	return s.printTable(items, func(w io.Writer) {
+		writeRow(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
 		for i := range items {
 			r := &items[i]
-			row(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, when(&r.StartedAt), r.Reason)
+			writeRow(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, formatTime(&r.StartedAt), r.Reason)
 		}
 	})
 }
@@ -106,14 +106,14 @@ func (rotationShowCmd) Help() string {
 
 func (c *rotationShowCmd) Run(s *session) error {
 	if c.Domains || c.Outcome != "" {
-		items, err := collect(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
+		items, err := collectAll(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
 		if err != nil {
 			return err
 		}
-		return s.show(items, func(w io.Writer) {
-			row(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
+		return s.printTable(items, func(w io.Writer) {
+			writeRow(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
 			for _, o := range items {
-				row(w, o.Domain, o.Tenant, o.Outcome, when(o.ReadyAt), whyNot(&o))
+				writeRow(w, o.Domain, o.Tenant, o.Outcome, formatTime(o.ReadyAt), unswitchedReason(&o))
 			}
 		})
 	}
@@ -128,104 +128,104 @@ func (c *rotationShowCmd) Run(s *session) error {
 }
 
 // maxLeftOut is how many domains are named that a rotation has ended without.
-const maxLeftOut = 10
+const maxUnswitchedShown = 10
 
 // showRotation prints a rotation. If it is done, it names the first domains that it has ended without.
 func (s *session) showRotation(r *api.BulkRotation) error {
-	var left []api.RotationOutcome
-	for _, of := range []struct {
+	var unswitched []api.RotationOutcome
+	for _, group := range []struct {
 		outcome string
 		count   int
 	}{{"waiting", r.Waiting}, {"skipped", r.Skipped}} {
-		if s.json || r.State != "done" || r.Direction == "rollback" || of.count == 0 {
+		if s.json || r.State != "done" || r.Direction == "rollback" || group.count == 0 {
 			continue
 		}
 		found := 0
-		for o, err := range s.api.RotationDomains(s.Ctx, r.ID, of.outcome) {
+		for o, err := range s.api.RotationDomains(s.Ctx, r.ID, group.outcome) {
 			if err != nil {
 				return err
 			}
-			left = append(left, o)
-			if found++; found == min(of.count, maxLeftOut) {
+			unswitched = append(unswitched, o)
+			if found++; found == min(group.count, maxUnswitchedShown) {
 				break
 			}
 		}
 	}
-	return s.show(r, func(w io.Writer) {
+	return s.printTable(r, func(w io.Writer) {
 		printRotation(w, r)
-		for _, o := range left {
-			row(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyNot(&o), ": "))
+		for _, o := range unswitched {
+			writeRow(w, "Not switched", strings.TrimSuffix(o.Domain+": "+unswitchedReason(&o), ": "))
 		}
-		if more := r.Waiting + r.Skipped - len(left); len(left) >= maxLeftOut && more > 0 {
-			row(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
+		if more := r.Waiting + r.Skipped - len(unswitched); len(unswitched) >= maxUnswitchedShown && more > 0 {
+			writeRow(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
 		}
 	})
 }
 
 // whyNot says why a domain has not switched.
-func whyNot(o *api.RotationOutcome) string {
+func unswitchedReason(o *api.RotationOutcome) string {
 	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.Records, " "))
 }
 
 func printRotation(w io.Writer, r *api.BulkRotation) {
-	row(w, "Rotation", r.ID)
-	row(w, "State", r.State)
-	row(w, "Kind", rotationKind(r)+", old keys: "+r.OldKeyAction)
-	row(w, "Scope", r.DescribeScope())
-	row(w, "Reason", r.Reason)
-	row(w, "Started", when(&r.StartedAt))
-	row(w, "Ended", when(r.EndedAt))
-	row(w, "Done", fmt.Sprintf("%d of %d", r.Done, r.Total))
-	row(w, "Switched", r.Switched)
-	row(w, "Waiting", r.Waiting)
+	writeRow(w, "Rotation", r.ID)
+	writeRow(w, "State", r.State)
+	writeRow(w, "Kind", rotationKind(r)+", old keys: "+r.OldKeyAction)
+	writeRow(w, "Scope", r.DescribeScope())
+	writeRow(w, "Reason", r.Reason)
+	writeRow(w, "Started", formatTime(&r.StartedAt))
+	writeRow(w, "Ended", formatTime(r.EndedAt))
+	writeRow(w, "Done", fmt.Sprintf("%d of %d", r.Done, r.Total))
+	writeRow(w, "Switched", r.Switched)
+	writeRow(w, "Waiting", r.Waiting)
 	if r.NeedsRecord > 0 {
-		row(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --outcome waiting", r.NeedsRecord, r.ID))
+		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --outcome waiting", r.NeedsRecord, r.ID))
 	}
 	if r.RemainingTXTKeys > 0 {
-		row(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.RemainingTXTKeys, r.ID))
+		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.RemainingTXTKeys, r.ID))
 	}
 	if r.Token != "" {
-		row(w, "Grants ended", r.GrantsEnded)
+		writeRow(w, "Grants ended", r.GrantsEnded)
 	}
 	if r.GrantsRemaining > 0 {
-		row(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
+		writeRow(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
 	}
-	row(w, "Skipped", r.Skipped)
-	row(w, "Dropped", r.Dropped)
+	writeRow(w, "Skipped", r.Skipped)
+	writeRow(w, "Dropped", r.Dropped)
 	if r.Direction == "rollback" {
-		row(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotRolledBack))
+		writeRow(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotRolledBack))
 	}
-	row(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Total))
+	writeRow(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Total))
 	if len(r.Canary.Stages) > 1 {
 		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.Stage, len(r.Canary.Stages), r.Canary.Stages[r.Canary.Stage-1])
 		switch {
 		case r.Canary.ResumesAt != nil:
-			text += ", holds until " + when(r.Canary.ResumesAt)
+			text += ", holds until " + formatTime(r.Canary.ResumesAt)
 		case r.Canary.PausedSince != nil:
 			text += ", holds: authd rotation resume " + r.ID
 		}
-		row(w, "Stage", text)
+		writeRow(w, "Stage", text)
 	}
 	if r.MailAtRisk != "" {
-		row(w, "Exposed until", when(r.ExposureEndsAt))
-		row(w, "Mail at risk", r.MailAtRisk)
-		row(w, "Signers on old", signersOnOld(r))
+		writeRow(w, "Exposed until", formatTime(r.ExposureEndsAt))
+		writeRow(w, "Mail at risk", r.MailAtRisk)
+		writeRow(w, "Signers on old", formatSignersOnOldKey(r))
 	}
-	eta := when(r.ETA)
+	eta := formatTime(r.ETA)
 	if r.Vendor != "" {
 		eta += ", when mail vendor " + r.Vendor + " has all new keys"
 	}
-	row(w, "ETA", eta)
+	writeRow(w, "ETA", eta)
 }
 
 // signersOnOld lists who still signs with old keys, as far as that is known.
-func signersOnOld(r *api.BulkRotation) string {
+func formatSignersOnOldKey(r *api.BulkRotation) string {
 	if r.SignersCheckedAt == nil {
 		return "not known yet"
 	}
 	text := "none"
 	if len(r.SignersOnOldKey) > 0 {
-		text = signerNames(r.SignersOnOldKey)
+		text = formatSignerNames(r.SignersOnOldKey)
 	}
 	if len(r.UnreachableNodes) > 0 {
 		text += "; not all is known of " + strings.Join(r.UnreachableNodes, ", ")
@@ -234,37 +234,37 @@ func signersOnOld(r *api.BulkRotation) string {
 }
 
 // signerNames lists mail servers, as many as a line has room for.
-func signerNames(list []api.Signer) string {
-	const most = 20
+func formatSignerNames(list []api.Signer) string {
+	const maxNames = 20
 	var names []string
-	for _, s := range list[:min(len(list), most)] {
+	for _, s := range list[:min(len(list), maxNames)] {
 		names = append(names, s.String())
 	}
-	if len(list) > most {
-		names = append(names, fmt.Sprintf("and %d more", len(list)-most))
+	if len(list) > maxNames {
+		names = append(names, fmt.Sprintf("and %d more", len(list)-maxNames))
 	}
 	return strings.Join(names, ", ")
 }
 
 // rotationVerb are the arguments of what is done to a rotation.
-type rotationVerb struct {
+type rotationActionArgs struct {
 	ID     string `arg:"" help:"Rotation."`
 	Reason string `help:"Why, for the audit."`
 }
 
-func (v *rotationVerb) run(s *session, do func(context.Context, string, ...api.Option) (api.BulkRotation, error)) error {
-	r, err := do(s.Ctx, v.ID, api.WithReason(v.Reason))
+func (a *rotationActionArgs) runAction(s *session, action func(context.Context, string, ...api.Option) (api.BulkRotation, error)) error {
+	r, err := action(s.Ctx, a.ID, api.WithReason(a.Reason))
 	if err != nil {
 		return err
 	}
-	return s.show(r, func(w io.Writer) { printRotation(w, &r) })
+	return s.printTable(r, func(w io.Writer) { printRotation(w, &r) })
 }
 
 type (
-	rotationPauseCmd  struct{ rotationVerb }
-	rotationResumeCmd struct{ rotationVerb }
+	rotationPauseCmd  struct{ rotationActionArgs }
+	rotationResumeCmd struct{ rotationActionArgs }
 	rotationEndCmd    struct {
-		rotationVerb
+		rotationActionArgs
 		Back bool `help:"Undo it: in each domain, the previous key signs again."`
 	}
 )
@@ -283,9 +283,9 @@ never sign again.
 
 func (c *rotationEndCmd) Run(s *session) error {
 	if c.Back {
-		return c.run(s, s.api.RollBackRotation)
+		return c.runAction(s, s.api.RollBackRotation)
 	}
-	return c.run(s, s.api.AbortRotation)
+	return c.runAction(s, s.api.AbortRotation)
 }
 
 func (rotationPauseCmd) Help() string {
@@ -302,5 +302,5 @@ func (rotationResumeCmd) Help() string {
 `
 }
 
-func (c *rotationPauseCmd) Run(s *session) error  { return c.run(s, s.api.PauseRotation) }
-func (c *rotationResumeCmd) Run(s *session) error { return c.run(s, s.api.ResumeRotation) }
+func (c *rotationPauseCmd) Run(s *session) error  { return c.runAction(s, s.api.PauseRotation) }
+func (c *rotationResumeCmd) Run(s *session) error { return c.runAction(s, s.api.ResumeRotation) }

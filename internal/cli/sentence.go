@@ -7,13 +7,13 @@ import (
 )
 
 // sentence says what an event tells, for people. Programs read its type and data.
-func sentence(e api.Event) string {
+func describeEvent(e api.Event) string {
 	var text strings.Builder
 	if e.Domain != "" {
 		text.WriteString(e.Domain + ": ")
 	}
-	for _, word := range e.MessageParts() {
-		text.WriteString(word.Text)
+	for _, part := range e.MessageParts() {
+		text.WriteString(part.Text)
 	}
 	return text.String()
 }

@@ -8,7 +8,7 @@ import (
 	"authd/api"
 )
 
-func TestEventsAreToldInSentences(t *testing.T) {
+func TestDescribeEvent(t *testing.T) {
 	for want, e := range map[string]api.Event{
 		"send.acme.example: added, cname, in pool default": {Type: "domain.added", Domain: "send.acme.example", Data: json.RawMessage(`{"mode":"cname","pool":"default"}`)},
 		"ns1 has the addresses 192.0.2.1 2001:db8::1":      {Type: "nameserver.changed", Data: json.RawMessage(`{"label":"ns1","addresses":["192.0.2.1","2001:db8::1"]}`)},
@@ -23,23 +23,23 @@ func TestEventsAreToldInSentences(t *testing.T) {
 		`send.acme.example: domain.sold {"to":"x"}`:                         {Type: "domain.sold", Domain: "send.acme.example", Data: json.RawMessage(`{"to":"x"}`)},
 		"domain.added no JSON":                                              {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {
-		if got := sentence(e); got != want {
+		if got := describeEvent(e); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
 }
 
 // A domain with both algorithms has two keys at a time.
-func TestEmergencyOfTwoKeysIsToldInThePlural(t *testing.T) {
+func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 	for want, e := range map[string]api.EmergencyResult{
 		"Switched: new signs now; old is revoked.":                                                  {Active: []string{"new"}, Old: []string{"old"}, OldKeyAction: "revoke"},
 		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: "revoke"},
 		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: "retire"},
 		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {Active: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
 	} {
-		var said strings.Builder
-		printEmergency(&said, &e)
-		if first, _, _ := strings.Cut(said.String(), "\n"); first != want {
+		var out strings.Builder
+		printEmergencyResult(&out, &e)
+		if first, _, _ := strings.Cut(out.String(), "\n"); first != want {
 			t.Errorf("it says %q, not %q", first, want)
 		}
 	}

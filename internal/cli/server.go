@@ -31,14 +31,14 @@ secondaries: name servers that run other software, and copy the zones.
 `
 }
 
-var nodesName = regexp.MustCompile(`^ns[1-9][0-9]?$`)
+var primaryNamePattern = regexp.MustCompile(`^ns[1-9][0-9]?$`)
 
 // ofNodes says whether the nodes answer at a name server, and not a secondary.
-func ofNodes(name string) bool { return nodesName.MatchString(name) }
+func isPrimaryName(name string) bool { return primaryNamePattern.MatchString(name) }
 
 // secondaryAlone refuses what is for secondaries.
-func secondaryAlone(name string) error {
-	if ofNodes(name) {
+func requireSecondaryName(name string) error {
+	if isPrimaryName(name) {
 		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
 	}
 	return nil
@@ -84,7 +84,7 @@ With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which
 }
 
 func (c *serverSetCmd) Run(s *session) error {
-	if !ofNodes(c.Name) {
+	if !isPrimaryName(c.Name) {
 		if c.Force {
 			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
 		}
@@ -93,11 +93,11 @@ func (c *serverSetCmd) Run(s *session) error {
 	if c.Delegated || c.Signs != nil || c.Notify != nil || c.For != "all" {
 		return cmdenv.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
 	}
-	return c.setNodes(s)
+	return c.setPrimary(s)
 }
 
 // setNodes sets the addresses of a name server that the nodes are behind.
-func (c *serverSetCmd) setNodes(s *session) error {
+func (c *serverSetCmd) setPrimary(s *session) error {
 	before, err := s.api.NameServer(s.Ctx, c.Name)
 	if err != nil && !api.HasCode(err, api.CodeNotFound) {
 		return err
@@ -111,12 +111,12 @@ func (c *serverSetCmd) setNodes(s *session) error {
 		return err
 	}
 	reminder, changed := "", !sameAddresses(before.Addresses, after.Addresses)
-	if view, err := s.api.Cluster(s.Ctx); err == nil && changed && view.Settings.HiddenNodes != nil && *view.Settings.HiddenNodes {
+	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenNodes != nil && *cluster.Settings.HiddenNodes {
 		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
 	} else if changed && len(after.Names) > 0 {
 		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
 	}
-	return s.print(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
+	return s.printLine(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
 }
 
 func sameAddresses(a, b []string) bool {
@@ -124,30 +124,30 @@ func sameAddresses(a, b []string) bool {
 }
 
 // spec is what the command asks for. What it does not name stays as it was.
-func (c *serverSetCmd) spec() (spec api.SecondarySpec, err error) {
-	spec.Addresses, spec.SignsZones = c.Addresses, c.Signs
+func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
+	secondarySpec.Addresses, secondarySpec.SignsZones = c.Addresses, c.Signs
 	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
 	if c.Delegated {
-		spec.ServesDelegated, wanted.Catalog = &c.Delegated, "needed"
+		secondarySpec.ServesDelegated, wanted.Catalog = &c.Delegated, "needed"
 	}
 	if c.For != "all" {
 		if err := wanted.CheckSoftware(c.For); err != nil {
-			return spec, err
+			return secondarySpec, err
 		}
 	}
 	if c.Notify != nil {
-		spec.Notify = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
+		secondarySpec.Notify = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
 	}
-	return spec, nil
+	return secondarySpec, nil
 }
 
 // setSecondary adds a secondary, or changes it.
 func (c *serverSetCmd) setSecondary(s *session) error {
-	spec, err := c.spec()
+	spec, err := c.secondarySpec()
 	if err != nil {
 		return err
 	}
-	made, err := s.api.SetSecondary(s.Ctx, c.Name, spec)
+	secondary, err := s.api.SetSecondary(s.Ctx, c.Name, spec)
 	if err != nil {
 		return err
 	}
@@ -159,15 +159,15 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 		return printJSON(s.Stdout, struct {
 			api.Secondary
 			Config api.SecondaryConfig `json:"config"`
-		}{made, config})
+		}{secondary, config})
 	}
-	until := "says serving. Then enter it at the registrar"
-	if len(made.NextAddresses) == 0 {
-		fmt.Fprintf(s.Stdout, "secondary %s added. It is called %s\n\n", made.Name, namesOf(made))
+	condition := "says serving. Then enter it at the registrar"
+	if len(secondary.NextAddresses) == 0 {
+		fmt.Fprintf(s.Stdout, "secondary %s added. It is called %s\n\n", secondary.Name, formatSecondaryNames(secondary))
 	} else {
 		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
-			made.Name, strings.Join(made.NextAddresses, " and "), strings.Join(made.Addresses, " and "))
-		until = "shows its new addresses. Then change them at the registrar"
+			secondary.Name, strings.Join(secondary.NextAddresses, " and "), strings.Join(secondary.Addresses, " and "))
+		condition = "shows its new addresses. Then change them at the registrar"
 	}
 	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
 	if err := printSecondaryConfig(s.Stdout, config, c.For); err != nil {
@@ -176,11 +176,11 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 	if config.SignsZones && len(config.Followers) > 0 {
 		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd server show NAME --for all\n")
 	}
-	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", until)
-	if len(made.NextAddresses) > 0 {
-		made.Addresses = made.NextAddresses
+	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", condition)
+	if len(secondary.NextAddresses) > 0 {
+		secondary.Addresses = secondary.NextAddresses
 	}
-	printAtRegistrar(s.Stdout, made)
+	printRegistrarChanges(s.Stdout, secondary)
 	return nil
 }
 
@@ -202,14 +202,14 @@ authd server list says that it lacks no changes, put it back.
 }
 
 func (c *serverOffCmd) Run(s *session) error {
-	if err := secondaryAlone(c.Name); err != nil {
+	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
-	one, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Reason))
+	secondary, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.print(one, "nothing waits for %s", c.Name)
+	return s.printLine(secondary, "nothing waits for %s", c.Name)
 }
 
 type serverOnCmd struct {
@@ -224,14 +224,14 @@ func (serverOnCmd) Help() string {
 }
 
 func (c *serverOnCmd) Run(s *session) error {
-	if err := secondaryAlone(c.Name); err != nil {
+	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
-	one, err := s.api.MarkSecondaryUp(s.Ctx, c.Name)
+	secondary, err := s.api.MarkSecondaryUp(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}
-	return s.print(one, "new keys wait for %s again", c.Name)
+	return s.printLine(secondary, "new keys wait for %s again", c.Name)
 }
 
 type serverRemoveCmd struct {
@@ -252,19 +252,19 @@ ns1 to ns99 can be removed if no customer's records name them.
 `
 }
 
-func (c *serverRemoveCmd) removeNodes(s *session) error {
+func (c *serverRemoveCmd) removePrimary(s *session) error {
 	if c.Off != "" {
-		return secondaryAlone(c.Name)
+		return requireSecondaryName(c.Name)
 	}
 	if err := s.api.RemoveNameServer(s.Ctx, c.Name); err != nil {
 		return err
 	}
-	return s.print(nil, "%s removed", c.Name)
+	return s.printLine(nil, "%s removed", c.Name)
 }
 
 func (c *serverRemoveCmd) Run(s *session) error {
-	if ofNodes(c.Name) {
-		return c.removeNodes(s)
+	if isPrimaryName(c.Name) {
+		return c.removePrimary(s)
 	}
 	if c.Off != "" {
 		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
@@ -274,12 +274,12 @@ func (c *serverRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
 		return err
 	}
-	now, err := s.api.Secondary(s.Ctx, c.Name)
+	secondary, err := s.api.Secondary(s.Ctx, c.Name)
 	if api.HasCode(err, api.CodeNotFound) {
-		return s.print(nil, "secondary %s removed", c.Name)
+		return s.printLine(nil, "secondary %s removed", c.Name)
 	}
 	if err != nil {
 		return err
 	}
-	return s.print(now, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
+	return s.printLine(secondary, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
 }

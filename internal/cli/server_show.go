@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-func namesOf(s api.Secondary) string {
+func formatSecondaryNames(s api.Secondary) string {
 	names := make([]string, len(s.Names))
 	for i, name := range s.Names {
 		names[i] = strings.TrimSuffix(name, ".")
@@ -19,7 +19,7 @@ func namesOf(s api.Secondary) string {
 }
 
 // printAtRegistrar prints what the registrars of the platform zones need.
-func printAtRegistrar(w io.Writer, s api.Secondary) {
+func printRegistrarChanges(w io.Writer, s api.Secondary) {
 	for _, name := range s.Names {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
@@ -35,12 +35,12 @@ func printAtRegistrar(w io.Writer, s api.Secondary) {
 func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software string) error {
 	list := []string{software}
 	if software == "all" {
-		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(one string) bool {
-			return config.CheckSoftware(one) != nil
+		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(name string) bool {
+			return config.CheckSoftware(name) != nil
 		})
 	}
-	for i, one := range list {
-		text, err := config.Render(one)
+	for i, name := range list {
+		text, err := config.Render(name)
 		if err != nil {
 			return err
 		}
@@ -64,49 +64,49 @@ func (serverListCmd) Help() string {
 }
 
 func (c *serverListCmd) Run(s *session) error {
-	var all struct {
+	var servers struct {
 		Nodes       []api.NameServer `json:"nodes"` // names that the nodes are behind
 		Secondaries []api.Secondary  `json:"secondaries"`
 	}
 	var err error
-	if all.Nodes, err = collect(s.api.NameServers(s.Ctx)); err != nil {
+	if servers.Nodes, err = collectAll(s.api.NameServers(s.Ctx)); err != nil {
 		return err
 	}
-	if all.Secondaries, err = collect(s.api.Secondaries(s.Ctx)); err != nil {
+	if servers.Secondaries, err = collectAll(s.api.Secondaries(s.Ctx)); err != nil {
 		return err
 	}
-	return s.show(all, func(w io.Writer) {
-		printNameServers(w, all.Nodes...)
-		if len(all.Secondaries) > 0 {
+	return s.printTable(servers, func(w io.Writer) {
+		printNameServers(w, servers.Nodes...)
+		if len(servers.Secondaries) > 0 {
 			fmt.Fprintln(w)
-			printSecondaries(w, all.Secondaries...)
+			printSecondaries(w, servers.Secondaries...)
 		}
 	})
 }
 
 func printNameServers(w io.Writer, items ...api.NameServer) {
-	row(w, "NAME", "ADDRESSES", "KNOWN AS")
+	writeRow(w, "NAME", "ADDRESSES", "KNOWN AS")
 	for _, n := range items {
-		row(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Names, " "))
+		writeRow(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Names, " "))
 	}
 }
 
 func printSecondaries(w io.Writer, items ...api.Secondary) {
-	row(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "LACKS CHANGES", "LAST ANSWER")
+	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "LACKS CHANGES", "LAST ANSWER")
 	for _, s := range items {
 		if len(s.Zones) == 0 {
-			row(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "not known", "")
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "not known", "")
 		}
 		for _, z := range s.Zones {
-			lacks := "none"
+			lag := "none"
 			if z.BehindSince != nil {
-				lacks = "since " + when(z.BehindSince)
+				lag = "since " + formatTime(z.BehindSince)
 			}
 			state := s.State
 			if z.Pending {
 				state = "new"
 			}
-			row(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lacks, when(z.AnsweredAt))
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.AnsweredAt))
 		}
 	}
 	for _, s := range items {
@@ -152,29 +152,29 @@ secondary needs to know both.
 
 func (c *serverShowCmd) Run(s *session) error {
 	if c.For != "" {
-		return c.config(s)
+		return c.showSecondaryConfig(s)
 	}
-	if ofNodes(c.Name) {
-		one, err := s.api.NameServer(s.Ctx, c.Name)
+	if isPrimaryName(c.Name) {
+		server, err := s.api.NameServer(s.Ctx, c.Name)
 		if err != nil {
 			return err
 		}
-		return s.show(one, func(w io.Writer) { printNameServers(w, one) })
+		return s.printTable(server, func(w io.Writer) { printNameServers(w, server) })
 	}
-	one, err := s.api.Secondary(s.Ctx, c.Name)
+	secondary, err := s.api.Secondary(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}
-	return s.show(one, func(w io.Writer) {
-		printSecondaries(w, one)
-		switch one.State {
+	return s.printTable(secondary, func(w io.Writer) {
+		printSecondaries(w, secondary)
+		switch secondary.State {
 		case "new":
-			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd server show %s --for all prints its configuration\n", one.Name)
+			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd server show %s --for all prints its configuration\n", secondary.Name)
 		case "serving":
 			fmt.Fprintln(w, "\nAt the registrar:")
-			printAtRegistrar(w, one)
+			printRegistrarChanges(w, secondary)
 		case "leaving":
-			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", one.DelistedAt.UTC().Format(time.RFC3339))
+			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.DelistedAt.UTC().Format(time.RFC3339))
 		case "off":
 			fmt.Fprintln(w, "\nNothing waits for it")
 		}
@@ -182,8 +182,8 @@ func (c *serverShowCmd) Run(s *session) error {
 }
 
 // config prints the configuration of a secondary.
-func (c *serverShowCmd) config(s *session) error {
-	if err := secondaryAlone(c.Name); err != nil {
+func (c *serverShowCmd) showSecondaryConfig(s *session) error {
+	if err := requireSecondaryName(c.Name); err != nil {
 		return err
 	}
 	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)

@@ -13,11 +13,11 @@ import (
 )
 
 // An empty address ends NOTIFY elsewhere. Without the flag, it stays as it was.
-func TestNotifyElsewhereCanBeEnded(t *testing.T) {
-	for _, c := range []struct {
-		flags []string
-		given bool
-		want  []string
+func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
+	for _, tt := range []struct {
+		flags   []string
+		wantSet bool
+		want    []string
 	}{
 		{nil, false, nil},
 		{[]string{"--notify", ""}, true, nil},
@@ -28,18 +28,18 @@ func TestNotifyElsewhereCanBeEnded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := parser.Parse(append([]string{"server", "set", "company1", "198.51.100.53"}, c.flags...)); err != nil {
+		if _, err := parser.Parse(append([]string{"server", "set", "company1", "198.51.100.53"}, tt.flags...)); err != nil {
 			t.Fatal(err)
 		}
-		spec, err := cli.Server.Set.spec()
-		if err != nil || (spec.Notify != nil) != c.given || c.given && !slices.Equal(*spec.Notify, c.want) {
-			t.Errorf("%q: %+v, %v", c.flags, spec, err)
+		spec, err := cli.Server.Set.secondarySpec()
+		if err != nil || (spec.Notify != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.Notify, tt.want) {
+			t.Errorf("%q: %+v, %v", tt.flags, spec, err)
 		}
 	}
 }
 
 // While a zone gets another key, the old one may end two days after the parent has the new record alone.
-func TestZoneParentShowsTheDSRecordsOfTheParent(t *testing.T) {
+func TestParentCheckPrintsDSRecords(t *testing.T) {
 	for want, servers := range map[string][]api.ParentServer{
 		"":                              {{}, {UnknownReason: "no reply"}},
 		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
@@ -47,7 +47,7 @@ func TestZoneParentShowsTheDSRecordsOfTheParent(t *testing.T) {
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
 	} {
 		var out bytes.Buffer
-		printParent(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
+		printParentCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
 			t.Errorf("want %q in:\n%s", want, &out)
 		}

@@ -73,38 +73,38 @@ If your platform's names change, you need another one.
 func (c *settingsCmd) Run(s *session) error {
 	switch {
 	case c.Template != "":
-		return writeTemplate(s, c.Template, c.TemplateLogo)
+		return writeDomainConnectTemplate(s, c.Template, c.TemplateLogo)
 	case c.OneClick != "":
 		d, err := s.api.SetDomainConnect(s.Ctx, c.OneClick, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
-		return s.print(d, "links are signed; the public key is at %s", d.Key)
+		return s.printLine(d, "links are signed; the public key is at %s", d.Key)
 	}
-	change, err := c.appearance()
+	change, err := c.appearanceChange()
 	if err != nil {
 		return err
 	}
 	if c.Tenant != "" {
-		if c.cluster() != (api.SettingsChange{}) {
+		if c.settingsChange() != (api.SettingsChange{}) {
 			return cmdenv.Usagef("--tenant: a tenant has only a look of its own")
 		}
-		a, err := c.ofTenant(s, change)
+		a, err := c.updateTenantAppearance(s, change)
 		if err != nil {
 			return err
 		}
-		return s.show(a, func(w io.Writer) { printAppearance(w, &a) })
+		return s.printTable(a, func(w io.Writer) { printAppearance(w, &a) })
 	}
-	return c.platform(s, change)
+	return c.updatePlatformSettings(s, change)
 }
 
 // cluster is what the flags change of how the cluster works.
-func (c *settingsCmd) cluster() api.SettingsChange {
+func (c *settingsCmd) settingsChange() api.SettingsChange {
 	return api.SettingsChange{Brand: c.Brand, FallbackDomain: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearance is what the flags change of what customers see.
-func (c *settingsCmd) appearance() (api.AppearanceChange, error) {
+func (c *settingsCmd) appearanceChange() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
 		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, Help: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, Address: c.Address,
 	}
@@ -118,7 +118,7 @@ func (c *settingsCmd) appearance() (api.AppearanceChange, error) {
 	return change, nil
 }
 
-func (c *settingsCmd) ofTenant(s *session, change api.AppearanceChange) (api.Appearance, error) {
+func (c *settingsCmd) updateTenantAppearance(s *session, change api.AppearanceChange) (api.Appearance, error) {
 	if change == (api.AppearanceChange{}) {
 		return s.api.TenantAppearance(s.Ctx, c.Tenant)
 	}
@@ -126,48 +126,48 @@ func (c *settingsCmd) ofTenant(s *session, change api.AppearanceChange) (api.App
 }
 
 // platform changes what the flags say, and shows all settings.
-func (c *settingsCmd) platform(s *session, seen api.AppearanceChange) error {
-	var all struct {
+func (c *settingsCmd) updatePlatformSettings(s *session, appearance api.AppearanceChange) error {
+	var result struct {
 		api.Settings
 		Appearance api.Appearance `json:"appearance"`
 	}
 	var err error
-	if change := c.cluster(); change == (api.SettingsChange{}) {
-		all.Settings, err = s.api.Settings(s.Ctx)
+	if change := c.settingsChange(); change == (api.SettingsChange{}) {
+		result.Settings, err = s.api.Settings(s.Ctx)
 	} else {
-		all.Settings, err = s.api.ChangeSettings(s.Ctx, change)
+		result.Settings, err = s.api.ChangeSettings(s.Ctx, change)
 	}
 	if err != nil {
 		return err
 	}
-	if seen == (api.AppearanceChange{}) {
-		all.Appearance, err = s.api.Appearance(s.Ctx)
+	if appearance == (api.AppearanceChange{}) {
+		result.Appearance, err = s.api.Appearance(s.Ctx)
 	} else {
-		all.Appearance, err = s.api.ChangeAppearance(s.Ctx, seen)
+		result.Appearance, err = s.api.ChangeAppearance(s.Ctx, appearance)
 	}
 	if err != nil {
 		return err
 	}
-	return s.show(all, func(w io.Writer) {
-		printSettings(w, &all.Settings)
+	return s.printTable(result, func(w io.Writer) {
+		printSettings(w, &result.Settings)
 		fmt.Fprintln(w, "\nCustomers see:")
-		printAppearance(w, &all.Appearance)
+		printAppearance(w, &result.Appearance)
 	})
 }
 
-func printSettings(w io.Writer, set *api.Settings) {
+func printSettings(w io.Writer, settings *api.Settings) {
 	reports, acme := "", ""
-	if set.DMARCReportHost != nil {
-		reports = *set.DMARCReportHost
+	if settings.DMARCReportHost != nil {
+		reports = *settings.DMARCReportHost
 	}
-	if set.ACMEDirectory != nil {
-		acme = *set.ACMEDirectory
+	if settings.ACMEDirectory != nil {
+		acme = *settings.ACMEDirectory
 	}
-	for _, of := range [][2]string{
-		{"BRAND", set.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[set.VerificationDisabled]},
-		{"REWRITE BELOW", set.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[set.HiddenNodes != nil && *set.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
+	for _, field := range [][2]string{
+		{"BRAND", settings.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[settings.VerificationDisabled]},
+		{"REWRITE BELOW", settings.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[settings.HiddenNodes != nil && *settings.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
 	} {
-		row(w, of[0], of[1])
+		writeRow(w, field[0], field[1])
 	}
 }
 
@@ -179,15 +179,15 @@ func printAppearance(w io.Writer, a *api.Appearance) {
 			logo = fmt.Sprintf("%s, %d bytes", l.Format, l.Bytes)
 		}
 	}
-	for _, of := range [][2]string{
+	for _, field := range [][2]string{
 		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.HomeURL}, {"RETURN", a.ReturnURL}, {"CONTACT", a.Help}, {"LEAD", a.Tagline}, {"LEAD LANGUAGE", a.TaglineLanguage}, {"ADDRESS", a.Address},
 	} {
-		row(w, of[0], of[1])
+		writeRow(w, field[0], field[1])
 	}
 }
 
 // maxLogo is in bytes: as text a logo is a third longer, and the API takes 50,000.
-const maxLogo = 37_000
+const maxLogoSize = 37_000
 
 // readLogo makes a data URL of a file; an empty name means no logo.
 func readLogo(file string) (string, error) {
@@ -199,16 +199,16 @@ func readLogo(file string) (string, error) {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxLogo+1))
+	b, err := io.ReadAll(io.LimitReader(f, maxLogoSize+1))
 	if err != nil {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
-	if len(b) > maxLogo {
-		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and every page embeds it: make it smaller, 128 x 128 pixels are enough", file, maxLogo)
+	if len(b) > maxLogoSize {
+		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and every page embeds it: make it smaller, 128 x 128 pixels are enough", file, maxLogoSize)
 	}
-	kind := api.LogoPNGPrefix
+	prefix := api.LogoPNGPrefix
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {
-		kind = api.LogoSVGPrefix
+		prefix = api.LogoSVGPrefix
 	}
-	return kind + base64.StdEncoding.EncodeToString(b), nil
+	return prefix + base64.StdEncoding.EncodeToString(b), nil
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // writeTemplate writes the template that DNS providers need to add the records of a domain like this one.
-func writeTemplate(s *session, domain, logo string) error {
+func writeDomainConnectTemplate(s *session, domain, logo string) error {
 	t, err := s.api.DomainConnectTemplate(s.Ctx, domain)
 	if err != nil {
 		return err
@@ -23,5 +23,5 @@ func writeTemplate(s *session, domain, logo string) error {
 	if err := os.WriteFile(file, append(text, '\n'), 0o644); err != nil {
 		return err
 	}
-	return s.print(t, "%s written", file)
+	return s.printLine(t, "%s written", file)
 }

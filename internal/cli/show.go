@@ -46,11 +46,11 @@ func (c *domainShowCmd) Run(s *session) error {
 	name := c.Name
 	switch {
 	case c.Link:
-		return c.link(s, name)
+		return c.createSetupLink(s, name)
 	case c.OneClick:
-		return c.oneClick(s, name)
+		return c.printOneClickLink(s, name)
 	case c.Records != "" || c.Paste:
-		return c.records(s, name)
+		return c.printSnippet(s, name)
 	}
 	d, err := s.api.Domain(s.Ctx, name, api.WithPublicKeys())
 	if err != nil {
@@ -60,24 +60,24 @@ func (c *domainShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	before := s.before(&d)
+	preflight := s.preflightDelegation(&d)
 	reply := struct {
 		api.Domain
 		Grants []api.Grant `json:"grants"`
 	}{d, grants}
-	return s.show(reply, func(w io.Writer) {
-		printDomain(w, &d, before)
+	return s.printTable(reply, func(w io.Writer) {
+		printDomain(w, &d, preflight)
 		printGrants(w, "Who can send as this domain:", grants)
 	})
 }
 
 // records prints what the customer adds, ready to send or to save.
-func (c *domainShowCmd) records(s *session, name string) error {
-	form := c.Records
-	if form == "" {
-		form = "text"
+func (c *domainShowCmd) printSnippet(s *session, name string) error {
+	format := c.Records
+	if format == "" {
+		format = "text"
 	}
-	snippet, err := s.api.Snippet(s.Ctx, name, form, c.Paste, api.WithLanguage(c.Language))
+	snippet, err := s.api.Snippet(s.Ctx, name, format, c.Paste, api.WithLanguage(c.Language))
 	if err != nil {
 		return err
 	}
@@ -89,55 +89,55 @@ func (c *domainShowCmd) records(s *session, name string) error {
 }
 
 // link makes a link to the domain's set-up page.
-func (c *domainShowCmd) link(s *session, name string) error {
+func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	body := api.NewSetupLink{Language: c.Language}
 	if c.Expires != "" {
-		life, err := linkLife(c.Expires)
+		ttl, err := parseLinkTTL(c.Expires)
 		if err != nil {
 			return err
 		}
-		at := time.Now().Add(life).UTC().Truncate(time.Second)
-		body.ExpiresAt = &at
+		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
+		body.ExpiresAt = &expiresAt
 	}
-	l, err := s.api.AddSetupLink(s.Ctx, name, body)
+	link, err := s.api.AddSetupLink(s.Ctx, name, body)
 	if err != nil {
 		return err
 	}
-	if l.URL == "" && !s.json {
+	if link.URL == "" && !s.json {
 		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
 		fmt.Fprintln(s.Stderr, "  try: authd settings --address https://setup.example.com")
-		_, err := fmt.Fprintln(s.Stdout, string(l.Secret))
+		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
 		return err
 	}
-	return s.print(l, "%s", l.URL)
+	return s.printLine(link, "%s", link.URL)
 }
 
 // oneClick prints the link with which the customer's DNS provider adds the records.
-func (c *domainShowCmd) oneClick(s *session, name string) error {
-	o, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
+func (c *domainShowCmd) printOneClickLink(s *session, name string) error {
+	setup, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
 	if err != nil {
 		return err
 	}
 	if s.json {
-		return printJSON(s.Stdout, o)
+		return printJSON(s.Stdout, setup)
 	}
-	if o.URL == "" {
-		return fmt.Errorf("there is no link: %s", o.Detail)
+	if setup.URL == "" {
+		return fmt.Errorf("there is no link: %s", setup.Detail)
 	}
-	_, err = fmt.Fprintln(s.Stdout, o.URL)
+	_, err = fmt.Fprintln(s.Stdout, setup.URL)
 	return err
 }
 
 // linkLife reads 7d, or what time.ParseDuration reads.
-func linkLife(text string) (life time.Duration, err error) {
+func parseLinkTTL(text string) (ttl time.Duration, err error) {
 	if days, ok := strings.CutSuffix(text, "d"); ok {
-		n, wrong := strconv.ParseUint(days, 10, 16)
-		life, err = time.Duration(n)*24*time.Hour, wrong
+		n, parseErr := strconv.ParseUint(days, 10, 16)
+		ttl, err = time.Duration(n)*24*time.Hour, parseErr
 	} else {
-		life, err = time.ParseDuration(text)
+		ttl, err = time.ParseDuration(text)
 	}
-	if err != nil || life <= 0 {
+	if err != nil || ttl <= 0 {
 		return 0, cmdenv.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
 	}
-	return life, nil
+	return ttl, nil
 }

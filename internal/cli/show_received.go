@@ -9,11 +9,11 @@ import (
 )
 
 // printReceived says what receivers reported about a domain's mail.
-func printReceived(w io.Writer, d *api.Domain) {
+func printDMARCResults(w io.Writer, d *api.Domain) {
 	if d.DMARCResults == nil {
 		return
 	}
-	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", day(d.DMARCResults.Until))
+	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", formatDate(d.DMARCResults.Until))
 	for i := range d.Keys {
 		if text := d.Keys[i].DMARCSummary(); text != "" {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
@@ -25,13 +25,13 @@ func printReceived(w io.Writer, d *api.Domain) {
 	if d.DMARCResults.Failed == 0 {
 		return
 	}
-	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", day(*d.DMARCResults.FailedSince), plural(int(d.DMARCResults.Failed), "message"))
+	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", formatDate(*d.DMARCResults.FailedSince), pluralize(int(d.DMARCResults.Failed), "message"))
 	for _, s := range d.DMARCResults.Sources {
-		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, whoseServer[s.Owner])
+		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, sourceOwnerLabels[s.Owner])
 	}
 }
 
 // whoseServer has the words for whose a server is.
-var whoseServer = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
+var sourceOwnerLabels = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
 
-func day(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }

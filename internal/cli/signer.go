@@ -51,7 +51,7 @@ usually two. Rotate the domains whose count you cannot explain.
 
 func (c *signerListCmd) Run(s *session) error {
 	if c.Token != "" {
-		return c.signed(s)
+		return c.printSignatureCounts(s)
 	}
 	list, err := s.api.Signers(s.Ctx)
 	if err != nil {
@@ -61,35 +61,35 @@ func (c *signerListCmd) Run(s *session) error {
 	for _, v := range list.Vendors {
 		vendors = append(vendors, v.Name)
 	}
-	wrong, err := s.wrongAt(vendors)
+	issues, err := s.formatVendorIssues(vendors)
 	if err != nil {
 		return err
 	}
-	return s.show(list, func(w io.Writer) {
+	return s.printTable(list, func(w io.Writer) {
 		printSigners(w, list)
-		fmt.Fprint(w, wrong)
+		fmt.Fprint(w, issues)
 	})
 }
 
 // signed lists what nodes signed for a token.
-func (c *signerListCmd) signed(s *session) error {
-	all, err := s.api.SignatureCounts(s.Ctx, c.Token)
+func (c *signerListCmd) printSignatureCounts(s *session) error {
+	counts, err := s.api.SignatureCounts(s.Ctx, c.Token)
 	if err != nil {
 		return err
 	}
-	return s.show(all, func(w io.Writer) {
-		row(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
-		for _, d := range all.Items {
-			row(w, d.Domain, d.Signatures, when(&d.LastAt), d.ID)
+	return s.printTable(counts, func(w io.Writer) {
+		writeRow(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
+		for _, d := range counts.Items {
+			writeRow(w, d.Domain, d.Signatures, formatTime(&d.LastAt), d.ID)
 		}
-		if len(all.UnreachableNodes) > 0 {
-			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.UnreachableNodes, ", "))
+		if len(counts.UnreachableNodes) > 0 {
+			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(counts.UnreachableNodes, ", "))
 		}
 	})
 }
 
 func printSigners(w io.Writer, list api.SignerList) {
-	row(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "CHANGES", "REVOKED KEYS")
+	writeRow(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "CHANGES", "REVOKED KEYS")
 	for _, s := range list.Items {
 		token := s.Token
 		if !s.TokenValid {
@@ -97,16 +97,16 @@ func printSigners(w io.Writer, list api.SignerList) {
 		}
 		changes := "asks each time"
 		if s.SyncedAt != nil {
-			changes = "until " + when(s.SyncedAt)
+			changes = "until " + formatTime(s.SyncedAt)
 		}
-		old := "none"
+		oldKeys := "none"
 		switch {
 		case !list.OldKeysKnown:
-			old = "not known"
+			oldKeys = "not known"
 		case s.OldKeys > 0:
-			old = fmt.Sprintf("%d since %s", s.OldKeys, when(s.OldKeysSince))
+			oldKeys = fmt.Sprintf("%d since %s", s.OldKeys, formatTime(s.OldKeysSince))
 		}
-		row(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, old)
+		writeRow(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, oldKeys)
 	}
 	if len(list.UnreachableNodes) > 0 {
 		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.UnreachableNodes, ", "))
@@ -115,24 +115,24 @@ func printSigners(w io.Writer, list api.SignerList) {
 		return
 	}
 	fmt.Fprintln(w)
-	row(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "NOT KNOWN", "LAST NEWS", "ALL READY")
+	writeRow(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "NOT KNOWN", "LAST NEWS", "ALL READY")
 	for _, v := range list.Vendors {
-		done := "now"
+		readyAt := "now"
 		switch {
 		case v.ConnectorUnresponsive || v.Account.Problem != "":
-			done = "not known"
+			readyAt = "not known"
 		case v.Queue != nil:
-			done = when(&v.Queue.DoneAt)
+			readyAt = formatTime(&v.Queue.DoneAt)
 		}
-		row(w, v.Name, v.Ready, v.Waiting, v.Failed, v.Unknown, when(&v.ReportedAt), done)
+		writeRow(w, v.Name, v.Ready, v.Waiting, v.Failed, v.Unknown, formatTime(&v.ReportedAt), readyAt)
 	}
 }
 
 // wrongAt is what the list of what is wrong says of some mail vendors, in lines; empty: nothing.
-func (s *session) wrongAt(vendors []string) (string, error) {
+func (s *session) formatVendorIssues(vendors []string) (string, error) {
 	list, err := s.api.Issues(s.Ctx)
 	var text strings.Builder
-	printWrong(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(w api.Issue) bool { return !slices.Contains(vendors, w.Subject) }))
+	printIssues(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(issue api.Issue) bool { return !slices.Contains(vendors, issue.Subject) }))
 	return text.String(), err
 }
 
@@ -154,7 +154,7 @@ func (c *signerAllowCmd) Run(s *session) error {
 	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.print(nil, "for a day, %s may publish any number of new keys", c.Name)
+	return s.printLine(nil, "for a day, %s may publish any number of new keys", c.Name)
 }
 
 type signerForgetCmd struct {
@@ -180,7 +180,7 @@ func (c *signerForgetCmd) Run(s *session) error {
 		return err
 	}
 	if slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Name == c.Name && mailvendor.HasOwnKeys(v.Account.Kind) }) {
-		count, err := s.leaveDomains(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
+		count, err := s.removeVendorRecords(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
 		if err != nil {
 			return err
 		}
@@ -189,11 +189,11 @@ func (c *signerForgetCmd) Run(s *session) error {
 	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.print(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
+	return s.printLine(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
 }
 
 // leaveDomains removes the records that a mail vendor with its own keys has in customers' domains.
-func (s *session) leaveDomains(vendor, reason string) (count int, err error) {
+func (s *session) removeVendorRecords(vendor, reason string) (count int, err error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return count, err
@@ -202,7 +202,7 @@ func (s *session) leaveDomains(vendor, reason string) (count int, err error) {
 			continue
 		}
 		if err := s.api.RemoveVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
-			if p, is := errors.AsType[*api.Problem](err); is && p.Code == api.CodeConflict { // another account there has the domain too
+			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict { // another account there has the domain too
 				continue
 			}
 			return count, err

@@ -49,12 +49,12 @@ and not on a node: it has all keys of the cluster.
 `
 }
 
-func (c *startCmd) Run(a *cmdenv.Env) error {
+func (c *startCmd) Run(env *cmdenv.Env) error {
 	switch {
 	case c.Dir != "" && c.Zone != "":
 		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
 	case c.Dir != "":
-		return c.ClusterFiles.Run(a)
+		return c.ClusterFiles.Run(env)
 	case c.Restore != "" && c.Zone != "":
 		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
 	case len(c.Node) > 0:
@@ -69,28 +69,28 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 	var err error
 	switch {
 	case !node.IsInstalled():
-		err = c.prepare(a)
+		err = c.installNode(env)
 	case c.Restore != "":
-		if err = c.checkRestore(a); err == nil {
-			err = node.AllowRebootstrap(a.Ctx)
+		if err = c.checkRestore(env); err == nil {
+			err = node.AllowRebootstrap(env.Ctx)
 		}
 	case node.HasLostData():
-		_, err = fmt.Fprintln(a.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
+		_, err = fmt.Fprintln(env.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
 	}
 	if err != nil {
 		return err
 	}
-	running, err := node.StartLocalNode(a)
+	running, err := node.StartLocalNode(env)
 	if err != nil {
 		return err
 	}
-	err = c.setUpWhileRunning(a, running)
-	if err != nil && a.Ctx.Err() != nil {
+	err = c.setUpWhileRunning(env, running)
+	if err != nil && env.Ctx.Err() != nil {
 		next := `"authd start" goes on from here`
 		if running.InForeground() {
 			next = "This node stops now. " + next
 		}
-		_, err = fmt.Fprintf(a.Stdout, "\n%s.\n", next)
+		_, err = fmt.Fprintf(env.Stdout, "\n%s.\n", next)
 	}
 	if err != nil {
 		running.Stop()
@@ -99,26 +99,26 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 }
 
 // prepare makes this machine a node, after a question.
-func (c *startCmd) prepare(a *cmdenv.Env) error {
-	agree := c.agree
+func (c *startCmd) installNode(env *cmdenv.Env) error {
+	validate := c.confirmZone
 	if c.Restore != "" {
-		agree = c.checkRestore
+		validate = c.checkRestore
 	} else if c.Zone == "" {
 		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
 	}
-	first, err := node.NewInstaller(c.Address, c.Brand)
+	installer, err := node.NewInstaller(c.Address, c.Brand)
 	if err != nil {
 		return err
 	}
-	if err := agree(a); err != nil {
+	if err := validate(env); err != nil {
 		return err
 	}
-	first.KEKCommand = c.KEKCommand
-	return first.Install(a.Ctx)
+	installer.KEKCommand = c.KEKCommand
+	return installer.Install(env.Ctx)
 }
 
 // agree asks whether the name of the zone is right.
-func (c *startCmd) agree(a *cmdenv.Env) error {
+func (c *startCmd) confirmZone(env *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
 		return cmdenv.Usagef("%s is not a zone name: %w", c.Zone, err)
@@ -127,11 +127,11 @@ func (c *startCmd) agree(a *cmdenv.Env) error {
 		return nil
 	}
 	question := "Your customers will copy names in " + name.Host() + " into their DNS, so it can never change."
-	if !isRegistered(name) {
+	if !isRegistrableDomain(name) {
 		question += " A short\ndedicated domain is better, but your registrar may need up to a day."
 	}
 	question += "\nThe set-up page gets a certificate from Let's Encrypt. With it, you accept their terms."
-	answer, err := a.Prompter()(question + " Go on? (y/n) ")
+	answer, err := env.Prompter()(question + " Go on? (y/n) ")
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
 		return errors.Join(errors.New("nothing was changed: answer y, or give --yes"), err)
 	}
@@ -139,19 +139,19 @@ func (c *startCmd) agree(a *cmdenv.Env) error {
 }
 
 // isRegistered says whether a zone is a registered domain, and not a name below one.
-func isRegistered(z zone.Name) bool {
+func isRegistrableDomain(z zone.Name) bool {
 	registered, err := publicsuffix.EffectiveTLDPlusOne(z.Host())
 	return err != nil || registered == z.Host()
 }
 
 const (
-	startPoll  = 100 * time.Millisecond
-	parentPoll = 2 * time.Second
+	readyPollInterval  = 100 * time.Millisecond
+	parentPollInterval = 2 * time.Second
 )
 
 // setUpWhileRunning calls setUp, and interrupts it if a node in the foreground ends.
-func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.LocalNode) error {
-	ctx, cancel := context.WithCancel(a.Ctx)
+func (c *startCmd) setUpWhileRunning(env *cmdenv.Env, running *node.LocalNode) error {
+	ctx, cancel := context.WithCancel(env.Ctx)
 	defer cancel()
 	go func() {
 		select {
@@ -160,18 +160,18 @@ func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.LocalNode) err
 		case <-ctx.Done():
 		}
 	}()
-	env := *a
-	env.Ctx = ctx
-	err := c.setUp(&env, running)
-	if err != nil && ctx.Err() != nil && a.Ctx.Err() == nil {
+	setupEnv := *env
+	setupEnv.Ctx = ctx
+	err := c.setUpPlatform(&setupEnv, running)
+	if err != nil && ctx.Err() != nil && env.Ctx.Err() == nil {
 		return errors.New("the node has stopped, so this machine does not answer DNS. To continue, run authd start again")
 	}
 	return err
 }
 
 // setUp makes the zone, and waits until the world finds it.
-func (c *startCmd) setUp(a *cmdenv.Env, running *node.LocalNode) error {
-	s, err := newSession(a, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
+func (c *startCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
+	s, err := newSession(env, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
 	if err != nil {
 		return err
 	}
@@ -181,103 +181,103 @@ func (c *startCmd) setUp(a *cmdenv.Env, running *node.LocalNode) error {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
-		case <-time.After(startPoll):
+		case <-time.After(readyPollInterval):
 		}
 	}
-	public, err := node.PublicAddress()
+	publicAddr, err := node.PublicAddress()
 	if err != nil {
 		return err
 	}
-	f := firstZone{session: s, name: strings.TrimSuffix(c.Zone, "."), public: public, mail: c.Mail}
+	ps := platformSetup{session: s, zoneName: strings.TrimSuffix(c.Zone, "."), publicAddr: publicAddr, mailAddrs: c.Mail}
 	if c.Restore != "" {
-		if err := f.restore(c.Restore); err != nil {
+		if err := ps.restoreBackup(c.Restore); err != nil {
 			return err
 		}
 	}
-	if err := f.make(); err != nil {
+	if err := ps.ensureZone(); err != nil {
 		return err
 	}
 	if err := node.MarkBootstrapped(); err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "This machine is %s, and answers DNS.\n", public)
-	if err := running.StartMilter(a); err != nil {
+	fmt.Fprintf(s.Stdout, "This machine is %s, and answers DNS.\n", publicAddr)
+	if err := running.StartMilter(env); err != nil {
 		return err
 	}
 	if node.HasSystemdUnits() {
-		if err := node.EnableBackups(s.Ctx, f.backupToken); err != nil {
+		if err := node.EnableBackups(s.Ctx, ps.createBackupToken); err != nil {
 			return err
 		}
 	}
-	if err := f.awaitParent(); err != nil {
+	if err := ps.waitForDelegation(); err != nil {
 		return err
 	}
-	if err := f.open(); err != nil {
+	if err := ps.enableSetupPage(); err != nil {
 		return err
 	}
-	return f.advise(running)
+	return ps.printNextSteps(running)
 }
 
 // firstZone is the platform zone with which a cluster begins.
-type firstZone struct {
+type platformSetup struct {
 	*session
-	name   string // empty: the one that is there
-	public netip.Addr
-	mail   []netip.Addr // none: public
+	zoneName   string // empty: the one that is there
+	publicAddr netip.Addr
+	mailAddrs  []netip.Addr // none: public
 
 	restored bool // it has customers already
 }
 
 // make makes what customers need: the zone, its name servers, a pool, and the address of the set-up page. What is there stays.
-func (f *firstZone) make() error {
-	all, err := collect(f.api.Zones(f.Ctx))
+func (ps *platformSetup) ensureZone() error {
+	zones, err := collectAll(ps.api.Zones(ps.Ctx))
 	if err != nil {
 		return err
 	}
-	there := slices.ContainsFunc(all, func(z api.Zone) bool { return z.Zone == f.name })
+	exists := slices.ContainsFunc(zones, func(z api.Zone) bool { return z.Zone == ps.zoneName })
 	switch {
-	case f.name == "" && len(all) == 0:
+	case ps.zoneName == "" && len(zones) == 0:
 		return cmdenv.Usagef("this node has no zone yet. To begin, name one, such as: authd start p.acme.example. If you have lost a cluster: authd start --restore BACKUP")
-	case f.name == "":
-		f.name = all[0].Zone
-	case !there && len(all) > 0:
-		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone set %s", all[0].Zone, f.name)
+	case ps.zoneName == "":
+		ps.zoneName = zones[0].Zone
+	case !exists && len(zones) > 0:
+		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone set %s", zones[0].Zone, ps.zoneName)
 	}
 	for _, label := range []string{"ns1", "ns2"} { // customers copy both names, so that the second one can move to another machine
-		if err := ensure(f.Ctx, f.api.NameServer, label, func() error {
-			_, err := f.api.SetNameServer(f.Ctx, label, api.NameServerSpec{Addresses: []string{f.public.String()}}, api.SkipAddressCheck())
+		if err := ensureExists(ps.Ctx, ps.api.NameServer, label, func() error {
+			_, err := ps.api.SetNameServer(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
 			return err
 		}); err != nil {
 			return err
 		}
 	}
-	if err := ensure(f.Ctx, f.api.Zone, f.name, func() error {
-		_, err := f.api.SetZone(f.Ctx, f.name, api.ZoneSpec{})
+	if err := ensureExists(ps.Ctx, ps.api.Zone, ps.zoneName, func() error {
+		_, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSpec{})
 		return err
 	}); err != nil {
 		return err
 	}
-	return ensure(f.Ctx, f.api.Pool, "default", f.makePool)
+	return ensureExists(ps.Ctx, ps.api.Pool, "default", ps.createDefaultPool)
 }
 
 // letsEncrypt is the CA of the set-up page.
-const letsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
+const letsEncryptDirectoryURL = "https://acme-v02.api.letsencrypt.org/directory"
 
 // open gives the set-up page its address and its certificate. The CA must find the zone first.
-func (f *firstZone) open() error {
-	appearance, err := f.api.Appearance(f.Ctx)
+func (ps *platformSetup) enableSetupPage() error {
+	appearance, err := ps.api.Appearance(ps.Ctx)
 	if err != nil || appearance.Address != "" {
 		return err
 	}
-	if _, err := f.api.ChangeSettings(f.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncrypt)}); err != nil {
+	if _, err := ps.api.ChangeSettings(ps.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncryptDirectoryURL)}); err != nil {
 		return err
 	}
-	_, err = f.api.ChangeAppearance(f.Ctx, api.AppearanceChange{Address: new("https://setup." + f.name)})
+	_, err = ps.api.ChangeAppearance(ps.Ctx, api.AppearanceChange{Address: new("https://setup." + ps.zoneName)})
 	return err
 }
 
 // ensure adds something that is not there yet.
-func ensure[T any](ctx context.Context, get func(context.Context, string) (T, error), id string, add func() error) error {
+func ensureExists[T any](ctx context.Context, get func(context.Context, string) (T, error), id string, add func() error) error {
 	if _, err := get(ctx, id); !api.HasCode(err, api.CodeNotFound) {
 		return err
 	}
@@ -285,69 +285,69 @@ func ensure[T any](ctx context.Context, get func(context.Context, string) (T, er
 }
 
 // makePool makes the pool of all customers: the mail server's addresses, and its name for bounces.
-func (f *firstZone) makePool() error {
-	mail := f.mail
-	if len(mail) == 0 {
-		mail = []netip.Addr{f.public}
+func (ps *platformSetup) createDefaultPool() error {
+	mailAddrs := ps.mailAddrs
+	if len(mailAddrs) == 0 {
+		mailAddrs = []netip.Addr{ps.publicAddr}
 	}
 	var spf []string
-	for _, a := range mail {
-		kind := "ip4:"
-		if a.Is6() {
-			kind = "ip6:"
+	for _, addr := range mailAddrs {
+		prefix := "ip4:"
+		if addr.Is6() {
+			prefix = "ip6:"
 		}
-		spf = append(spf, kind+a.String())
+		spf = append(spf, prefix+addr.String())
 	}
-	if err := f.point("mx1", mail...); err != nil {
+	if err := ps.setAddressRecords("mx1", mailAddrs...); err != nil {
 		return err
 	}
-	_, err := f.api.ChangePool(f.Ctx, "default", func(p *api.PoolSpec) error {
-		p.SPF, p.MX = spf, []api.MX{{Preference: 10, Host: "mx1." + f.name + "."}}
+	_, err := ps.api.ChangePool(ps.Ctx, "default", func(p *api.PoolSpec) error {
+		p.SPF, p.MX = spf, []api.MX{{Preference: 10, Host: "mx1." + ps.zoneName + "."}}
 		return nil
 	})
 	return err
 }
 
 // point gives a name in the zone its addresses.
-func (f *firstZone) point(name string, to ...netip.Addr) error {
+func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) error {
 	values := map[string][]string{}
-	for _, a := range to {
-		kind := "A"
-		if a.Is6() {
-			kind = "AAAA"
+	for _, addr := range addrs {
+		recordType := "A"
+		if addr.Is6() {
+			recordType = "AAAA"
 		}
-		values[kind] = append(values[kind], a.String())
+		values[recordType] = append(values[recordType], addr.String())
 	}
-	for kind, list := range values {
-		if _, err := f.api.SetRecord(f.Ctx, api.ZoneRecords(f.name), name, kind, api.RecordSpec{TTL: 3600, Values: list}); err != nil {
+	for recordType, list := range values {
+		if _, err := ps.api.SetRecord(ps.Ctx, api.ZoneRecords(ps.zoneName), name, recordType, api.RecordSpec{TTL: 3600, Values: list}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (f *firstZone) backupToken() (string, error) {
-	t, err := f.api.AddToken(f.Ctx, api.NewToken{Scope: "backup", Note: "nightly backup on the first node"})
+func (ps *platformSetup) createBackupToken() (string, error) {
+	t, err := ps.api.AddToken(ps.Ctx, api.NewToken{Scope: "backup", Note: "nightly backup on the first node"})
 	return string(t.Token), err
 }
 
 // awaitParent prints the records that the zone needs in the zone above, and waits for them.
-func (f *firstZone) awaitParent() error {
-	check, err := f.api.CheckZoneParent(f.Ctx, f.name)
+func (ps *platformSetup) waitForDelegation() error {
+	check, err := ps.api.CheckZoneParent(ps.Ctx, ps.zoneName)
 	if err != nil {
 		return err
 	}
 	if check.Status != "same" {
-		where := "Enter these name servers and their addresses at the registrar of " + f.name
-		if name, err := zone.ParseName(f.name); err == nil && !isRegistered(name) {
-			_, above, _ := strings.Cut(f.name, ".")
-			where = "Add these records at the DNS provider of " + above
+		instruction := "Enter these name servers and their addresses at the registrar of " + ps.zoneName
+		if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
+			_, parent, _ := strings.Cut(ps.zoneName, ".")
+			instruction = "Add these records at the DNS provider of " + parent
 		}
-		if err := f.show(nil, func(w io.Writer) {
-			fmt.Fprintf(w, "\n%s:\n", where)
+		if err := ps.printTable(nil, func(w io.Writer) {
+			fmt.Fprintf(w, "\n%s:\n", instruction)
 			for _, r := range check.Want.Records {
 				for _, value := range r.Values {
-					row(w, "  "+r.Name, r.Type, value)
+					writeRow(w, "  "+r.Name, r.Type, value)
 				}
 			}
 			fmt.Fprint(w, "Waiting for them. You can press Ctrl-C: \"authd start\" goes on from here.\n")
@@ -355,28 +355,28 @@ func (f *firstZone) awaitParent() error {
 			return err
 		}
 	}
-	for before, printed := "", ""; check.Status != "same"; {
-		now := complaints(check)
-		if now == before && now != printed { // not while the records are being changed
-			fmt.Fprint(f.Stdout, now)
-			printed = now
+	for previous, printed := "", ""; check.Status != "same"; {
+		current := formatDelegationProblems(check)
+		if current == previous && current != printed { // not while the records are being changed
+			fmt.Fprint(ps.Stdout, current)
+			printed = current
 		}
-		before = now
+		previous = current
 		select {
-		case <-f.Ctx.Done():
-			return f.Ctx.Err()
-		case <-time.After(parentPoll):
+		case <-ps.Ctx.Done():
+			return ps.Ctx.Err()
+		case <-time.After(parentPollInterval):
 		}
-		if check, err = f.api.CheckZoneParent(f.Ctx, f.name); err != nil {
+		if check, err = ps.api.CheckZoneParent(ps.Ctx, ps.zoneName); err != nil {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(f.Stdout, "Found: public DNS delegates %s here.\n", f.name)
+	_, err = fmt.Fprintf(ps.Stdout, "Found: public DNS delegates %s here.\n", ps.zoneName)
 	return err
 }
 
 // complaints are what is wrong with records that are there. Those that are missing need no words.
-func complaints(c api.ParentCheck) (text string) {
+func formatDelegationProblems(c api.ParentCheck) (text string) {
 	if c.Status == "unknown" {
 		text = fmt.Sprintf("  Nobody knows yet whether they are there: %s\n", c.Detail)
 	}
@@ -389,12 +389,12 @@ func complaints(c api.ParentCheck) (text string) {
 }
 
 // advise says what is missing before somebody depends on this machine.
-func (f *firstZone) advise(running *node.LocalNode) error {
+func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	text := "\n"
 	if _, err := os.Stat(node.RecoveryFile); err == nil {
 		text += "Copy " + node.RecoveryFile + " to a safe place. It opens the backups.\n"
 	}
-	if view, err := f.api.Cluster(f.Ctx); err == nil && len(view.Nodes) == 1 {
+	if cluster, err := ps.api.Cluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
 		text += "This is one machine. While it is off, receivers cannot verify your customers' mail.\n" +
 			"Before you depend on it, add two more machines: authd node add --help\n"
 	}
@@ -404,14 +404,14 @@ func (f *firstZone) advise(running *node.LocalNode) error {
 	} else {
 		text += "Copy the nightly backups to another place, too: they are in " + node.BackupDir + ".\n"
 	}
-	if f.restored {
-		_, err := fmt.Fprint(f.Stdout, text)
+	if ps.restored {
+		_, err := fmt.Fprint(ps.Stdout, text)
 		return err
 	}
 	customer := "customer.example"
-	if name, err := zone.ParseName(f.name); err == nil && !isRegistered(name) {
-		_, customer, _ = strings.Cut(f.name, ".") // a name of the operator's own is the easiest one
+	if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
+		_, customer, _ = strings.Cut(ps.zoneName, ".") // a name of the operator's own is the easiest one
 	}
-	_, err := fmt.Fprintf(f.Stdout, "%s\nAdd your first customer:  authd add news.%s\n", text, customer)
+	_, err := fmt.Fprintf(ps.Stdout, "%s\nAdd your first customer:  authd add news.%s\n", text, customer)
 	return err
 }

@@ -54,78 +54,78 @@ func (c *statusCmd) Run(s *session) error {
 		return err
 	}
 	if c.Compare {
-		compared, err := s.api.CheckConsistency(s.Ctx)
+		comparison, err := s.api.CheckConsistency(s.Ctx)
 		if err != nil {
 			return err
 		}
-		st.Comparison = &compared
+		st.Comparison = &comparison
 	}
-	if err := s.show(st, st.print); err != nil {
+	if err := s.printTable(st, st.printTable); err != nil {
 		return err
 	}
-	if n := len(st.urgent(api.UrgencyNow)) + len(st.urgent(api.UrgencySoon)); n > 0 || st.differs() {
-		return partlyDone(plural(max(n, 1), "problem"))
+	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 || st.hasFailedComparison() {
+		return partialError(pluralize(max(n, 1), "problem"))
 	}
 	return nil
 }
 
 // urgent is what is wrong, by how urgent it is.
-func (st *clusterStatus) urgent(urgency string) (list []api.Issue) {
-	for _, w := range st.Issues {
-		if w.Urgency == urgency {
-			list = append(list, w)
+func (st *clusterStatus) issuesWithUrgency(urgency string) (list []api.Issue) {
+	for _, issue := range st.Issues {
+		if issue.Urgency == urgency {
+			list = append(list, issue)
 		}
 	}
 	return list
 }
 
-func (st *clusterStatus) differs() bool {
+func (st *clusterStatus) hasFailedComparison() bool {
 	return st.Comparison != nil && st.Comparison.Verdict != "agreed"
 }
 
-func (st *clusterStatus) print(w io.Writer) {
-	now, soon := st.urgent(api.UrgencyNow), st.urgent(api.UrgencySoon)
-	if len(now)+len(soon) == 0 && !st.differs() {
+func (st *clusterStatus) printTable(w io.Writer) {
+	now, soon := st.issuesWithUrgency(api.UrgencyNow), st.issuesWithUrgency(api.UrgencySoon)
+	if len(now)+len(soon) == 0 && !st.hasFailedComparison() {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}
-	printWrong(w, "Mail that worked fails, or will within a day:", now)
-	printWrong(w, "Mail works. Look at this before it fails:", soon)
-	if st.differs() {
+	printIssues(w, "Mail that worked fails, or will within a day:", now)
+	printIssues(w, "Mail works. Look at this before it fails:", soon)
+	if st.hasFailedComparison() {
 		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.Comparison.Verdict)
 	}
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
 	for _, n := range st.Cluster.Nodes {
 		if n.MarkedDown != nil {
-			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, when(&n.MarkedDown.Since), n.MarkedDown.Reason)
+			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, formatTime(&n.MarkedDown.Since), n.MarkedDown.Reason)
 		}
 	}
 	if st.Cluster.Epoch > 0 {
 		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.Epoch)
 	}
-	down := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil }) // the version waits for it, which is no news
-	if v := &st.StorageVersion; v.BlockedBy != "" && !down || v.Pinned || v.Next > v.StorageVersion {
-		sayStorageVersion(w, v)
+	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil }) // the version waits for it, which is no news
+	if v := &st.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.Next > v.StorageVersion {
+		printStorageVersionSummary(w, v)
 	}
-	if kekMatters(&st.KEK) {
+	if shouldShowKEKStatus(&st.KEK) {
 		fmt.Fprintln(w)
-		printKEK(w, &st.KEK)
+		printKEKStatus(w, &st.KEK)
 	}
 	if c := st.Comparison; c != nil && c.Verdict == "agreed" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.Index)
 	}
-	printWrong(w, "\nNot urgent:", st.urgent(api.UrgencyLater))
+	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))
 }
 
-func printWrong(w io.Writer, title string, list []api.Issue) {
+func printIssues(w io.Writer, title string, list []api.Issue) {
 	if len(list) > 0 {
 		fmt.Fprintln(w, title)
 	}
-	for _, one := range list {
-		text := one.Message
-		if one.Subject != "" && !strings.Contains(text, one.Subject) {
-			text = one.Subject + ": " + text
+	for _, issue := range list {
+		text := issue.Message
+		if issue.Subject != "" && !strings.Contains(text, issue.Subject) {
+			text = issue.Subject + ": " + text
 		}
-		fmt.Fprintf(w, "  %s %s\n", text, one.Remedy)
+		fmt.Fprintf(w, "  %s %s\n", text, issue.Remedy)
 	}
 }

@@ -32,41 +32,41 @@ func (c *storageVersionCmd) Run(s *session) error {
 	if c.Pin || c.Unpin {
 		change.Pin = &c.Pin
 	}
-	var l api.StorageVersion
+	var version api.StorageVersion
 	var err error
 	switch {
 	case change.Raise || change.Pin != nil:
-		l, err = s.api.ChangeStorageVersion(s.Ctx, change)
+		version, err = s.api.ChangeStorageVersion(s.Ctx, change)
 	default:
-		l, err = s.api.StorageVersion(s.Ctx)
+		version, err = s.api.StorageVersion(s.Ctx)
 	}
 	if err != nil {
 		return err
 	}
-	return s.show(l, func(w io.Writer) { printStorageVersion(w, &l) })
+	return s.printTable(version, func(w io.Writer) { printStorageVersion(w, &version) })
 }
 
-func printStorageVersion(w io.Writer, l *api.StorageVersion) {
-	row(w, "NODE", "KNOWS VERSION", "RELEASE")
-	for _, n := range l.Nodes {
+func printStorageVersion(w io.Writer, version *api.StorageVersion) {
+	writeRow(w, "NODE", "KNOWS VERSION", "RELEASE")
+	for _, n := range version.Nodes {
 		if n.MaxSupported == 0 {
-			row(w, n.ID, "?", "does not answer")
+			writeRow(w, n.ID, "?", "does not answer")
 			continue
 		}
-		row(w, n.ID, n.MaxSupported, n.Release)
+		writeRow(w, n.ID, n.MaxSupported, n.Release)
 	}
-	sayStorageVersion(w, l)
+	printStorageVersionSummary(w, version)
 }
 
 // sayStorageVersion says whether the way back to an older program is open.
-func sayStorageVersion(w io.Writer, l *api.StorageVersion) {
-	fmt.Fprintf(w, "The data have storage version %d.\n", l.StorageVersion)
-	if l.BlockedBy != "" {
-		fmt.Fprintf(w, "It does not rise: %s.\n", l.BlockedBy)
-	} else if l.Pinned {
+func printStorageVersionSummary(w io.Writer, version *api.StorageVersion) {
+	fmt.Fprintf(w, "The data have storage version %d.\n", version.StorageVersion)
+	if version.BlockedBy != "" {
+		fmt.Fprintf(w, "It does not rise: %s.\n", version.BlockedBy)
+	} else if version.Pinned {
 		fmt.Fprintln(w, "It does not rise until you type: authd node storage-version --unpin")
 	}
-	if l.Next > l.StorageVersion && l.RaiseAt != nil && l.BlockedBy == "" && !l.Pinned {
-		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", l.Next, when(l.RaiseAt))
+	if version.Next > version.StorageVersion && version.RaiseAt != nil && version.BlockedBy == "" && !version.Pinned {
+		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", version.Next, formatTime(version.RaiseAt))
 	}
 }

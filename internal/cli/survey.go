@@ -52,7 +52,7 @@ The exit status is 3 if a line of the list is bad.
 `
 }
 
-func (c *surveyCmd) Run(a *cmdenv.Env) error {
+func (c *surveyCmd) Run(env *cmdenv.Env) error {
 	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // it may be the list itself
 		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
 	}
@@ -63,26 +63,26 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 		}
 		var err error
 		if pattern, err = survey.ParsePattern(c.Targets); err != nil {
-			return cmdenv.Usagef("--targets %q: %w", bounded(c.Targets), err)
+			return cmdenv.Usagef("--targets %q: %w", truncateInput(c.Targets), err)
 		}
 	}
 	var config survey.Config
 	if c.Resolver != "" {
-		address, err := withPort(c.Resolver)
+		address, err := addDefaultDNSPort(c.Resolver)
 		if err != nil {
 			return cmdenv.Usagef("--resolver: %w", err)
 		}
 		resolver, err := netip.ParseAddrPort(address)
 		if err != nil {
-			return cmdenv.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", bounded(c.Resolver))
+			return cmdenv.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", truncateInput(c.Resolver))
 		}
 		config.Resolvers = []netip.AddrPort{resolver}
 	}
-	list, bad, err := c.read(a.Stdin)
+	list, bad, err := c.readCustomers(env.Stdin)
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
-	tellBad(a.Stderr, bad)
+	printBadLines(env.Stderr, bad)
 	if len(list) == 0 {
 		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
 	}
@@ -92,32 +92,32 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 			return err
 		}
 	}
-	p := newProgress(a.Stderr, "asked for", len(list))
-	config.Progress = p.at
-	found, err := survey.Run(a.Ctx, config, list)
-	p.end()
+	bar := newProgressBar(env.Stderr, "asked for", len(list))
+	config.Progress = bar.update
+	report, err := survey.Run(env.Ctx, config, list)
+	bar.finish()
 	if errors.Is(err, survey.ErrResolverUnavailable) {
-		return hinted{err, "name one that answers this machine: --resolver ADDRESS"}
+		return hintError{err, "name one that answers this machine: --resolver ADDRESS"}
 	} else if err != nil {
 		return err
 	}
 	if c.Write != "" {
-		if err := os.WriteFile(c.Write, found.ImportList(files, pattern), 0o600); err != nil {
+		if err := os.WriteFile(c.Write, report.ImportList(files, pattern), 0o600); err != nil {
 			return err
 		}
 	}
 	if c.Output == "json" {
-		err = printJSON(a.Stdout, found)
+		err = printJSON(env.Stdout, report)
 	} else {
-		_, err = io.WriteString(a.Stdout, surveyText(found)+c.writtenText(found)+c.unboundText(found))
+		_, err = io.WriteString(env.Stdout, formatSurveyReport(report)+c.formatImportListSummary(report)+c.formatUnboundWarning(report))
 	}
 	if err == nil && len(bad) > 0 {
-		err = partlyDone(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), plural(len(list)+len(bad), "line")))
+		err = partialError(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), pluralize(len(list)+len(bad), "line")))
 	}
 	return err
 }
 
-func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.BadLine, error) {
+func (c *surveyCmd) readCustomers(in io.Reader) ([]importfile.Customer, []importfile.BadLine, error) {
 	if c.File != "-" {
 		f, err := os.Open(c.File)
 		if err != nil {
@@ -130,82 +130,82 @@ func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.BadL
 }
 
 // zonesShown is how many domains have a line of their own. Usually, all CNAMEs point to one.
-const zonesShown = 3
+const maxSurveyZonesShown = 3
 
-func surveyText(found *survey.Report) string {
+func formatSurveyReport(report *survey.Report) string {
 	var b strings.Builder
-	line := func(n int, text string, is func(*survey.Customer) bool) {
+	writeLine := func(n int, text string, match func(*survey.Customer) bool) {
 		if n > 0 {
-			fmt.Fprintf(&b, "%7d  %s%s\n", n, text, examples(found, n, is))
+			fmt.Fprintf(&b, "%7d  %s%s\n", n, text, formatExampleDomains(report, n, match))
 		}
 	}
-	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", plural(len(found.Customers), "customer"))
+	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", pluralize(len(report.Customers), "customer"))
 	others := 0
-	for i, z := range found.TargetZones {
-		if i < zonesShown {
-			line(z.NumCustomers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
+	for i, z := range report.TargetZones {
+		if i < maxSurveyZonesShown {
+			writeLine(z.NumCustomers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
 		} else {
 			others += z.NumCustomers
 		}
 	}
-	line(others, "with CNAMEs that point to "+plural(len(found.TargetZones)-zonesShown, "other domain"), nil)
-	line(found.NumPasted, "pasted a key: if it is stolen, each must edit DNS", nil)
-	line(found.NumWithoutKey, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Kind == survey.KindNone })
-	line(found.NumUnknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
-	if found.NumWeakKeys+found.NumSharingKeys > 0 {
+	writeLine(others, "with CNAMEs that point to "+pluralize(len(report.TargetZones)-maxSurveyZonesShown, "other domain"), nil)
+	writeLine(report.NumPasted, "pasted a key: if it is stolen, each must edit DNS", nil)
+	writeLine(report.NumWithoutKey, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Kind == survey.KindNone })
+	writeLine(report.NumUnknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
+	if report.NumWeakKeys+report.NumSharingKeys > 0 {
 		b.WriteString("\nOf all these:\n\n")
 	}
-	line(found.NumWeakKeys-found.NumUnusableKeys, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
-	line(found.NumUnusableKeys, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.UnusableKey })
-	line(found.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.SharedWith > 0 })
+	writeLine(report.NumWeakKeys-report.NumUnusableKeys, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
+	writeLine(report.NumUnusableKeys, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.UnusableKey })
+	writeLine(report.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.SharedWith > 0 })
 	return b.String()
 }
 
 // examples names the first of n customers of a kind, for somebody who wants to check it.
-func examples(found *survey.Report, n int, is func(*survey.Customer) bool) string {
-	const most = 2
-	if is == nil {
+func formatExampleDomains(report *survey.Report, n int, match func(*survey.Customer) bool) string {
+	const maxExamples = 2
+	if match == nil {
 		return ""
 	}
 	var list []string
-	for i := range found.Customers {
-		if c := &found.Customers[i]; len(list) < most && is(c) {
+	for i := range report.Customers {
+		if c := &report.Customers[i]; len(list) < maxExamples && match(c) {
 			list = append(list, c.Domain)
 		}
 	}
-	if n > most {
+	if n > maxExamples {
 		list = append(list, "…")
 	}
 	return " (" + strings.Join(list, ", ") + ")"
 }
 
 // writtenText says who is in the list for the import, and why others are not.
-func (c *surveyCmd) writtenText(found *survey.Report) string {
+func (c *surveyCmd) formatImportListSummary(report *survey.Report) string {
 	if c.Write == "" {
 		return ""
 	}
-	left := map[string]int{}
-	for _, customer := range found.Customers {
-		left[customer.ExclusionReason]++
+	countByReason := map[string]int{}
+	for _, customer := range report.Customers {
+		countByReason[customer.ExclusionReason]++
 	}
-	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.Write, plural(left[""], "customer"))
-	delete(left, "")
-	if len(left) == 0 {
+	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.Write, pluralize(countByReason[""], "customer"))
+	delete(countByReason, "")
+	if len(countByReason) == 0 {
 		return text + "\n"
 	}
 	text += ". Others are not in it:\n\n"
-	for _, reason := range slices.Sorted(maps.Keys(left)) {
-		text += fmt.Sprintf("%7d  %s\n", left[reason], reason)
+	for _, reason := range slices.Sorted(maps.Keys(countByReason)) {
+		text += fmt.Sprintf("%7d  %s\n", countByReason[reason], reason)
 	}
 	return text
 }
 
 // unboundText warns about listed customers whose CNAME targets are not in the list.
-func (c *surveyCmd) unboundText(found *survey.Report) string {
+func (c *surveyCmd) formatUnboundWarning(report *survey.Report) string {
 	isUnbound := func(customer *survey.Customer) bool { return len(customer.UnboundTargets) > 0 }
 	n := 0
-	for i := range found.Customers {
-		if isUnbound(&found.Customers[i]) {
+	for i := range report.Customers {
+		if isUnbound(&report.Customers[i]) {
 			n++
 		}
 	}
@@ -218,5 +218,5 @@ func (c *surveyCmd) unboundText(found *survey.Report) string {
 		remedy = "If each customer has their own names, run the command again with --targets."
 	}
 	return fmt.Sprintf("\nThe list omits CNAME targets of %s%s, so authd will not answer for those names.\n%s\n",
-		plural(n, "customer"), examples(found, n, isUnbound), remedy)
+		pluralize(n, "customer"), formatExampleDomains(report, n, isUnbound), remedy)
 }

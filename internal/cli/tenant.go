@@ -51,7 +51,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	// the ID is taken.
 	_, err := s.api.Tenant(s.Ctx, c.ID)
 	if err == nil {
-		return hinted{fmt.Errorf("tenant %s already exists", c.ID), "choose another ID, or change the tenant with: authd tenant set " + c.ID}
+		return hintError{fmt.Errorf("tenant %s already exists", c.ID), "choose another ID, or change the tenant with: authd tenant set " + c.ID}
 	}
 	if !api.HasCode(err, api.CodeNotFound) {
 		return err
@@ -60,7 +60,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.print(t, "tenant %s added", t.ID)
+	return s.printLine(t, "tenant %s added", t.ID)
 }
 
 type tenantListCmd struct{}
@@ -68,17 +68,17 @@ type tenantListCmd struct{}
 func (tenantListCmd) Help() string { return "    authd tenant list\n" }
 
 func (c *tenantListCmd) Run(s *session) error {
-	items, err := collect(s.api.Tenants(s.Ctx))
+	items, err := collectAll(s.api.Tenants(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) { printTenants(w, items...) })
+	return s.printTable(items, func(w io.Writer) { printTenants(w, items...) })
 }
 
 func printTenants(w io.Writer, tenants ...api.Tenant) {
-	row(w, "ID", "NAME", "DOMAINS", "MAX-DOMAINS", "BYTES", "MAX-BYTES", "MAX-CHANGES", "SUSPENDED", "CREATED")
+	writeRow(w, "ID", "NAME", "DOMAINS", "MAX-DOMAINS", "BYTES", "MAX-BYTES", "MAX-CHANGES", "SUSPENDED", "CREATED")
 	for _, t := range tenants {
-		row(w, t.ID, t.Name, strconv.Itoa(t.Domains), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.Bytes), strconv.Itoa(t.MaxBytes), strconv.Itoa(t.MaxChanges), yesNo(t.Suspended), when(&t.CreatedAt))
+		writeRow(w, t.ID, t.Name, strconv.Itoa(t.Domains), strconv.Itoa(t.MaxDomains), strconv.Itoa(t.Bytes), strconv.Itoa(t.MaxBytes), strconv.Itoa(t.MaxChanges), yesNo(t.Suspended), formatTime(&t.CreatedAt))
 	}
 }
 
@@ -93,7 +93,7 @@ func (c *tenantShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(t, func(w io.Writer) { printTenants(w, t) })
+	return s.printTable(t, func(w io.Writer) { printTenants(w, t) })
 }
 
 type tenantSetCmd struct {
@@ -140,37 +140,37 @@ func (c *tenantSetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	t, err := c.change(s, before)
+	t, err := c.applyFlags(s, before)
 	if err != nil {
 		return err
 	}
 	switch {
 	case added:
-		return s.print(t, "tenant %s added", t.ID)
+		return s.printLine(t, "tenant %s added", t.ID)
 	case c.Suspended != nil && t.Suspended:
-		return s.print(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
+		return s.printLine(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
 	case c.Suspended != nil:
-		return s.print(t, "tenant %s signs again", t.ID)
+		return s.printLine(t, "tenant %s signs again", t.ID)
 	case t.Name != before.Name:
-		return s.print(t, "tenant %s is called %q", t.ID, t.Name)
+		return s.printLine(t, "tenant %s is called %q", t.ID, t.Name)
 	case c.Frame != nil:
-		return s.print(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
+		return s.printLine(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
 	case c.Language != nil:
-		return s.print(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
+		return s.printLine(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
 	}
-	return s.print(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
+	return s.printLine(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
 }
 
 // change does what the flags say to a tenant that is there.
-func (c *tenantSetCmd) change(s *session, t api.Tenant) (api.Tenant, error) {
+func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) {
 	var err error
 	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges, Language: c.Language}
 	if c.Name != "" && c.Name != t.Name {
 		body.Name = &c.Name
 	}
 	if c.Frame != nil {
-		frames := strings.FieldsFunc(*c.Frame, func(r rune) bool { return r == ',' || r == ' ' })
-		body.FrameAncestors = &frames
+		origins := strings.FieldsFunc(*c.Frame, func(r rune) bool { return r == ',' || r == ' ' })
+		body.FrameAncestors = &origins
 	}
 	if body != (api.TenantPatch{}) {
 		if t, err = s.api.ChangeTenant(s.Ctx, c.ID, body, api.WithReason(c.Reason)); err != nil {

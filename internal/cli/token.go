@@ -79,15 +79,15 @@ func (c *tokenCreateCmd) Run(s *session) error {
 		return cmdenv.Usagef("--pools is empty: name a pool, or omit the flag for a token that serves all pools")
 	}
 	if c.Expires != "" && !body.NeverExpires {
-		life, err := time.ParseDuration(c.Expires)
-		if err != nil || life <= 0 {
+		ttl, err := time.ParseDuration(c.Expires)
+		if err != nil || ttl <= 0 {
 			return cmdenv.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
 		}
-		until := time.Now().Add(life).UTC().Truncate(time.Second)
-		body.ExpiresAt = &until
+		expiresAt := time.Now().Add(ttl).UTC().Truncate(time.Second)
+		body.ExpiresAt = &expiresAt
 	}
 	var t api.CreatedToken
-	ask := func() (string, error) {
+	create := func() (string, error) {
 		var err error
 		t, err = s.api.AddToken(s.Ctx, body)
 		return string(t.Token), err
@@ -98,29 +98,29 @@ func (c *tokenCreateCmd) Run(s *session) error {
 		}
 	}
 	if c.Save != "" {
-		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
+		if err := cmdenv.SaveSecret(c.Save, create); err != nil {
 			return err
 		}
 		warn()
-		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Details.ID, c.Save, validity(t.Details))
+		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Details.ID, c.Save, describeTokenValidity(t.Details))
 		return err
 	}
-	if _, err := ask(); err != nil {
+	if _, err := create(); err != nil {
 		return err
 	}
 	warn()
 	if t.Details.ExpiresAt != nil && c.Expires == "" {
-		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", validity(t.Details))
+		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", describeTokenValidity(t.Details))
 	}
-	return s.print(t, "%s", string(t.Token))
+	return s.printLine(t, "%s", string(t.Token))
 }
 
 // validity says how long a token is valid.
-func validity(t api.Token) string {
+func describeTokenValidity(t api.Token) string {
 	if t.ExpiresAt == nil {
 		return "until it is revoked"
 	}
-	return "until " + when(t.ExpiresAt)
+	return "until " + formatTime(t.ExpiresAt)
 }
 
 type tokenListCmd struct{}
@@ -128,21 +128,21 @@ type tokenListCmd struct{}
 func (tokenListCmd) Help() string { return "    authd token list\n" }
 
 func (c *tokenListCmd) Run(s *session) error {
-	items, err := collect(s.api.Tokens(s.Ctx))
+	items, err := collectAll(s.api.Tokens(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) {
-		row(w, "ID", "SCOPE", "SUBNETS", "CREATED", "EXPIRES", "NOTE")
+	return s.printTable(items, func(w io.Writer) {
+		writeRow(w, "ID", "SCOPE", "SUBNETS", "CREATED", "EXPIRES", "NOTE")
 		for _, t := range items {
 			expires := "never"
 			if t.ExpiresAt != nil {
-				expires = when(t.ExpiresAt)
+				expires = formatTime(t.ExpiresAt)
 				if !t.ExpiresAt.After(time.Now()) {
 					expires = "expired"
 				}
 			}
-			row(w, t.ID, t.Scope, strings.Join(t.Subnets, " "), when(&t.CreatedAt), expires, t.Note)
+			writeRow(w, t.ID, t.Scope, strings.Join(t.Subnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
 		}
 	})
 }
@@ -170,23 +170,23 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 		if err := s.api.RevokeToken(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
-		return s.print(nil, "token %s revoked", c.ID)
+		return s.printLine(nil, "token %s revoked", c.ID)
 	}
 	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.show(reply, func(w io.Writer) { printCompromised(w, c.ID, &reply) })
+	return s.printTable(reply, func(w io.Writer) { printCompromisedToken(w, c.ID, &reply) })
 }
 
-func printCompromised(w io.Writer, id string, reply *api.CompromisedToken) {
+func printCompromisedToken(w io.Writer, id string, reply *api.CompromisedToken) {
 	fmt.Fprintf(w, "token %s revoked\n", id)
 	if r := reply.Rotation; r == nil {
 		fmt.Fprintln(w, "Its scope can neither use keys nor publish records, so nothing changes in DNS.")
 	} else {
-		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, plural(r.Total, "domain"), r.ID)
+		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, pluralize(r.Total, "domain"), r.ID)
 	}
-	printRemoved(w, reply.Removed)
+	printRemovedRecords(w, reply.Removed)
 	if len(reply.Remaining) > 0 {
 		fmt.Fprint(w, "\nauthd cannot end the following:\n")
 	}

@@ -54,11 +54,11 @@ Examples:
 }
 
 func (c *webhookAddCmd) Run(s *session) error {
-	made, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, Types: c.Types, After: c.After, Note: c.Note})
+	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, Tenant: c.Tenant, Types: c.Types, After: c.After, Note: c.Note})
 	if err != nil {
 		return err
 	}
-	return s.print(made, "webhook %s added\nsecret %s", made.Webhook.ID, string(made.Secret))
+	return s.printLine(created, "webhook %s added\nsecret %s", created.Webhook.ID, string(created.Secret))
 }
 
 type webhookListCmd struct{}
@@ -66,21 +66,21 @@ type webhookListCmd struct{}
 func (webhookListCmd) Help() string { return "    authd webhook list\n" }
 
 func (c *webhookListCmd) Run(s *session) error {
-	items, err := collect(s.api.Webhooks(s.Ctx))
+	items, err := collectAll(s.api.Webhooks(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) { printWebhooks(w, items...) })
+	return s.printTable(items, func(w io.Writer) { printWebhooks(w, items...) })
 }
 
 func printWebhooks(w io.Writer, items ...api.Webhook) {
-	row(w, "ID", "URL", "TENANT", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
-	for _, h := range items {
-		since := h.DisabledAt
+	writeRow(w, "ID", "URL", "TENANT", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
+	for _, hook := range items {
+		since := hook.DisabledAt
 		if since == nil {
-			since = h.FailingSince
+			since = hook.FailingSince
 		}
-		row(w, h.ID, h.URL, h.Tenant, strings.Join(h.Types, ","), h.State, strconv.FormatUint(h.After, 10), when(since))
+		writeRow(w, hook.ID, hook.URL, hook.Tenant, strings.Join(hook.Types, ","), hook.State, strconv.FormatUint(hook.After, 10), formatTime(since))
 	}
 }
 
@@ -105,41 +105,41 @@ nothing if you give it the new secret within that day.
 func (c *webhookShowCmd) Run(s *session) error {
 	switch {
 	case c.NewSecret:
-		return s.saySecret(s.api.RotateWebhookSecret(s.Ctx, c.ID))
+		return s.printWebhookSecret(s.api.RotateWebhookSecret(s.Ctx, c.ID))
 	case c.Secret:
-		return s.saySecret(s.api.WebhookSecret(s.Ctx, c.ID))
+		return s.printWebhookSecret(s.api.WebhookSecret(s.Ctx, c.ID))
 	}
-	h, err := s.api.Webhook(s.Ctx, c.ID)
+	hook, err := s.api.Webhook(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
-	if err := s.show(h, func(w io.Writer) { printWebhooks(w, h) }); err != nil || s.json {
+	if err := s.printTable(hook, func(w io.Writer) { printWebhooks(w, hook) }); err != nil || s.json {
 		return err
 	}
-	if h.DisabledReason != "" {
-		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", h.DisabledReason)
+	if hook.DisabledReason != "" {
+		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", hook.DisabledReason)
 	}
-	if len(h.Attempts) == 0 {
+	if len(hook.Attempts) == 0 {
 		return nil
 	}
 	fmt.Fprintln(s.Stdout)
-	return s.show(nil, func(w io.Writer) {
-		row(w, "AT", "EVENT", "TYPE", "DOMAIN", "ANSWER", "SECONDS")
-		for _, a := range h.Attempts {
-			row(w, when(&a.At), strconv.FormatUint(a.Seq, 10), a.Type, a.Domain, answerOf(a), strconv.FormatFloat(a.Seconds, 'f', 3, 64))
+	return s.printTable(nil, func(w io.Writer) {
+		writeRow(w, "AT", "EVENT", "TYPE", "DOMAIN", "ANSWER", "SECONDS")
+		for _, a := range hook.Attempts {
+			writeRow(w, formatTime(&a.At), strconv.FormatUint(a.Seq, 10), a.Type, a.Domain, formatWebhookResponse(a), strconv.FormatFloat(a.Seconds, 'f', 3, 64))
 		}
 	})
 }
 
-func (s *session) saySecret(secret api.WebhookSecret, err error) error {
+func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error {
 	if err != nil {
 		return err
 	}
-	return s.print(secret, "%s", string(secret.Secret))
+	return s.printLine(secret, "%s", string(secret.Secret))
 }
 
 // answerOf is what a receiver said, on one line.
-func answerOf(a api.WebhookAttempt) string {
+func formatWebhookResponse(a api.WebhookAttempt) string {
 	if a.Status == 0 {
 		return a.Problem
 	}
@@ -169,7 +169,7 @@ func (c *webhookTestCmd) Run(s *session) error {
 	if a.Status == 0 && !s.json {
 		return fmt.Errorf("no answer from the receiver: %s", a.Problem)
 	}
-	if err := s.print(a, "the receiver answered %s after %.3f s", answerOf(a), a.Seconds); err != nil || a.OK {
+	if err := s.printLine(a, "the receiver answered %s after %.3f s", formatWebhookResponse(a), a.Seconds); err != nil || a.OK {
 		return err
 	}
 	return errors.New("the receiver did not take the message: it must answer with a status from 200 to 299")
@@ -192,11 +192,11 @@ as before. The cluster remembers the last 100,000 events.
 }
 
 func (c *webhookReplayCmd) Run(s *session) error {
-	h, err := s.api.ReplayWebhook(s.Ctx, c.ID, c.After, api.WithReason(c.Reason))
+	hook, err := s.api.ReplayWebhook(s.Ctx, c.ID, c.After, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	return s.print(h, "webhook %s continues after event %d", h.ID, h.After)
+	return s.printLine(hook, "webhook %s continues after event %d", hook.ID, hook.After)
 }
 
 type webhookRemoveCmd struct {
@@ -209,5 +209,5 @@ func (c *webhookRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveWebhook(s.Ctx, c.ID); err != nil {
 		return err
 	}
-	return s.print(nil, "webhook %s removed", c.ID)
+	return s.printLine(nil, "webhook %s removed", c.ID)
 }

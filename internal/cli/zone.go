@@ -44,9 +44,9 @@ func (c *zoneSetCmd) Run(s *session) error {
 		return err
 	}
 	if z.ForCustomers {
-		return s.print(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
+		return s.printLine(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
 	}
-	return s.print(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
+	return s.printLine(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
 }
 
 type zoneListCmd struct{}
@@ -54,19 +54,19 @@ type zoneListCmd struct{}
 func (zoneListCmd) Help() string { return "    authd zone list\n" }
 
 func (c *zoneListCmd) Run(s *session) error {
-	items, err := collect(s.api.Zones(s.Ctx))
+	items, err := collectAll(s.api.Zones(s.Ctx))
 	if err != nil {
 		return err
 	}
-	return s.show(items, func(w io.Writer) {
-		row(w, "ZONE", "FOR", "CONTACT", "SERIAL")
+	return s.printTable(items, func(w io.Writer) {
+		writeRow(w, "ZONE", "FOR", "CONTACT", "SERIAL")
 		for _, z := range items {
-			row(w, z.Zone, zoneUse(z), z.Contact, z.Serial)
+			writeRow(w, z.Zone, describeZonePurpose(z), z.Contact, z.Serial)
 		}
 	})
 }
 
-func zoneUse(z api.Zone) string {
+func describeZonePurpose(z api.Zone) string {
 	if z.ForCustomers {
 		return "customers"
 	}
@@ -83,5 +83,5 @@ func (c *zoneRemoveCmd) Run(s *session) error {
 	if err := s.api.RemoveZone(s.Ctx, c.Zone); err != nil {
 		return err
 	}
-	return s.print(nil, "zone %s removed", c.Zone)
+	return s.printLine(nil, "zone %s removed", c.Zone)
 }

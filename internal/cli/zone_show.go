@@ -27,7 +27,7 @@ it has a DS record that fits no key of the zone, they refuse all answers.
 func (c *zoneShowCmd) Run(s *session) error {
 	zones := []string{c.Zone}
 	if c.Zone == "" {
-		all, err := collect(s.api.Zones(s.Ctx))
+		all, err := collectAll(s.api.Zones(s.Ctx))
 		if err != nil {
 			return err
 		}
@@ -43,31 +43,31 @@ func (c *zoneShowCmd) Run(s *session) error {
 			return err
 		}
 	}
-	var shown any = map[string]any{"items": checks}
+	var reply any = map[string]any{"items": checks}
 	if c.Zone != "" {
-		shown = checks[0]
+		reply = checks[0]
 	}
-	return s.show(shown, func(w io.Writer) {
+	return s.printTable(reply, func(w io.Writer) {
 		for i, check := range checks {
 			if i > 0 {
 				fmt.Fprintln(w)
 			}
-			printParent(w, check)
+			printParentCheck(w, check)
 		}
 	})
 }
 
-func printParent(w io.Writer, c api.ParentCheck) {
+func printParentCheck(w io.Writer, c api.ParentCheck) {
 	for _, r := range c.Want.Records {
 		printRecord(w, r.Name, r.Type, r.TTL, r.Values)
 	}
 	fmt.Fprintln(w)
 	if c.Status == "same" || c.Status == "differs" {
-		row(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
-		for _, name := range serversOf(c) {
-			row(w, name, addressesOf(c.Want.NS, name), strings.Join(given(c, func(s api.ParentServer) string { return addressesOf(s.NS, name) }), ", or "))
+		writeRow(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
+		for _, name := range nameServerNames(c) {
+			writeRow(w, name, formatServerAddresses(c.Want.NS, name), strings.Join(distinctParentAnswers(c, func(s api.ParentServer) string { return formatServerAddresses(s.NS, name) }), ", or "))
 		}
-		ds := given(c, func(s api.ParentServer) string { return cmp.Or(strings.Join(s.DSRecords, " and "), "none") })
+		ds := distinctParentAnswers(c, func(s api.ParentServer) string { return cmp.Or(strings.Join(s.DSRecords, " and "), "none") })
 		if len(ds) > 1 || len(ds) == 1 && ds[0] != "none" {
 			fmt.Fprintf(w, "DS at the parent: %s\n", strings.Join(ds, ", or "))
 		}
@@ -94,7 +94,7 @@ func printParent(w io.Writer, c api.ParentCheck) {
 }
 
 // serversOf are the names of a zone's servers, authd's first.
-func serversOf(c api.ParentCheck) (names []string) {
+func nameServerNames(c api.ParentCheck) (names []string) {
 	lists := [][]api.ParentNS{c.Want.NS}
 	for _, s := range c.Servers {
 		lists = append(lists, s.NS)
@@ -108,9 +108,9 @@ func serversOf(c api.ParentCheck) (names []string) {
 }
 
 // given is what the parent's servers give of something, each answer once.
-func given(c api.ParentCheck, of func(api.ParentServer) string) (answers []string) {
+func distinctParentAnswers(c api.ParentCheck, format func(api.ParentServer) string) (answers []string) {
 	for _, s := range c.Servers {
-		if answer := of(s); s.UnknownReason == "" && !slices.Contains(answers, answer) {
+		if answer := format(s); s.UnknownReason == "" && !slices.Contains(answers, answer) {
 			answers = append(answers, answer)
 		}
 	}
@@ -118,13 +118,13 @@ func given(c api.ParentCheck, of func(api.ParentServer) string) (answers []strin
 }
 
 // addressesOf is what a list gives for a name server.
-func addressesOf(list []api.ParentNS, name string) string {
-	at := slices.IndexFunc(list, func(ns api.ParentNS) bool { return ns.Name == name })
+func formatServerAddresses(list []api.ParentNS, name string) string {
+	i := slices.IndexFunc(list, func(ns api.ParentNS) bool { return ns.Name == name })
 	switch {
-	case at < 0:
+	case i < 0:
 		return "not listed"
-	case len(list[at].Addresses) == 0:
+	case len(list[i].Addresses) == 0:
 		return "no address"
 	}
-	return strings.Join(slices.Sorted(slices.Values(list[at].Addresses)), " ")
+	return strings.Join(slices.Sorted(slices.Values(list[i].Addresses)), " ")
 }

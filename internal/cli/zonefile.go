@@ -10,14 +10,14 @@ import (
 var (
 	// Only $TTL and $ORIGIN are supported. The parser cannot turn off $GENERATE, which ignores $TTL
 	// and can expand without bound before it yields a record.
-	directive          = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
-	supportedDirective = regexp.MustCompile(`(?i)^\$(TTL|ORIGIN)[ \t]`)
+	directivePattern          = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
+	supportedDirectivePattern = regexp.MustCompile(`(?i)^\$(TTL|ORIGIN)[ \t]`)
 
 	// validEscape matches \X and \DDD (RFC 1035, section 5.1).
-	validEscape = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
+	validEscapePattern = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
 
 	// genericData matches the start of record data in the form of RFC 3597, section 5.
-	genericData = regexp.MustCompile(`^\\#[\s(;]`)
+	genericDataPattern = regexp.MustCompile(`^\\#[\s(;]`)
 )
 
 // normalizeZoneFile prepares text for [dns.ZoneParser], which misreads some input without an error.
@@ -31,9 +31,9 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	fail := func(offset int, problem string) ([]byte, []int, error) {
 		return nil, nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
 	}
-	for _, at := range directive.FindAllIndex(text, -1) {
-		if !supportedDirective.Match(text[at[0]:]) {
-			return fail(at[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", bounded(string(text[at[0]:at[1]]))))
+	for _, loc := range directivePattern.FindAllIndex(text, -1) {
+		if !supportedDirectivePattern.Match(text[loc[0]:]) {
+			return fail(loc[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", truncateInput(string(text[loc[0]:loc[1]]))))
 		}
 	}
 	var (
@@ -66,9 +66,9 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 		case inComment:
 		case escape:
 			escape = false
-		case c == '\\' && !validEscape.Match(text[i:]):
+		case c == '\\' && !validEscapePattern.Match(text[i:]):
 			return fail(i, `invalid escape: write \X, or \000 to \255`)
-		case c == '\\' && !inQuote && genericData.Match(text[i:]):
+		case c == '\\' && !inQuote && genericDataPattern.Match(text[i:]):
 			return fail(i, `generic data (\#) is not supported: convert it with named-compilezone`)
 		case c == '\\':
 			escape = true
