@@ -8,7 +8,7 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// domainAddCmd is `authd domain add`.
+// domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
 	Domain string            `arg:"" help:"What the customer typed: a domain, or an address of theirs."`
 	Tenant string            `default:"default" placeholder:"ID" help:"The account at your platform that the domain belongs to: the ID that your application has for it. A new one is added (default: ${default})."`
@@ -38,7 +38,7 @@ Examples:
 
 func (c *domainAddCmd) Run(s *session) error {
 	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, OverrideSuffixCheck: c.Override}
-	if c.Override { // exactly this domain
+	if c.Override { // use the name as given, without deriving a subdomain
 		body.From, body.Domain, body.Mode = "", c.Domain, "delegated"
 	}
 	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
@@ -49,7 +49,8 @@ func (c *domainAddCmd) Run(s *session) error {
 		return err
 	}
 	preflight := s.preflightDelegation(&added.Domain)
-	pool, _ := s.api.Pool(s.Ctx, added.Pool) // a tenant's token can't see it, and needs no more than the records
+	// A tenant's token cannot read the pool. The error is ignored, because the records are enough.
+	pool, _ := s.api.Pool(s.Ctx, added.Pool)
 	return s.printTable(added, func(w io.Writer) {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "The customer adds these records:")

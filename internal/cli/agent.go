@@ -9,7 +9,7 @@ import (
 	"authd/internal/node"
 )
 
-// agentCmd runs beside a mail server.
+// agentCmd implements "authd agent", which runs on the same host as a mail server.
 type agentCmd struct {
 	Action string `arg:"" optional:"" enum:"run,check" default:"run" help:"run, or check: ask the nodes, show what the agent would do, and change nothing."`
 	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" placeholder:"FILE" help:"The agent's configuration file (default: ${default})."`

@@ -12,7 +12,7 @@ import (
 	"authd/internal/node"
 )
 
-// backupCmd is `authd backup`.
+// backupCmd implements "authd backup".
 type backupCmd struct {
 	Save    backupSaveCmd         `cmd:"" help:"Save a backup."`
 	Restore backupRestoreCmd      `cmd:"" help:"Replace all of the cluster's data with a backup."`
@@ -68,7 +68,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
 		}
 	}
-	if err := s.api.RecordSnapshotSaved(s.Ctx); err != nil { // the file is good all the same
+	if err := s.api.RecordSnapshotSaved(s.Ctx); err != nil { // the backup is valid even if this fails
 		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
@@ -102,7 +102,8 @@ func (c *backupRestoreCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	debug.FreeOSMemory() // it took the size of the state, which a node beside this may need
+	// Summary loaded the whole state, and a node on this host may need the memory.
+	debug.FreeOSMemory()
 	f, err := backup.Open()
 	if err != nil {
 		return err
@@ -125,7 +126,8 @@ Records and transfers are as in the backup too. Repeat each transfer since then,
 	return err
 }
 
-// agreed asks, since a command for another cluster's address is soon typed.
+// confirmRestore asks the user to confirm the restore. The prompt includes the API address, because
+// it is easy to address the wrong cluster.
 func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
 	answer, err := s.Prompter()(fmt.Sprintf("It holds %s.\nEverything that changed in the cluster at %s since then is lost. Type yes to continue: ", summary, s.addr))
 	if answer != "yes" {

@@ -13,7 +13,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// A restore ends what the cluster has, so the command asks which cluster is meant.
+// A restore replaces all of a cluster's data, so the prompt must name the cluster and accept only
+// "yes".
 func TestRestoreRequiresConfirmation(t *testing.T) {
 	var snapshot bytes.Buffer
 	if err := state.Empty().WriteSnapshot(&snapshot); err != nil {

@@ -11,10 +11,11 @@ import (
 	"authd/api"
 )
 
-// askFrom is how many domains a change concerns at least, so that authd asks first.
+// confirmThreshold is the number of affected domains from which a change needs confirmation.
 const confirmThreshold = 10
 
-// careful asks before each change that concerns many customers, whichever command makes it.
+// newConfirmOptions returns client options that make every command prompt before a change that
+// affects many domains, unless skipPrompt is set.
 func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
 	opts := &api.ConfirmOptions{Threshold: confirmThreshold, Confirm: s.confirmChange, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
 	if skipPrompt {
@@ -23,6 +24,8 @@ func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
 	return opts
 }
 
+// confirmChange asks the user to confirm the described change. It returns an error if the user
+// declines or standard input is not a terminal.
 func (s *session) confirmChange(description string) error {
 	in, ok := s.Stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(in.Fd())) {

@@ -10,7 +10,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// checkCmd is `authd check`.
+// checkCmd implements "authd check".
 type checkCmd struct {
 	clientFlags
 
@@ -64,7 +64,7 @@ func (c *checkCmd) Run(s *session) error {
 	return c.runExplain(s)
 }
 
-// records has authd check the customer's DNS now.
+// runVerifyRecords asks the server to check the customer's DNS now, and prints the result.
 func (c *checkCmd) runVerifyRecords(s *session) error {
 	result, err := s.api.VerifyDomain(s.Ctx, c.Address)
 	if err != nil {
@@ -83,12 +83,13 @@ func (c *checkCmd) runVerifyRecords(s *session) error {
 	return nil
 }
 
-// printFound prints each record that the customer must add, with what their DNS has in its place.
+// printRecordStatus prints each record that the customer must add, with its status in the
+// customer's DNS.
 func printRecordStatus(w io.Writer, d *api.Domain) {
 	fmt.Fprintln(w)
 	for _, r := range d.CustomerRecords() {
 		if r.OnlyForTXTKeys() {
-			r.Status = d.BounceStatus() // authd judges the bounce host as a whole
+			r.Status = d.BounceStatus() // the bounce host's records share one status
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, fqdn(r.Name), r.Type, formatRecordValue(&r))
 	}
@@ -96,7 +97,7 @@ func printRecordStatus(w io.Writer, d *api.Domain) {
 	printRecordAdvice(w, d)
 }
 
-// before says what a domain's records would end, before it is added.
+// runPreflight prints the existing records that would stop working if the domain were added.
 func (c *checkCmd) runPreflight(s *session) error {
 	p, err := s.api.Preflight(s.Ctx, c.Address, c.New)
 	if err != nil {

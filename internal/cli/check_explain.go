@@ -12,7 +12,8 @@ import (
 	"authd/internal/dkimdiag"
 )
 
-// explain follows mail from an address to its receivers.
+// runExplain checks each step of the path from a sender address to the receivers of its mail, and
+// prints the first problem.
 func (c *checkCmd) runExplain(s *session) error {
 	address, tenant, keys := c.Address, c.Tenant, []string(nil)
 	var message *dkimdiag.Message
@@ -23,7 +24,7 @@ func (c *checkCmd) runExplain(s *session) error {
 		}
 		address, keys = message.From, message.Keys
 	}
-	if !strings.ContainsAny(address, ".@") { // the ID of a domain
+	if !strings.ContainsAny(address, ".@") { // a domain ID
 		d, err := s.api.Domain(s.Ctx, address)
 		if err != nil {
 			return err
@@ -69,7 +70,9 @@ func (c *checkCmd) runExplain(s *session) error {
 	return errors.New("mail from " + explanation.From + " fails")
 }
 
-// verifies checks the signature of a message that was sent. The message stays on this machine: authd only told which records its keys have.
+// verifyMessageSignature reports whether the DKIM signature of message is valid, and adds the
+// outcome to explanation. It verifies locally, using the key records in explanation, so the message
+// is never sent to the server.
 func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanation) bool {
 	if explanation.Problem != nil && explanation.State != api.MailUnknown {
 		return false
@@ -82,7 +85,8 @@ func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanat
 	return valid
 }
 
-// showMissing prints the records of a domain if its customer's DNS lacks some. It leaves out the advice that the problem gave.
+// printMissingRecords prints the records of a domain if any are missing or wrong in the customer's
+// DNS. It omits advice that repeats the remedy in diagnosis.
 func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == "missing" || r.Status == "wrong" }) {
@@ -96,7 +100,8 @@ func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error
 	return s.printTable(d, func(w io.Writer) { printRecordStatus(w, &d) })
 }
 
-// printExplanation shows the way of mail. If it is about a message, verified says whether its signature is valid.
+// printExplanation prints the steps of a mail check and its conclusion. If a message was checked,
+// verified reports whether its signature is valid.
 func printExplanation(w io.Writer, explanation *api.Explanation, verified bool) {
 	p := explanation.Problem
 	for _, step := range explanation.Steps {
@@ -126,7 +131,7 @@ func printCompromise(w io.Writer, c *api.Compromise) {
 	fmt.Fprintln(w, formatRemedy(&c.Diagnosis))
 }
 
-// compromisedError returns an error if forged mail from the checked address verifies.
+// compromisedError returns an error if a compromised key of the checked address still verifies.
 func compromisedError(explanation *api.Explanation) error {
 	if len(explanation.Compromised) == 0 {
 		return nil
@@ -134,13 +139,13 @@ func compromisedError(explanation *api.Explanation) error {
 	return fmt.Errorf("a compromised key of %s still verifies", explanation.Compromised[0].Domain)
 }
 
-// whoMust says who must do what to end a problem.
+// formatRemedy returns the remedy for a problem, prefixed with the party that must act.
 func formatRemedy(p *api.Diagnosis) string {
 	party := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Responsible]
 	return party + ": " + p.Remedy
 }
 
-// printStep prints one part of a way.
+// printCheckStep prints one step of a check, marked as passed or failed.
 func printCheckStep(w io.Writer, ok bool, text string) {
 	mark := "ok   "
 	if !ok {

@@ -16,7 +16,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// Whatever happens to a signed message on its way, "authd check -" says what it was, and promises nothing that it did not verify.
+// "authd check -" must identify how a signed message was modified in transit, and must not report
+// success for a signature that it did not verify.
 func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	const (
 		sent = "From: Ada <orders@customer.example>\r\nTo: bob@reader.example\r\nSubject: Your  order\r\nDate: Mon, 21 Dec 2026 10:00:00 +0000\r\n\r\n" +
@@ -48,7 +49,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		change func(string) string
-		record string // in DNS
+		record string // DKIM key record in DNS
 		want   string
 	}{
 		"nothing":                            {func(m string) string { return m }, record, wantVerified},

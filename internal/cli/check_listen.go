@@ -17,30 +17,31 @@ import (
 	"authd/zone"
 )
 
-// Whoever reaches the address can have domains checked. So few checks run at once, few wait for a place, and one of a
-// domain counts for a while.
+// Any client that can reach the exporter can trigger checks. It therefore limits running and queued
+// checks, and caches each result for a short time.
 const (
 	maxConcurrentProbes    = 4
 	maxQueuedProbes        = 100
 	probeQueueTimeout      = 20 * time.Second
 	probeCacheTTL          = 30 * time.Second
-	maxCachedProbes        = 1000 // that are remembered
+	maxCachedProbes        = 1000
 	probeReadHeaderTimeout = 5 * time.Second
 )
 
-// exporter checks domains for Prometheus.
+// A probeExporter is an HTTP handler that checks domains on request and returns the results as
+// Prometheus metrics.
 type probeExporter struct {
 	check      func(context.Context, zone.Name) (dnsdiag.Report, error)
-	ctx        context.Context // ends with the command
+	ctx        context.Context // canceled when the command exits
 	inFlight   singleflight.Group
-	runSlots   chan struct{} // holds one value for each check that runs
-	queueSlots chan struct{} // the same, and for each that waits
+	runSlots   chan struct{} // semaphore for running checks
+	queueSlots chan struct{} // semaphore for running and waiting checks
 
-	mu    sync.Mutex // guards reports
+	mu    sync.Mutex // guards cache
 	cache map[zone.Name]probeResult
 }
 
-// probed is a check that ended.
+// A probeResult is the report of a completed check, with its timing.
 type probeResult struct {
 	dnsdiag.Report
 	finishedAt time.Time
@@ -56,12 +57,14 @@ func serveProbeExporter(env *cmdenv.Env, address string, config dnsdiag.Config) 
 	if err != nil {
 		return fmt.Errorf("listening for Prometheus: %w", err)
 	}
-	config = config.WithSharedRateLimiter() // whoever reaches this address must not have many checks flood one server
+	// Concurrent checks share one rate limiter, so that a client cannot use the exporter to flood a
+	// name server.
+	config = config.WithSharedRateLimiter()
 	e := newProbeExporter(env.Ctx, func(ctx context.Context, name zone.Name) (dnsdiag.Report, error) {
 		return dnsdiag.Check(ctx, config, name)
 	})
 	server := &http.Server{Handler: e, ReadHeaderTimeout: probeReadHeaderTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14}
-	stop := context.AfterFunc(env.Ctx, func() { _ = server.Close() }) // an error: it was closed
+	stop := context.AfterFunc(env.Ctx, func() { _ = server.Close() }) // an error means that it is already closed
 	defer stop()
 	fmt.Fprintf(env.Stdout, "Prometheus can ask http://%s/probe?target=DOMAIN\n", l.Addr())
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
@@ -89,12 +92,13 @@ func (e *probeExporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	_, _ = w.Write([]byte(result.formatMetrics())) // whoever asked may be gone
+	_, _ = w.Write([]byte(result.formatMetrics())) // the client may have disconnected
 }
 
 var errTooManyProbes = errors.New("too many other domains are checked at the moment: ask again later")
 
-// probe gives the last check of a name, or makes one. All who ask for a name meanwhile get the same.
+// probe returns the cached result for name, or runs a new check. Concurrent calls for the same name
+// share one check.
 func (e *probeExporter) probe(ctx context.Context, name zone.Name) (probeResult, error) {
 	e.mu.Lock()
 	cached, ok := e.cache[name]
@@ -140,7 +144,8 @@ func (e *probeExporter) cacheResult(name zone.Name, p probeResult) {
 	e.cache[name] = p
 }
 
-// metrics has the names that blackbox_exporter gave them, and the cause as labels.
+// formatMetrics returns the result in the Prometheus text format. It uses the metric names of
+// blackbox_exporter, and adds one metric whose labels describe the problem.
 func (p probeResult) formatMetrics() string {
 	var b strings.Builder
 	writeGauge := func(name, help, labels string, value any) {

@@ -11,7 +11,7 @@ import (
 	"authd/zone"
 )
 
-// outside follows a domain from the root servers.
+// runExternalCheck follows the delegation of a domain from the root servers, without using the API.
 func (c *checkCmd) runExternalCheck(s *session) error {
 	config := dnsdiag.Config{Roots: c.Root}
 	if c.Listen != "" {

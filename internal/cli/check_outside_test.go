@@ -15,7 +15,7 @@ import (
 	"authd/zone"
 )
 
-// scrape asks an exporter as Prometheus does.
+// scrapeProbe requests /probe for target, as Prometheus does, and returns the response.
 func scrapeProbe(e *probeExporter, target string) (status int, text string) {
 	w := httptest.NewRecorder()
 	e.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/probe?target="+url.QueryEscape(target), nil))
@@ -50,7 +50,7 @@ func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
 	}
 }
 
-// Anybody who reaches the port can ask for any domain.
+// The exporter has no authentication, so it must bound the work that clients can cause.
 func TestExporterLimitsAndCachesProbes(t *testing.T) {
 	var checks, running, maxRunning atomic.Int64
 	overloaded, release := make(chan struct{}), make(chan struct{})

@@ -15,8 +15,9 @@ import (
 	"authd/internal/node"
 )
 
-// commands is the command line. The group of a command says where `authd --help` has it: first and daily have a line for
-// each command, the others have names alone.
+// commands defines the command line for kong. A command's group determines its place in the output
+// of "authd --help": commands in "first" and "daily" get a line each, and the others are listed by
+// name only.
 type commands struct {
 	Survey surveyCmd   `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
 	Dev    dev.Command `cmd:"" group:"first" help:"Try it on this machine."`
@@ -56,7 +57,7 @@ type commands struct {
 	SignMail     node.SignMailCmd     `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
-// newParser makes the parser of a command line. It calls exit once it has printed help.
+// newParser returns a parser that fills in cli. The parser calls exit after it has printed help.
 func newParser(env *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
@@ -77,18 +78,19 @@ func newParser(env *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
 		kong.Bind(env),
 	)
 	if err != nil {
-		panic(err) // the grammar is wrong
+		panic(err) // invalid struct tags are a bug
 	}
 	return parser
 }
 
-// execute runs one command line and says how to exit.
+// execute parses and runs a command line, and returns the exit status.
 func execute(env *cmdenv.Env, args []string) int {
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
 	case len(args) == 1 && args[0] == "--version":
-		args = []string{"version"} // no flag: commands have flags of this name
+		// This is not a global flag, because some subcommands have their own --version.
+		args = []string{"version"}
 	}
 	printedHelp := false
 	parser := newParser(env, new(commands), func(int) { printedHelp = true })
@@ -111,7 +113,8 @@ func execute(env *cmdenv.Env, args []string) int {
 	return reportError(env, command, err)
 }
 
-// fail prints an error as people need it, and says how to exit. command is what ran.
+// reportError prints err with a hint for the user, and returns the exit status. The command
+// argument is the full name of the command that failed, if it is known.
 func reportError(env *cmdenv.Env, command string, err error) int {
 	fmt.Fprintf(env.Stderr, "authd: %s\n", formatError(err))
 	if hint := errorHint(err); hint != "" {
@@ -132,26 +135,28 @@ func reportError(env *cmdenv.Env, command string, err error) int {
 	return ExitFailure
 }
 
-// partlyDone says which part of the input was not done. The rest was.
+// A partialError reports that a command succeeded only in part, or found a problem that needs
+// attention. It results in the exit status [ExitPartial].
 type partialError string
 
 func (e partialError) Error() string { return string(e) }
 
-// Exit codes.
+// These are the exit statuses of authd.
 const (
 	ExitOK      = 0
-	ExitFailure = 1 // asked for something that was refused or could not be done
-	ExitUsage   = 2 // asked wrongly: nothing was tried
-	ExitPartial = 3 // done, but for a part of the input that somebody has to look at
+	ExitFailure = 1 // the request was rejected or failed
+	ExitUsage   = 2 // the command line is invalid; nothing was attempted
+	ExitPartial = 3 // the command ran, but part of the result needs attention
 )
 
-// Run is the program: main without the process around it.
+// Run runs authd with the given arguments, excluding the program name, and returns the exit status.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	env := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.SanitizingWriter{W: stdout}, Stderr: cmdenv.SanitizingWriter{W: stderr}}
 	return execute(env, args)
 }
 
-// Grammar returns the parser of the command line, for tests that check documents against it.
+// NewCommandParser returns a parser for the authd command line that discards all output. Tests use
+// it to validate the commands in the documentation.
 func NewCommandParser(ctx context.Context) *kong.Kong {
 	return newParser(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
 }

@@ -12,7 +12,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// A command that asks for a session it is not given fails whenever it is run.
+// A command whose Run method takes a session fails at run time unless it or a parent embeds
+// clientFlags.
 func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 	parser, err := kong.New(&commands{}, kong.Name("authd"))
 	if err != nil {
@@ -40,12 +41,12 @@ func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 	}
 }
 
-// On a node nobody listens at the API's port on loopback, so any user of the machine could,
-// and would be sent the tokens of those who give no address.
+// A node does not listen on the API port on loopback, so any local user could. If that were the
+// default address, such a user would receive other users' tokens.
 func TestDefaultAddressIsUnixSocket(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "authd_x")
 	if old, set := os.LookupEnv("AUTHD_ADDR"); set {
-		t.Setenv("AUTHD_ADDR", old) // which puts it back
+		t.Setenv("AUTHD_ADDR", old) // restores the variable after the test
 		os.Unsetenv("AUTHD_ADDR")
 	}
 	var cli commands
@@ -80,7 +81,7 @@ func TestRootHelpFitsOneScreen(t *testing.T) {
 	}
 }
 
-// Nobody learns a command from its flags alone.
+// A list of flags is not enough to learn a command, so its help must show an example.
 func TestEveryCommandHelpHasExample(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
 	var visit func(c *kong.Node)

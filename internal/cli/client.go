@@ -19,7 +19,7 @@ import (
 	"authd/internal/node"
 )
 
-// clientFlags are the flags of every command that speaks to the API.
+// clientFlags holds the flags shared by all commands that call the API.
 type clientFlags struct {
 	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"Address of any node's API, such as https://192.0.2.11:8301. A comma-separated list is tried in order (default: the socket of the node on this machine, which needs no token: ${default})."`
 	TokenFile string `group:"api" placeholder:"FILE" help:"File with the API token; - reads standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
@@ -29,7 +29,8 @@ type clientFlags struct {
 	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output: table or json."`
 }
 
-// AfterApply gives the command its session.
+// AfterApply is a kong hook. It creates a session and binds it as the argument of the command's Run
+// method.
 func (f *clientFlags) AfterApply(env *cmdenv.Env, parsed *kong.Context) error {
 	s, err := newSession(env, f)
 	if err != nil {
@@ -39,19 +40,19 @@ func (f *clientFlags) AfterApply(env *cmdenv.Env, parsed *kong.Context) error {
 	return nil
 }
 
-// session is one command's conversation with the API.
+// A session holds the API client and output settings for one run of a command.
 type session struct {
 	*cmdenv.Env
 	api    *api.Client
-	config api.Config // of the client
-	addr   string     // as it was given
+	config api.Config // configuration of the API client
+	addr   string     // value of --addr
 	json   bool
 }
 
 func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
-	// The local socket needs no token, and the one in the environment may be the one
-	// that was lost.
+	// The local socket needs no token. Ignore the one in the environment, because the user may be
+	// using the socket to replace a token that no longer works.
 	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
 		var err error
 		if config.Token, err = env.AccessToken(f.TokenFile); err != nil {
@@ -74,8 +75,8 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	return s, nil
 }
 
-// explain is an error as people read it: a refusal in one line, and one more for
-// everything that helps.
+// formatError formats err for the user. An API error is printed as a summary line, followed by one
+// line for each detail.
 func formatError(err error) string {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
@@ -94,17 +95,17 @@ func formatError(err error) string {
 	} else if p.Field != "" {
 		fmt.Fprintf(&b, "\n  field: %s", p.Field)
 	}
-	if len(p.Conflicts) > 0 && p.Code != api.CodeAmbiguous { // which says them itself
+	if len(p.Conflicts) > 0 && p.Code != api.CodeAmbiguous { // the detail of CodeAmbiguous already lists them
 		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.Conflicts, " "))
 	}
 	if p.ReadyAt != nil {
 		fmt.Fprintf(&b, "\n  possible from: %s", formatTime(p.ReadyAt))
 	}
-	// What was said around the refusal, such as which file it was about.
+	// Keep any context that wraps the API error, such as a file name.
 	return strings.Replace(err.Error(), p.Error(), b.String(), 1)
 }
 
-// hinted is an error to which a command has added what to do.
+// A hintError is an error with a hint that tells the user how to fix it.
 type hintError struct {
 	error
 	hint string
@@ -112,7 +113,7 @@ type hintError struct {
 
 func (e hintError) Unwrap() error { return e.error }
 
-// remedy says what to do about an error, where the error does not.
+// errorHint returns advice on how to fix err, or "" if there is none.
 func errorHint(err error) string {
 	if h, ok := errors.AsType[hintError](err); ok {
 		return h.hint
@@ -125,7 +126,8 @@ func errorHint(err error) string {
 			"  lost? as root on a node none is needed: --addr unix:/var/lib/authd-dns/api.sock (its data_dir)"
 	case api.HasStatus(err, http.StatusForbidden):
 		return "this token's scope does not allow that: use one with scope admin, or ask an admin"
-	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""): // Go's server refuses plain HTTP before authd gives a code
+	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
+		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "ask it over TLS: --addr https://…"
 	case api.HasCode(err, api.CodeConfirmCountRequired):
 		return "with authd domain remove, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"

@@ -7,13 +7,14 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// flagLike is what is read as a flag where a value could stand too, so that a mistyped
-// flag never becomes a value.
+// flagPattern matches arguments that are treated as flags even where a value is allowed, so that a
+// mistyped flag is never accepted as a value.
 var flagPattern = regexp.MustCompile(`^(-[a-zA-Z]|--[a-z][a-z0-9-]*(=(?s:.*))?)$`)
 
-// sortArguments rewrites a command line, because the parser takes everything that begins with a
-// dash for a flag. It puts the command first, then its flags as --flag=value, then "--" and the
-// values. If the words name no command, it changes nothing, and the parser says what is wrong.
+// reorderArgs rewrites a command line so that values may begin with a dash, which kong would
+// otherwise parse as a flag. The result has the command and its flags first, as --flag=value,
+// followed by "--" and the positional values. If args does not name a command, reorderArgs returns
+// it unchanged and leaves the error to the parser.
 func reorderArgs(root *kong.Node, args []string) []string {
 	node := root
 	var head, values []string
@@ -57,7 +58,7 @@ func findSubcommand(node *kong.Node, name string) *kong.Node {
 	return nil
 }
 
-// flagNamed is the flag of a command that an argument is the name of; nil where it is none.
+// findFlag returns the flag of node whose long or short form is arg, or nil if there is none.
 func findFlag(node *kong.Node, arg string) *kong.Flag {
 	for _, group := range node.AllFlags(false) {
 		for _, f := range group {
@@ -69,7 +70,7 @@ func findFlag(node *kong.Node, arg string) *kong.Flag {
 	return nil
 }
 
-// isFlag says whether an argument is a flag of a command, perhaps with its value.
+// isFlag reports whether arg is "--" or a flag of node, with or without "=value".
 func isFlag(node *kong.Node, arg string) bool {
 	name, _, _ := strings.Cut(arg, "=")
 	return arg == "--" || findFlag(node, name) != nil

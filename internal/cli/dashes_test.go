@@ -14,12 +14,12 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// dashed are values that begin with a dash: challenges for a certificate as they are made
-// up, two of which begin like flags that every command has.
+// dashPrefixedValues are values that begin with a dash, as random ACME challenges can. Two of them
+// begin like the global flags -h and -o.
 var dashPrefixedValues = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w", "-oFHsHOWCADL7w", "--kQd0vnv4sHDqVbHG", "-1", "-=x", "-"}
 
-// Each positional value of text of every command, and each flag that takes text, may be one
-// that begins with a dash. New commands are tested by being there.
+// Every positional argument and flag that takes a string must accept a value that begins with a
+// dash. The test enumerates the commands, so it covers new ones automatically.
 func TestValuesMayBeginWithDash(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -33,7 +33,7 @@ func TestValuesMayBeginWithDash(t *testing.T) {
 			return
 		}
 		for _, f := range command.Flags {
-			f.Set = false // the parser remembers which flags were given
+			f.Set = false // the parser remembers which flags were set
 		}
 		for _, p := range command.Positional {
 			p.Set = false
@@ -56,18 +56,18 @@ func TestValuesMayBeginWithDash(t *testing.T) {
 	}
 }
 
-// takesText says whether any text is a value: not one of a few, a number, or a file, whose
-// name is made absolute.
+// acceptsAnyString reports whether v stores an arbitrary string unchanged. Enums and numbers do
+// not, nor do file names, which kong makes absolute.
 func acceptsAnyString(v *kong.Value) bool {
 	typ := v.Target.Type()
 	for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
 		typ = typ.Elem()
 	}
-	return typ.Kind() == reflect.String && v.Tag.Enum == "" && v.Tag.Type == "" && v.Name != "token-file" // which is read at once
+	return typ.Kind() == reflect.String && v.Tag.Enum == "" && v.Tag.Type == "" && v.Name != "token-file" // --token-file is opened during parsing
 }
 
-// readsAs parses a command line in which one value is a text, and the others are usual
-// ones, and checks whether it arrives.
+// checkValueParses parses a command line in which target is set to text and all other required
+// values are samples. It checks that target receives text unchanged.
 func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, target *kong.Value, text string) {
 	t.Helper()
 	args := strings.Fields(command.Path())
@@ -79,7 +79,7 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 			args = append(args, sampleValue(t, p))
 		}
 	}
-	var xorGroups []string // of which one flag is given
+	var xorGroups []string // mutually exclusive groups that already have a flag
 	if target.Flag != nil {
 		args, xorGroups = append(args, "--"+target.Name, text), target.Flag.Xor
 	}
@@ -108,7 +108,7 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 	}
 }
 
-// usual is a value that a command takes.
+// sampleValue returns a valid value for the argument or flag v.
 func sampleValue(t *testing.T, v *kong.Value) string {
 	t.Helper()
 	switch {
@@ -126,12 +126,12 @@ func sampleValue(t *testing.T, v *kong.Value) string {
 	return "1"
 }
 
-// Flags stay flags wherever they stand, and one that is mistyped is never a value.
+// Flags must be recognized in any position, and a mistyped flag must never be accepted as a value.
 func TestFlagsAreNotParsedAsValues(t *testing.T) {
 	prefix := []string{"record", "set"}
 	for _, tt := range []struct {
 		args    []string
-		wantErr string // part of the error; empty: the values and the TTL below are read
+		wantErr string // substring of the error, or "" if parsing must succeed
 	}{
 		{[]string{"x.acme.example", "TXT", "-a", "b", "--ttl", "60"}, "unknown flag -a"},
 		{[]string{"x.acme.example", "TXT", "b", "--tll", "60"}, `did you mean "--ttl"`},

@@ -1,7 +1,8 @@
-// Package cli is the command line of authd. It makes no decisions about DNS, keys or replication.
+// Package cli implements the authd command line. It parses arguments, calls the API or starts a
+// process, and prints the result. It makes no decisions about DNS, keys or replication.
 //
-// # Where things are
-//
-//   - cli.go lists the commands, client.go connects to the API, and output.go and progress.go print.
-//   - Each command that calls the API has its own file, such as rotate.go.
+// Start with [Run] and the commands type, which lists every command. Package kong derives the names
+// of commands and flags from struct fields, and calls the Run, Help and AfterApply methods by name.
+// A command that calls the API embeds clientFlags and receives a session, which holds the API
+// client and prints replies as tables or JSON.
 package cli

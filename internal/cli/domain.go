@@ -13,7 +13,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// domainCmd is `authd domain`.
+// domainCmd implements "authd domain".
 type domainCmd struct {
 	clientFlags
 
@@ -41,7 +41,9 @@ func (domainCmd) Help() string {
 `
 }
 
-// printDomain prints a domain, above all what its owner must add. before is what these records would end; nil: that is not known.
+// printDomain prints the details of a domain, including the records that the customer must add. The
+// preflight argument describes the existing records that they would break, and is nil if that is
+// unknown.
 func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 	fmt.Fprintf(w, "%s: %s, %s, tenant %s, pool %s\n", d.Domain, d.Mode, d.State, d.Tenant, d.Pool)
 	fmt.Fprintf(w, "id %s\n", d.ID)
@@ -102,14 +104,15 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 	printNeedsRecord(w, d)
 }
 
-// printReplies warns if nobody can answer a domain's mail.
+// printReplyWarning prints a warning if no mail host accepts replies to the domain's mail.
 func printReplyWarning(w io.Writer, d *api.Domain) {
 	if d.NoReplyHost {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
 	}
 }
 
-// inTable is a record's value. Nobody needs to copy a key that is there.
+// formatRecordValue returns the value of r for display in a table. It truncates a long TXT value
+// that is already published, because the user no longer needs to copy it.
 func formatRecordValue(r *api.Record) string {
 	const maxLen = 60
 	if r.Type == "TXT" && r.Status == "found" && len(r.Value) > maxLen {
@@ -118,14 +121,16 @@ func formatRecordValue(r *api.Record) string {
 	return r.Value
 }
 
-// printVisible says until when receivers may not find records that are there.
+// printCacheDelay prints the time until which resolver caches may hide the domain's new records, if
+// there is one.
 func printCacheDelay(w io.Writer, d *api.Domain) {
 	if d.VisibleAt != nil {
 		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
 	}
 }
 
-// stateText explains a state in which something is to be done; empty: nothing is.
+// describeDomainState explains the domain's state and the next step. It returns "" if the state
+// requires no action.
 func describeDomainState(d *api.Domain) string {
 	next := ""
 	if d.DNSCheck != nil && d.DNSCheck.NextAt != nil {
@@ -153,20 +158,21 @@ func describeDomainState(d *api.Domain) string {
 	return ""
 }
 
-// printAdvice prints what is wrong with records, and other trouble.
+// printRecordAdvice prints the advice for each record that needs fixing, followed by the domain's
+// notes.
 func printRecordAdvice(w io.Writer, d *api.Domain) {
 	prevLine, first := "", true
 	required := d.CustomerRecords()
 	for _, r := range d.Records {
 		if r.Fix == "add" && !slices.ContainsFunc(required, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
-			continue // the customer adds another record instead
+			continue // the customer adds an alternative record instead
 		}
 		status := r.Status
 		if r.HasUnconfirmedFailure() {
 			status = "changed"
 		}
 		line := fmt.Sprintf("%s: %s: %s\n", r.Name, status, r.Advice)
-		if r.Advice == "" || line == prevLine { // NS records of one name have one advice
+		if r.Advice == "" || line == prevLine { // the NS records of one name share their advice
 			continue
 		}
 		if first {
@@ -180,9 +186,13 @@ func printRecordAdvice(w io.Writer, d *api.Domain) {
 	}
 }
 
-// hostsOf are the names to enter in the DNS settings of the customer's zone. Advice says which records belong elsewhere.
+// relativeHostNames returns the customer's zone and the record names relative to it, as a DNS
+// control panel expects them. It omits records that belong in another zone, which their advice
+// points out.
 func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
-	for _, r := range slices.Backward(records) { // another company may answer for keys, which come first
+	for _, r := range slices.Backward(records) {
+		// Take the zone from the last record. The key records come first, and may be in a zone that
+		// is delegated to a third party.
 		if zoneName = cmp.Or(zoneName, r.Zone); r.Zone == zoneName && !slices.Contains(hosts, r.Host) {
 			hosts = append(hosts, r.Host)
 		}
@@ -191,8 +201,7 @@ func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 	return zoneName, hosts
 }
 
-// absolute is a name with its final dot, as zone files need it: without, it would
-// be taken as relative.
+// fqdn returns name with a trailing dot, so that a zone file does not treat it as relative.
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
@@ -264,10 +273,10 @@ func (c *domainSetCmd) Run(s *session) error {
 	return s.printLine(d, "%s changed", d.Domain)
 }
 
-// printMail says whether a domain's mail can be sent, signed and verified.
+// printMailStatus prints whether a domain's mail can be sent, signed and verified.
 func printMailStatus(w io.Writer, m *api.MailStatus) {
 	switch {
-	case m == nil: // not asked for
+	case m == nil: // the status was not requested
 	case m.Ready():
 		fmt.Fprintf(w, "mail: ready. %s\n", m.Message)
 		if m.VerificationDisabled {

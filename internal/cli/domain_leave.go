@@ -69,7 +69,8 @@ func (c *domainRemoveCmd) removeDomain(s *session, domain string, confirmCount i
 	return s.api.RemoveDomain(s.Ctx, domain, append(options, api.WithReason(c.Reason))...)
 }
 
-// removeMany asks first: with a wrong list, the mail of all these customers is no longer signed.
+// removeMany removes several domains. It requires confirmation of their number, because a wrong
+// list would stop the signing of mail for all those customers.
 func (c *domainRemoveCmd) removeMany(s *session) error {
 	var list []api.Domain
 	for _, name := range c.Domains {
@@ -174,7 +175,8 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	return s.printLine(nil, "%s restored", pluralize(len(ids), "domain"))
 }
 
-// find lists the removed domains that are meant.
+// findRemovedDomains returns the IDs of the domains that are scheduled for deletion and match the
+// command's flags.
 func (c *domainRestoreCmd) findRemovedDomains(s *session) (ids []string, err error) {
 	deleting, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: "leaving"}))
 	for _, d := range deleting {

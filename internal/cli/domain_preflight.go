@@ -10,7 +10,8 @@ import (
 	"authd/api"
 )
 
-// printEnds says what a delegation would end.
+// printDelegationConflicts prints which existing records would stop working if name were delegated.
+// If preflight is nil, it prints a general warning.
 func printDelegationConflicts(w io.Writer, name string, preflight *api.Preflight) {
 	switch {
 	case preflight == nil:
@@ -47,13 +48,15 @@ func printPreflight(w io.Writer, p *api.Preflight) {
 	}
 }
 
-// showDomain prints a domain. If its customer has yet to delegate a name, it says what that would end.
+// showDomain prints a domain. If its delegation is still pending, the output includes the existing
+// records that the delegation would break.
 func (s *session) showDomain(d *api.Domain) error {
 	preflight := s.preflightDelegation(d)
 	return s.printTable(d, func(w io.Writer) { printDomain(w, d, preflight) })
 }
 
-// before is what a customer's DNS has where a name is yet to be delegated; nil: that is not known, or nothing ends.
+// preflightDelegation looks up the existing records at and below a domain whose delegation is
+// pending. It returns nil for other domains, for JSON output, and if the lookup fails.
 func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
 	if s.json || d.Mode != "delegated" || d.State != "pending" {
 		return nil
@@ -67,5 +70,6 @@ func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
 	return &p
 }
 
-// preflightPatience is how long a command waits for the customer's name servers, if the answer is only a part of what it prints.
+// preflightTimeout limits the wait for the customer's name servers when their answer is only an
+// optional part of a command's output.
 const preflightTimeout = 5 * time.Second

@@ -37,11 +37,11 @@ transfer it again afterwards.
 `
 }
 
-// recovered is what a recovery came to.
+// A recoveryResult is the output of "authd domain recover".
 type recoveryResult struct {
 	Recovered    int                      `json:"recovered"`
 	Exists       int                      `json:"exists"`
-	NotRecovered []importfile.SkippedLine `json:"left" nullable:"false"` // domains that were not recovered, and why
+	NotRecovered []importfile.SkippedLine `json:"left" nullable:"false"` // with the reason for each
 	DryRun       bool                     `json:"dry_run"`
 }
 
@@ -84,7 +84,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 	return nil
 }
 
-// add adds the domains, and notes which were refused.
+// addRecoveredDomains adds the domains in items, and records the rejected ones in result.
 func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportItem, result *recoveryResult) error {
 	bar := newProgressBar(s.Stderr, "recovered", len(items))
 	imported, err := importfile.Import(s.Ctx, s.api, items, bar.update)
@@ -100,7 +100,8 @@ func (c *domainRecoverCmd) addRecoveredDomains(s *session, items []api.ImportIte
 	return nil
 }
 
-// commandFor is how an operator adds what is missing: "zone p-dns.example" or "nameserver ns3".
+// commandToCreate returns the authd subcommand that creates a missing resource, such as "zone
+// p-dns.example" or "nameserver ns3".
 func commandToCreate(missing string) string {
 	kind, name, _ := strings.Cut(missing, " ")
 	if kind == "nameserver" {

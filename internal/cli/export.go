@@ -17,7 +17,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// exportCmd is `authd export`.
+// exportCmd implements "authd export".
 type exportCmd struct {
 	clientFlags
 
@@ -34,7 +34,8 @@ Whoever can read the directory can sign mail as your customers. So only your use
 `
 }
 
-// exportTime is for how long the token is valid with which the command gets the private keys.
+// exportTokenTTL is the lifetime of the temporary token that "authd export" uses to fetch private
+// keys.
 const exportTokenTTL = time.Hour
 
 func (c *exportCmd) Run(s *session) error {
@@ -65,7 +66,8 @@ func (c *exportCmd) Run(s *session) error {
 		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 
-// emptyDirectory makes a directory for the user alone, or says why it cannot be used.
+// ensureEmptyDir creates dir with mode 0700 if it does not exist. It returns an error if dir exists
+// and is not empty.
 func ensureEmptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	switch {
@@ -79,7 +81,8 @@ func ensureEmptyDir(dir string) error {
 	return nil
 }
 
-// zoneFiles are the texts of all zones that authd answers, by their names.
+// buildZoneFiles returns the text of a zone file for each zone that authd serves, keyed by zone
+// name.
 func (s *session) buildZoneFiles() (map[string]string, error) {
 	texts := map[string]*strings.Builder{}
 	add := func(zone string, records []api.RRset) {
@@ -112,7 +115,8 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 			return nil, err
 		}
 		for _, r := range served.Items {
-			zone := d.Domain // what is not in a platform zone is in the one that the customer delegated
+			// A record outside all platform zones belongs to the customer's delegated zone.
+			zone := d.Domain
 			for _, apex := range platformZones {
 				if strings.HasSuffix("."+r.Name, "."+apex+".") {
 					zone = apex
@@ -128,7 +132,9 @@ func (s *session) buildZoneFiles() (map[string]string, error) {
 	return out, nil
 }
 
-// exportKeys gets the private keys as a mail server does, so the nodes write down that they gave them.
+// exportKeys writes the active private keys to dir and returns the number of domains. It fetches
+// them with a temporary signer token, so that the nodes log the access as they do for a mail
+// server.
 func (s *session) exportKeys(dir string) (domains int, err error) {
 	created, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTokenTTL))})
 	if err != nil {
@@ -140,7 +146,8 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 	return agent.Export(s.Ctx, config, dir)
 }
 
-// exportGuide is README.txt.
+// exportReadme is the format string for the export's README.txt. Its arguments are the time and the
+// directory.
 const exportReadme = `authd export wrote these files at %s.
 
 PRIVATE KEYS ARE IN HERE. Whoever can read them can sign mail as your customers. Delete the files when you don't need them.

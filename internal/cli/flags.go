@@ -11,10 +11,12 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// checkFlags refuses each flag that would do nothing beside the rest of the command line. Flags say so in their tags:
+// checkFlagCombinations rejects a flag that would have no effect with the rest of the command line.
+// Flags declare their constraints in struct tags:
 //
-//	with:"link,records"   does something only beside one of these flags or arguments
-//	alone:""              beside this one, only those do something that have it in with
+//	with:"link,records"   requires one of these flags or arguments
+//	with:"link,"          is allowed with --link, but does not require it
+//	alone:""              excludes all flags that do not list this one in their with tag
 func checkFlagCombinations(parsed *kong.Context) error {
 	type argument struct {
 		name, label string
@@ -45,9 +47,9 @@ func checkFlagCombinations(parsed *kong.Context) error {
 	return nil
 }
 
-// checkArgs rejects an empty argument, which usually comes from an unset shell variable. The API
-// would get a different path, and an optional argument would count as omitted. Lists are exempt,
-// because a record's value may be empty.
+// checkNoEmptyArgs rejects an empty argument, which usually comes from an unset shell variable. The
+// API would get a different path, and an optional argument would count as omitted. Lists are
+// exempt, because a record's value may be empty.
 func checkNoEmptyArgs(parsed *kong.Context) error {
 	for _, p := range parsed.Path {
 		arg := p.Positional
@@ -58,10 +60,12 @@ func checkNoEmptyArgs(parsed *kong.Context) error {
 	return nil
 }
 
-// wrongChoice is how kong refuses a value that is not in a flag's list. The list ends with "" if the flag may be left out.
+// kongEnumErrorPattern matches kong's error for a value that is not in a flag's enum. The list of
+// values ends with "" if the flag is optional.
 var kongEnumErrorPattern = regexp.MustCompile(`^(\S+) must be one of "(.*?)"(?:,"")? but got (".*")$`)
 
-// plainChoice rewrites that refusal. It leaves all other messages as they are.
+// simplifyEnumError rewrites kong's error for an invalid enum value as `--flag must be a or b, not
+// "c"`. It returns other messages unchanged.
 func simplifyEnumError(message string) string {
 	m := kongEnumErrorPattern.FindStringSubmatch(message)
 	if m == nil {

@@ -20,7 +20,7 @@ func printGrants(w io.Writer, heading string, grants []api.Grant) {
 	}
 }
 
-// printKeptGrants prints the grants that an emergency rotation of a domain does not end.
+// printRemainingGrants prints the grants that an emergency rotation of a domain does not revoke.
 func (s *session) printRemainingGrants(domain string) error {
 	grants, err := s.api.Grants(s.Ctx, domain)
 	if err != nil {
@@ -40,7 +40,8 @@ func (s *session) printRemainingGrants(domain string) error {
 	})
 }
 
-// printRemoved prints the records that a transfer or a stolen token's rotation removes.
+// printRemovedRecords prints the records that are removed by a domain transfer or by the revocation
+// of a stolen token.
 func printRemovedRecords(w io.Writer, records []api.RRset) {
 	if len(records) == 0 {
 		return

@@ -8,15 +8,16 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Groups of commands, in the order in which `authd --help` has them.
+// These are the command groups, in the order in which "authd --help" prints them.
 var (
-	detailedHelpGroups = []string{"first", "daily"}                   // a line for each command
-	compactHelpGroups  = []string{"customers", "platform", "service"} // names alone
+	detailedHelpGroups = []string{"first", "daily"}                   // one line per command
+	compactHelpGroups  = []string{"customers", "platform", "service"} // command names only
 )
 
-const helpWidth = 80 // columns
+const helpWidth = 80 // in columns
 
-// otherWords are words that people may type for what authd calls otherwise, each with the command that they look for.
+// commandSynonyms maps words that users may try as a command to the command that they probably
+// want.
 var commandSynonyms = map[string]string{
 	"audit": "log", "events": "log", "history": "log", "explain": "check", "verify": "check", "probe": "check", "test": "check",
 	"nameserver": "server", "ns": "server", "secondary": "server", "dns": "record", "records": "record", "snapshot": "backup", "restore": "backup",
@@ -24,7 +25,8 @@ var commandSynonyms = map[string]string{
 	"config": "settings", "appearance": "settings", "domain-connect": "settings", "vault": "agent", "milter": "agent",
 }
 
-// meant says which command somebody looks for who typed an unknown word; empty: nobody knows.
+// suggestCommand returns a "did you mean" hint if message is a parse error about a word in
+// commandSynonyms. Otherwise it returns "".
 func suggestCommand(message string) string {
 	words := strings.Fields(strings.TrimPrefix(message, "unexpected argument "))
 	if len(words) == 0 || !strings.HasPrefix(message, "unexpected argument ") {
@@ -36,10 +38,13 @@ func suggestCommand(message string) string {
 	return ""
 }
 
-// printHelp prints all commands on one screen, or the help of the command that was named.
+// printHelp prints the help of the selected command, or a one-screen overview if no command is
+// selected.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	if c := ctx.Selected(); c != nil {
-		if strings.HasPrefix(c.Detail, " ") { // kong takes the spaces off the first line, and examples need them
+		if strings.HasPrefix(c.Detail, " ") {
+			// Kong trims leading space from the first line, so add a heading to keep the examples
+			// indented.
 			c.Detail = "Examples:\n\n" + c.Detail
 		}
 		return kong.DefaultHelpPrinter(options, ctx)

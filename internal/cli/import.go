@@ -15,7 +15,7 @@ import (
 	"authd/internal/importfile"
 )
 
-// domainImportCmd claims many domains from a file.
+// domainImportCmd implements "authd domain import", which adds many domains from a CSV file.
 type domainImportCmd struct {
 	File    string `arg:"" help:"CSV with a header line; '-' reads standard input."`
 	DryRun  bool   `help:"Only check the file, and change nothing."`
@@ -75,10 +75,12 @@ Examples:
 `
 }
 
-// importPatience is how long an import waits while the cluster has no leader, or is busy.
+// importRetryTimeout is how long an import retries a request while the cluster is busy or has no
+// leader.
 const importRetryTimeout = time.Minute
 
-// patient lets the session wait as long as an import does.
+// useImportRetryTimeout replaces the session's API client with one that retries for
+// importRetryTimeout.
 func (s *session) useImportRetryTimeout() (err error) {
 	config := s.config
 	config.RetryTimeout = importRetryTimeout
@@ -152,15 +154,15 @@ func printBadLines(w io.Writer, bad []importfile.BadLine) {
 	}
 }
 
-// importTotals is what an import came to.
+// importTotals is the output of "authd domain import".
 type importTotals struct {
 	MustChange []importfile.RecordChange `json:"must_change,omitempty"`  // records that customers must change
-	Differs    []importfile.Difference   `json:"differs,omitempty"`      // domains that were there, and stay as they are
-	Shared     map[string]int            `json:"shared_names,omitempty"` // to which the CNAMEs of several domains point, and of how many
+	Differs    []importfile.Difference   `json:"differs,omitempty"`      // existing domains that were not updated
+	Shared     map[string]int            `json:"shared_names,omitempty"` // number of domains, by shared CNAME target
 
 	Added    int  `json:"added"`
 	Exists   int  `json:"exists"`
-	Rejected int  `json:"refused"` // passed the check, and were refused all the same
+	Rejected int  `json:"refused"` // passed validation, but failed when applied
 	Bad      int  `json:"bad"`
 	DryRun   bool `json:"dry_run"`
 }
@@ -218,7 +220,8 @@ func (c *domainImportCmd) printTotals(s *session, t importTotals) error {
 	})
 }
 
-// readSheet reads a whole list; - is standard input. Key files are beside it.
+// readImportFile parses an import file, or standard input if file is "-". Relative paths of key
+// files are resolved against the file's directory.
 func readImportFile(s *session, file string) (importfile.List, error) {
 	dir, in := ".", s.Stdin
 	if file != "-" {

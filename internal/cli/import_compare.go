@@ -11,13 +11,13 @@ import (
 	"authd/zone"
 )
 
-// comparison is what two name servers answer for the targets of an import file.
+// An answerComparison is the result of querying two name servers for the targets in an import file.
 type answerComparison struct {
-	Compared    int                `json:"compared"` // questions
+	Compared    int                `json:"compared"` // number of queries
 	Differences []answerDifference `json:"differences"`
 }
 
-// answersDiffer is a question that the old name server answers differently from ours.
+// An answerDifference is a query that the old name server and authd answer differently.
 type answerDifference struct {
 	Line   int    `json:"line"`
 	Domain string `json:"domain"`
@@ -27,7 +27,8 @@ type answerDifference struct {
 	New    string `json:"new"`
 }
 
-// compare asks the old name server and one of ours for all targets in the file.
+// compareAnswers queries the old name server and an authd node for every target in rows, and prints
+// the differences.
 func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) error {
 	oldAddr, err := addDefaultDNSPort(c.CompareWith)
 	if err != nil {
@@ -88,7 +89,8 @@ func printComparison(w io.Writer, c *answerComparison) {
 	}
 }
 
-// clipMiddle shortens a text in its middle: public keys differ at their ends.
+// truncateMiddle shortens long text by removing its middle. It keeps the end, because public keys
+// share a common prefix.
 func truncateMiddle(text string) string {
 	const maxLen, tailLen = 60, 24
 	if len(text) <= maxLen {
@@ -97,7 +99,8 @@ func truncateMiddle(text string) string {
 	return text[:maxLen-tailLen] + "…" + text[len(text)-tailLen:]
 }
 
-// targetQuestions are what receivers and recipients ask of targets.
+// targetQuestions returns the DNS questions that mail receivers and link clicks generate for the
+// CNAME targets in t.
 func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
 	if t == nil {
 		return nil, nil
@@ -123,16 +126,19 @@ func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
 	return list, err
 }
 
-// sameKey says whether two answers have the same public key, however it is written. Where the old server
-// has none, authd may already have the next one.
+// isCompatibleDKIMRecord reports whether the DKIM record new can replace old. That is the case if
+// both have the same public key, regardless of formatting, or if old has no key, because authd may
+// already publish the next key there.
 func isCompatibleDKIMRecord(old, new string) bool {
 	oldKey, newKey := parseDKIMPublicKey(old), parseDKIMPublicKey(new)
 	return oldKey != notDKIMRecord && newKey != notDKIMRecord && (oldKey == "" || oldKey == newKey)
 }
 
+// notDKIMRecord is the result of parseDKIMPublicKey for text that is not a DKIM record.
 const notDKIMRecord = "-"
 
-// publicKeyIn is the tag p= of a DKIM record; empty: there is no key, notDKIM: it is no such record.
+// parseDKIMPublicKey returns the p= tag of a DKIM record without white space. It returns "" if the
+// key is revoked or there is no record, and notDKIMRecord for any other text.
 func parseDKIMPublicKey(text string) string {
 	for tag := range strings.SplitSeq(text, ";") {
 		if value, ok := strings.CutPrefix(strings.TrimSpace(tag), "p="); ok {
@@ -145,7 +151,8 @@ func parseDKIMPublicKey(text string) string {
 	return notDKIMRecord
 }
 
-// withPort is the address of a name server, with port 53 where none is given.
+// addDefaultDNSPort returns the address of a name server as host:port, using port 53 if it has
+// none.
 func addDefaultDNSPort(address string) (string, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -157,7 +164,8 @@ func addDefaultDNSPort(address string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-// dnsAddressOf is where a node answers DNS, if that is the usual port beside its API.
+// dnsAddrFromAPIAddr returns port 53 on the host of the first API address in the comma-separated
+// list addr. A Unix socket maps to 127.0.0.1.
 func dnsAddrFromAPIAddr(addr string) (string, error) {
 	addr, _, _ = strings.Cut(addr, ",")
 	if strings.HasPrefix(addr, "unix:") {
@@ -173,7 +181,7 @@ func dnsAddrFromAPIAddr(addr string) (string, error) {
 	return net.JoinHostPort(u.Hostname(), "53"), nil
 }
 
-// bounded is the beginning of an input, for messages.
+// truncateInput shortens user input for use in an error message.
 func truncateInput(text string) string {
 	const maxLen = 100
 	if len(text) > maxLen {

@@ -15,7 +15,7 @@ func TestDKIMRecordComparisonIgnoresFormatting(t *testing.T) {
 		{"k=rsa; p=MIIB Ij", "v=DKIM1; k=rsa; p=MIIBIj", true},
 		{"v=DKIM1; p=AAAA", "v=DKIM1; p=BBBB", false},
 		{"v=DKIM1; p=AAAA", "v=DKIM1; p=", false}, // mail signed with the old key would fail
-		{"v=DKIM1; p=", "v=DKIM1; p=BBBB", true},  // the next key
+		{"v=DKIM1; p=", "v=DKIM1; p=BBBB", true},  // authd already publishes the next key
 		{zone.NoRecords, "v=DKIM1; p=BBBB", true},
 		{zone.NoRecords, "REFUSED", false},
 		{"v=DKIM1; p=AAAA", zone.NoRecords, false},

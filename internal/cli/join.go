@@ -18,7 +18,7 @@ import (
 	"authd/internal/node"
 )
 
-// joinCmd is `authd join`.
+// joinCmd implements "authd join".
 type joinCmd struct {
 	node.JoinCmd
 	Address string `placeholder:"IP" help:"The public address at which this machine answers DNS (default: that of authd node add)."`
@@ -41,9 +41,9 @@ If this machine is a node already, it only gets a new certificate. Use this when
 }
 
 const (
-	joinTimeout           = 10 * time.Minute // for all data
-	voterPromotionTimeout = time.Minute      // for the votes of a pair, which take ten seconds
-	slowJoinHintDelay     = 20 * time.Second // then a firewall may be the reason
+	joinTimeout           = 10 * time.Minute // includes copying all data
+	voterPromotionTimeout = time.Minute      // promoting a pair of nodes takes ten seconds
+	slowJoinHintDelay     = 20 * time.Second // after this, suggest checking the firewall
 	joinPollInterval      = 200 * time.Millisecond
 )
 
@@ -73,7 +73,7 @@ func (c *joinCmd) Run(env *cmdenv.Env) error {
 	return c.finishJoin(&session{Env: env, api: client}, &joined)
 }
 
-// joinError adds what to do if nobody was reached.
+// addJoinHint adds a hint about the firewall to a dial error. It returns other errors unchanged.
 func addJoinHint(err error) error {
 	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "dial" {
 		return hintError{err, "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"}
@@ -81,7 +81,8 @@ func addJoinHint(err error) error {
 	return err
 }
 
-// settle waits until the node takes part, and says what that means.
+// finishJoin waits until the new node is serving, moves a name server to it and starts its milter.
+// It then prints how many node failures the cluster tolerates.
 func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	cluster, err := c.waitForCluster(s, joined.ID, joinTimeout, func(_ *api.Cluster, self api.Member) bool { return self.Healthy && self.Serving && !self.Joining })
 	if err != nil {
@@ -101,7 +102,8 @@ func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	}
 	cluster, err = c.waitForCluster(s, joined.ID, voterPromotionTimeout, func(cluster *api.Cluster, _ api.Member) bool { return countVoters(cluster) == len(cluster.Nodes) })
 	if err != nil || len(cluster.Nodes) == 1 {
-		return nil // one is off, or never votes: authd status has more
+		// A node is down or is a permanent non-voter. "authd status" has the details.
+		return nil
 	}
 	tolerance := fmt.Sprintf("any %s of the %s machines may fail", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
 	if !printParentDifferences(s) {
@@ -112,12 +114,15 @@ func (c *joinCmd) finishJoin(s *session, joined *node.JoinedNode) error {
 	return err
 }
 
-// parentPatience is how long the servers of a parent zone may take. The leader asks them too, with more patience.
+// parentCheckTimeout limits the wait for the name servers of a parent zone. The leader runs the
+// same check with a longer timeout.
 const parentCheckTimeout = 5 * time.Second
 
-// printParents says what to change in the parent zones, and whether there is anything. The leader needs two minutes to find that out.
+// printParentDifferences prints the records that must be changed in the parents of the platform
+// zones, and reports whether there are any. The leader's own check would take two minutes to report
+// them.
 func printParentDifferences(s *session) (hasDifferences bool) {
-	zones, _ := collectAll(s.api.Zones(s.Ctx)) // after an error, authd status says it later
+	zones, _ := collectAll(s.api.Zones(s.Ctx)) // on error, "authd status" reports the differences later
 	for _, z := range zones {
 		ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
@@ -130,7 +135,7 @@ func printParentDifferences(s *session) (hasDifferences bool) {
 	return hasDifferences
 }
 
-// inWords writes small numbers as words.
+// spellNumber returns n as an English word if it is less than ten, and as digits otherwise.
 func spellNumber(n int) string {
 	if numerals := []string{"no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"}; n < len(numerals) {
 		return numerals[n]
@@ -138,7 +143,8 @@ func spellNumber(n int) string {
 	return strconv.Itoa(n)
 }
 
-// votesWhen says what a new node waits for before it votes. Nodes get votes in pairs.
+// describeVoteStatus returns a sentence that explains when a new node becomes a voter, or "" if it
+// need not wait. Nodes are promoted in pairs.
 func describeVoteStatus(cluster *api.Cluster) string {
 	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.Voter && !n.Healthy }); lost >= 0 {
 		return fmt.Sprintf(" It takes over the vote of %s, which does not answer.", cluster.Nodes[lost].ID)
@@ -162,7 +168,8 @@ func countVoters(cluster *api.Cluster) (count int) {
 	return count
 }
 
-// await asks this node until the cluster is as it should be.
+// waitForCluster polls the cluster status until cond returns true or the timeout expires. The self
+// argument of cond is the member with the given ID.
 func (c *joinCmd) waitForCluster(s *session, id string, timeout time.Duration, cond func(cluster *api.Cluster, self api.Member) bool) (api.Cluster, error) {
 	for deadline := time.Now().Add(timeout); ; {
 		cluster, err := s.api.Cluster(s.Ctx)
@@ -181,12 +188,13 @@ func (c *joinCmd) waitForCluster(s *session, id string, timeout time.Duration, c
 	}
 }
 
-// moveNameServer gives this machine one of two name servers that have the same address. The first machine answered for both.
+// moveNameServer assigns this machine's address to one of two name servers that share an address.
+// "authd start" points both ns1 and ns2 at the first machine.
 func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
-	host, _, _ := net.SplitHostPort(joined.Address) // authd node add checked it
+	host, _, _ := net.SplitHostPort(joined.Address) // validated by "authd node add"
 	ip, err := netip.ParseAddr(cmp.Or(c.Address, host))
 	if err != nil {
-		return nil // it was added by a name, and may have any address
+		return nil // the node was added by host name, so its address is unknown
 	}
 	servers, err := collectAll(s.api.NameServers(s.Ctx))
 	if err != nil {
@@ -213,7 +221,8 @@ func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
 	return nil
 }
 
-// secondOfTwo is the last name server whose addresses another one has too. nil: there is none, or one has the new address already.
+// findNameServerToMove returns the last name server that has the same addresses as another. It
+// returns nil if there is none, or if a name server already uses address.
 func findNameServerToMove(servers []api.NameServer, address string) (last *api.NameServer) {
 	for i := range servers {
 		if slices.Contains(servers[i].Addresses, address) {
@@ -229,7 +238,8 @@ func findNameServerToMove(servers []api.NameServer, address string) (last *api.N
 	return last
 }
 
-// whoAbove says who has the addresses of a zone's name servers: the registrar, or the DNS provider of the domain above.
+// describeParentOperator names the party that manages the delegation of zone: its registrar, or the
+// DNS provider of the parent domain.
 func describeParentOperator(s *session, zone string) string {
 	ctx, cancel := context.WithTimeout(s.Ctx, parentCheckTimeout)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"authd/internal/node"
 )
 
-// kekCmd is `authd kek`.
+// kekCmd implements "authd kek".
 type kekCmd struct {
 	Add    node.AddKEKCmd `cmd:"" help:"Add a new key-encryption key to a file. Then copy the file to every node."`
 	Rotate kekRotateCmd   `cmd:"" help:"Encrypt all private keys with another key-encryption key."`
@@ -27,7 +27,8 @@ func (kekCmd) Help() string {
 `
 }
 
-// kekVersions lists the versions of the key-encryption key that are used, or are on a node.
+// kekVersions returns the sorted versions of the key-encryption key that are in use or present on a
+// node.
 func kekVersions(status *api.KEKStatus) []uint16 {
 	var list []uint16
 	for v := range status.KeysByVersion {
@@ -41,7 +42,8 @@ func kekVersions(status *api.KEKStatus) []uint16 {
 	return slices.Compact(list)
 }
 
-// kekMatters says whether the nodes differ in their versions, or there is more than one.
+// shouldShowKEKStatus reports whether there are several KEK versions, a KEK rotation is in
+// progress, or a reachable node is missing a version.
 func shouldShowKEKStatus(status *api.KEKStatus) bool {
 	versions := kekVersions(status)
 	return len(versions) > 1 || status.Remaining > 0 || slices.ContainsFunc(status.Nodes, func(n api.KEKNode) bool { return n.Reachable && len(n.Versions) < len(versions) })

@@ -11,7 +11,7 @@ import (
 	"authd/zone"
 )
 
-// keyCmd is `authd key`.
+// keyCmd implements "authd key".
 type keyCmd struct {
 	clientFlags
 
@@ -31,7 +31,7 @@ func (keyCmd) Help() string {
 `
 }
 
-// printNeedsRecord says if the next key waits for the customer.
+// printNeedsRecord prints a notice if the next key is waiting for the customer to add a DNS record.
 func printNeedsRecord(w io.Writer, d *api.Domain) {
 	if d.NeedsRecord == nil {
 		return
@@ -50,20 +50,20 @@ func printKeys(w io.Writer, keys []api.Key) {
 	}
 }
 
-// keyHeader returns the column names for [keyCells].
+// keyTableHeader returns the column names for [keyTableRow].
 func keyTableHeader() []any {
 	return []any{"SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR"}
 }
 
-// keyCells returns the table row for k.
+// keyTableRow returns the table row for k.
 func keyTableRow(k *api.Key) []any {
 	return []any{k.Selector, k.Algorithm, k.Stage, formatTime(&k.CreatedAt), formatTime(k.ReadyAt), k.NextStep, formatTime(k.DueAt), formatKeyBlockers(k)}
 }
 
-// maxNamed is how many of those that are waited for a table has room for.
+// maxBlockersShown limits the entries in the WAITING FOR column of the key table.
 const maxBlockersShown = 4
 
-// waitingFor names what a key's next step waits for.
+// formatKeyBlockers lists the signers, nodes and deadlines that block the key's next step.
 func formatKeyBlockers(k *api.Key) string {
 	var names []string
 	for _, blocker := range k.WaitingFor[:min(len(k.WaitingFor), maxBlockersShown)] {
@@ -85,7 +85,7 @@ func formatKeyBlocker(blocker *api.KeyBlocker) string {
 	return "the time it is due"
 }
 
-// when is a moment that need not have come.
+// formatTime formats t in UTC as RFC 3339. It returns "" if t is nil or zero.
 func formatTime(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return ""
@@ -93,10 +93,11 @@ func formatTime(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// printEmergency says in words what an emergency did and what is still to come.
+// printEmergencyResult describes the completed and remaining steps of an emergency rotation.
 func printEmergencyResult(w io.Writer, e *api.EmergencyResult) {
 	active, old := strings.Join(e.Active, " and "), strings.Join(e.Old, " and ")
-	signVerb, retireVerb, beVerb := "signs", "retires", "is" // with two algorithms there are two keys
+	// The verbs may need the plural, because a domain has one key per algorithm.
+	signVerb, retireVerb, beVerb := "signs", "retires", "is"
 	if len(e.Active) > 1 {
 		signVerb = "sign"
 	}

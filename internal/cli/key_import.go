@@ -9,8 +9,8 @@ import (
 	"authd/keys"
 )
 
-// maxKeyFile bounds the file: a 4096-bit key in PEM needs 3.3 KiB, a document that has it
-// thrice 10 KiB.
+// maxKeyFileSize limits the size of a key file. A 4096-bit key in PEM needs 3.3 KiB, and a JSON
+// document that contains it three times needs 10 KiB.
 const maxKeyFileSize = 16 << 10
 
 type keyImportCmd struct {
@@ -63,8 +63,8 @@ func (c *keyImportCmd) Run(s *session) error {
 	})
 }
 
-// readKey reads a key file, or standard input for "-". What the key is the server finds
-// out.
+// readKeyFile reads a key file, or stdin if path is "-". It does not parse the key, because the
+// server detects the format.
 func readKeyFile(path string, stdin io.Reader) (string, error) {
 	source := stdin
 	if path != "-" {

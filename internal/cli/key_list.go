@@ -7,7 +7,7 @@ import (
 	"authd/api"
 )
 
-// keyStagesHelp explains the table of keys.
+// keyStagesHelp is the help text that explains the key table.
 const keyStagesHelp = `The stages of a key:
 
     standby     in DNS, and does not sign yet
@@ -18,7 +18,7 @@ const keyStagesHelp = `The stages of a key:
 READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
 `
 
-// keyListCmd is `authd key list`.
+// keyListCmd implements "authd key list".
 type keyListCmd struct {
 	Domain string `arg:"" optional:"" help:"Domain or its ID (default: all domains)."`
 }
@@ -60,7 +60,7 @@ func (c *keyListCmd) Run(s *session) error {
 	})
 }
 
-// domains returns the domain that the user named, or else all domains that the token can see.
+// fetchDomains returns the domain that the user named, or else all domains that the token can see.
 func (c *keyListCmd) fetchDomains(s *session) ([]api.Domain, error) {
 	if c.Domain == "" {
 		return collectAll(s.api.Domains(s.Ctx, api.DomainFilter{}))

@@ -7,7 +7,7 @@ import (
 	"authd/api"
 )
 
-// domainListCmd is `authd domain list`.
+// domainListCmd implements "authd domain list".
 type domainListCmd struct {
 	Wrong     bool   `help:"Only domains that need attention, worst first."`
 	Tenant    string `placeholder:"ID" help:"Only domains of this tenant."`
@@ -57,8 +57,9 @@ func (c *domainListCmd) Run(s *session) error {
 	})
 }
 
-// wrongWith says in one sentence why a domain's mail does not work; empty: it does, or the domain was removed, or has not moved to
-// authd yet. A compromised key takes precedence.
+// describeDomainProblem returns one sentence that explains why the domain's mail fails. A
+// compromised key takes precedence. It returns "" if mail works, or if the domain is scheduled for
+// deletion or has not migrated to authd yet.
 func describeDomainProblem(d *api.Domain) string {
 	if d.Mail != nil && d.Mail.Compromised != nil {
 		return d.Mail.Compromised.Message

@@ -10,7 +10,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// logCmd is `authd log`.
+// logCmd implements "authd log", which reads the audit log.
 type logCmd struct {
 	clientFlags
 
@@ -83,7 +83,7 @@ func (c *logCmd) Run(s *session) error {
 	return s.printTable(items, func(w io.Writer) { printAuditEvents(w, items) })
 }
 
-// undo sends the request that the event of a change has.
+// runUndo sends the undo request that is stored in the audit event selected by --undo.
 func (c *logCmd) runUndo(s *session) error {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, int64(c.Undo)-1, 1)
 	if err != nil {
@@ -113,9 +113,10 @@ func (c *logCmd) auditFilter() api.AuditFilter {
 	return f
 }
 
-// items are the changes after the one that was given, or the last ones. The oldest comes first.
+// fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
+// first.
 func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
-	const maxPageSize = 1000 // of one page
+	const maxPageSize = 1000
 	f, items, after, before := c.auditFilter(), []api.Event{}, c.After, uint64(0)
 	for {
 		var page api.AuditPage
@@ -140,7 +141,7 @@ func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
 	return items, nil
 }
 
-// dayFlag is the beginning of a day.
+// A dayFlag is a flag value of the form YYYY-MM-DD. It holds midnight UTC of that day.
 type dayFlag struct{ time.Time }
 
 func (d *dayFlag) UnmarshalText(text []byte) (err error) {

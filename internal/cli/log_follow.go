@@ -8,7 +8,7 @@ import (
 	"authd/api"
 )
 
-// follow prints changes when they happen, one in a line.
+// followEvents prints audit events as they occur, one per line, until the command is interrupted.
 func (c *logCmd) followEvents(s *session) error {
 	for e, err := range s.api.Events(s.Ctx, c.After) {
 		if s.Ctx.Err() != nil {

@@ -19,7 +19,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// lineOf is a line as authd writes it: encoding/json has <, > and & in it as they are.
+// encodeLogLine encodes v as authd writes it to a log file: as JSON without HTML escaping.
 func encodeLogLine(v any) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -28,7 +28,8 @@ func encodeLogLine(v any) ([]byte, error) {
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
 }
 
-// auditLines are the lines of a file with some changes and a gap.
+// sampleAuditLines returns the lines of an audit file with six entries, the fourth of which is
+// replaced by a gap marker.
 func sampleAuditLines(t *testing.T) [][]byte {
 	t.Helper()
 	st := state.Empty()
@@ -71,7 +72,7 @@ func TestVerifyAcceptsValidAuditFile(t *testing.T) {
 	if err != nil || v.Count != 5 || v.First != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
 		t.Errorf("%+v: %v", v, err)
 	}
-	// Archived files are not needed: the chain begins where the files do.
+	// Verification starts at the first available entry, so archived files are not needed.
 	v, err = verifyLogLines(t, sampleAuditLines(t)[1:])
 	if err != nil || v.First != 2 || lastVerifiedSeq(v) != 6 {
 		t.Errorf("%+v: %v", v, err)
@@ -91,8 +92,8 @@ func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
 	}
 }
 
-// A node's files are one chain: one that is missing between two others, or is read
-// out of turn, shows.
+// The files of a node form one hash chain, so verification must detect a file that is missing from
+// the middle or is out of order.
 func TestVerifyDetectsMissingOrReorderedFiles(t *testing.T) {
 	lines, dir := sampleAuditLines(t)[:3], t.TempDir()
 	var names []string
@@ -116,8 +117,9 @@ func TestVerifyDetectsMissingOrReorderedFiles(t *testing.T) {
 	}
 }
 
-// Of files that say what they follow, those at the beginning may be gone. The others are
-// checked in full, and none between two is missed.
+// If each file starts with the hash of the preceding entry, the oldest files may be absent. The
+// remaining files must still be verified in full, and a missing file between two others must be
+// detected.
 func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	lines := sampleAuditLines(t)
 	var names []string
@@ -164,8 +166,8 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	}
 }
 
-// TestWindowThatIsNotWhatTheClusterSaysIsFound: its end, its hash, its beginning, and
-// what is between pages.
+// Verification through the API must detect a wrong last entry, head hash or base hash, and entries
+// that are missing between pages.
 func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	var entries []api.Event
 	st := state.Empty()

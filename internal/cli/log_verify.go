@@ -13,7 +13,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// verify checks the chain of hashes.
+// runVerify verifies the hash chain of the audit log or of a node's key access log.
 func (c *logCmd) runVerify(s *session) (err error) {
 	var keyLog *api.KeyAccessLog
 	if c.Node != "" {
@@ -51,7 +51,8 @@ func (c *logCmd) runVerify(s *session) (err error) {
 	return nil
 }
 
-// since says from which entry on a chain was checked.
+// describeChainStart returns a clause stating that entries before first were not verified, or "" if
+// verification began at the first entry.
 func describeChainStart(noun string, first uint64) string {
 	if first <= 1 {
 		return ""
@@ -59,7 +60,7 @@ func describeChainStart(noun string, first uint64) string {
 	return fmt.Sprintf(" from %s %d on, and says nothing of those before", noun, first)
 }
 
-// verifyWindow checks what the cluster remembers.
+// verifyClusterLog verifies the hash chain of the recent audit events that the cluster retains.
 func verifyClusterLog(s *session) (*auditlog.Verifier, error) {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
@@ -90,8 +91,8 @@ func verifyClusterLog(s *session) (*auditlog.Verifier, error) {
 	return &chain, nil
 }
 
-// verifyFiles checks files of one node, and that they have the entry that the cluster knows of;
-// known is nil where the cluster was not asked.
+// verifyLogFiles verifies that the named files of one node form a hash chain. If keyLog is not nil,
+// the chain must also contain the last entry that the cluster recorded for that node.
 func verifyLogFiles(names []string, keyLog *api.KeyAccessLog) (*auditlog.Verifier, error) {
 	chain := new(auditlog.Verifier)
 	matchesHead := keyLog == nil || keyLog.Entries == 0
@@ -129,7 +130,8 @@ func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLog, error) {
 	return nil, fmt.Errorf("the cluster knows of no journal of key reads of %q", node)
 }
 
-// eachLine reads a file of whole lines.
+// forEachLine calls fn for each line of the named file, without the newline. It returns an error if
+// the last line is incomplete.
 func forEachLine(name string, fn func(line []byte) error) error {
 	file, err := os.Open(name)
 	if err != nil {

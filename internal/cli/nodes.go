@@ -13,7 +13,7 @@ import (
 	"authd/internal/node"
 )
 
-// nodeCmd is `authd node`.
+// nodeCmd implements "authd node".
 type nodeCmd struct {
 	Add       nodeAddCmd       `cmd:"" help:"Print the line that makes another machine a node."`
 	List      nodeListCmd      `cmd:"" help:"List the nodes."`
@@ -61,7 +61,7 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		if n.Voter {
 			role = "voter"
 		}
-		if n.ID == c.Leader && n.Healthy { // the others may not have noticed yet that it is gone
+		if n.ID == c.Leader && n.Healthy { // the other nodes may not have noticed yet that the leader is down
 			role = "leader"
 		}
 		healthy, serving := yesNo(n.Healthy), yesNo(n.Serving)
@@ -73,7 +73,7 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		}
 		writeRow(w, n.ID, n.Address, role, healthy, serving, n.AppliedIndex, n.Release)
 	}
-	// The list of what is wrong tells of a second node, and of one that is lost.
+	// Two-node clusters and unhealthy nodes need no note here, because they are reported as issues.
 	if votes := countVoters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
 		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added as one that never votes.")
 	}
@@ -172,7 +172,8 @@ func (c *nodeLeadCmd) Run(s *session) error {
 	return s.printLine(reply, "leading now: %s", reply.Leader)
 }
 
-// electionTime is how long an election may take before it is worth a word.
+// After a leadership transfer, the command polls for a new leader every leaderPollInterval, and
+// fails after leaderElectionTimeout.
 const (
 	leaderElectionTimeout = 10 * time.Second
 	leaderPollInterval    = 30 * time.Millisecond

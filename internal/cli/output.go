@@ -11,7 +11,8 @@ import (
 	"text/tabwriter"
 )
 
-// show prints a reply: as JSON where that was asked for, otherwise by table.
+// printTable prints reply as JSON if the user requested that. Otherwise it calls writeTable with a
+// writer that aligns tab-separated columns.
 func (s *session) printTable(reply any, writeTable func(w io.Writer)) error {
 	if s.json {
 		return printJSON(s.Stdout, reply)
@@ -26,7 +27,8 @@ func (s *session) printTable(reply any, writeTable func(w io.Writer)) error {
 	return err
 }
 
-// print prints one line for people, or the reply with -o json. nil: there is none.
+// printLine prints reply as JSON if the user requested that, and a formatted line otherwise. A nil
+// reply is printed as an empty JSON object.
 func (s *session) printLine(reply any, format string, args ...any) error {
 	if s.json {
 		return printJSON(s.Stdout, reply)
@@ -45,7 +47,8 @@ func printJSON(w io.Writer, reply any) error {
 	return e.Encode(reply)
 }
 
-// collect takes a whole list.
+// collectAll returns all items of seq, or its first error. On success the slice is never nil, so
+// that it encodes as a JSON array.
 func collectAll[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	all := []T{}
 	for item, err := range seq {
@@ -57,7 +60,7 @@ func collectAll[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	return all, nil
 }
 
-// row writes one line of a table.
+// writeRow writes one tab-separated table row. An empty cell is written as "-".
 func writeRow(w io.Writer, cells ...any) {
 	for i, c := range cells {
 		if i > 0 {
@@ -72,7 +75,7 @@ func writeRow(w io.Writer, cells ...any) {
 	fmt.Fprintln(w)
 }
 
-// trimLines drops the spaces that the table writer leaves at the ends of lines.
+// trimTrailingSpaces removes the padding that tabwriter leaves at the end of each line.
 func trimTrailingSpaces(text []byte) []byte {
 	lines := bytes.Split(text, []byte("\n"))
 	for i := range lines {
@@ -81,7 +84,7 @@ func trimTrailingSpaces(text []byte) []byte {
 	return bytes.Join(lines, []byte("\n"))
 }
 
-// labelText is labels as people write them: a=b c=d.
+// formatLabels formats labels as sorted pairs, such as "a=b c=d".
 func formatLabels(labels map[string]string) string {
 	parts := make([]string, 0, len(labels))
 	for k, v := range labels {
@@ -98,7 +101,7 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// plural is "1 domain", "2 domains".
+// pluralize returns n followed by the matching form of noun, such as "1 domain" or "2 domains".
 func pluralize(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun

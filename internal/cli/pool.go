@@ -16,7 +16,7 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// poolCmd is `authd pool`.
+// poolCmd implements "authd pool".
 type poolCmd struct {
 	clientFlags
 
@@ -121,7 +121,8 @@ func (c *poolSetCmd) Run(s *session) error {
 	})
 }
 
-// write also gives what a changed pool was before.
+// savePool creates or updates the pool from the flags or from --file. It returns the new pool and
+// its previous settings.
 func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, err error) {
 	change := c.applyFlags
 	if c.File != "" {
@@ -141,7 +142,7 @@ func (c *poolSetCmd) savePool(s *session) (pool api.Pool, before api.PoolSpec, e
 	return pool, before, err
 }
 
-// printWarnings prints what of a pool cannot work.
+// printPoolWarnings prints the server's warnings about pool settings that cannot work.
 func printPoolWarnings(w io.Writer, p *api.Pool) {
 	for _, text := range p.Warnings {
 		fmt.Fprintf(w, "warning: %s\n", text)
@@ -158,7 +159,7 @@ func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 		defer f.Close()
 		in = f
 	}
-	// As "pool show -o json" prints it: with an id and a serial that are not copied.
+	// Accept the output of "pool show -o json", but ignore its ID and serial.
 	var pool api.Pool
 	d := json.NewDecoder(in)
 	d.DisallowUnknownFields()
@@ -169,7 +170,7 @@ func (s *session) readPoolFile(file string, body *api.PoolSpec) error {
 	return nil
 }
 
-// change applies the flags that were given.
+// applyFlags updates p with the flags that the user set, and leaves the other fields unchanged.
 func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 	if c.Vendor != "" {
 		if err := c.setVendor(p); err != nil {
@@ -260,8 +261,8 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 	return nil
 }
 
-// usualSPF writes a mechanism as the API does, where it is one: ip4:192.0.2.1/32 is
-// ip4:192.0.2.1.
+// canonicalSPFMechanism returns an SPF mechanism in the form that the API stores. For example,
+// ip4:192.0.2.1/32 becomes ip4:192.0.2.1. It returns unrecognized input unchanged.
 func canonicalSPFMechanism(mechanism string) string {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if kind == "include" {

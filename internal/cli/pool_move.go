@@ -32,7 +32,7 @@ If some domains came from the other pool with this command, only these go back. 
 `
 }
 
-// moveEvery is how often the command sees which domains are ready.
+// poolMovePollInterval is how often "authd pool move" checks which domains are ready.
 const poolMovePollInterval = 5 * time.Second
 
 func (c *poolMoveCmd) Run(s *session) error {
@@ -84,19 +84,22 @@ func (c *poolMoveCmd) Run(s *session) error {
 	}
 }
 
-// movedFrom is the label of a domain that came into its pool with this command. It lists the pools before, the latest first.
+// movedFromLabel is the label that "authd pool move" sets on each domain that it moves. Its value
+// lists the domain's previous pools, most recent first.
 const movedFromLabel = "moved-from"
 
-// movesKept is how many moves can be undone. A label has room for four of the longest IDs of pools.
+// maxMoveHistory is the number of pool moves that can be undone. A label value can hold four pool
+// IDs of maximum length.
 const maxMoveHistory = 4
 
-// cameFrom says whether the last move of a domain began in a pool.
+// wasMovedFrom reports whether the most recent move of d was out of pool.
 func wasMovedFrom(d *api.Domain, pool string) bool {
 	last, _, _ := strings.Cut(d.Labels[movedFromLabel], " ")
 	return last == pool
 }
 
-// goesBack says whether domains came from the other pool. Then those that were here before stay.
+// detectRollback reports whether any domain in the source pool was moved there from the target
+// pool. If so, the command moves only those domains back.
 func (c *poolMoveCmd) detectRollback(s *session) (bool, error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: c.From}) {
 		if err != nil || wasMovedFrom(&d, c.To) {
@@ -106,7 +109,8 @@ func (c *poolMoveCmd) detectRollback(s *session) (bool, error) {
 	return false, nil
 }
 
-// move moves one domain, and notes from where, unless it goes back.
+// moveDomain moves one domain to the target pool. It pushes the source pool onto the domain's move
+// history, or pops the latest entry in a rollback.
 func (c *poolMoveCmd) moveDomain(s *session, id string, isRollback bool) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil {
@@ -126,7 +130,8 @@ func (c *poolMoveCmd) moveDomain(s *session, id string, isRollback bool) error {
 	return err
 }
 
-// finish says what is still to do.
+// printMoveResult prints the outcome of the move and the remaining manual steps. It returns an
+// error if any domain could not be moved.
 func (c *poolMoveCmd) printMoveResult(s *session, vendor string, moved int, plan *poolMovePlan) error {
 	if len(plan.failures) > 0 {
 		fmt.Fprintln(s.Stderr, strings.Join(plan.failures, "\n"))
@@ -151,14 +156,14 @@ func (c *poolMoveCmd) printMoveResult(s *session, vendor string, moved int, plan
 	return s.printLine(nil, "all domains of %s are in %s%s", c.From, c.To, advice)
 }
 
-// movers are the domains of a pool, by whether they can move to another one.
+// A poolMovePlan classifies the domains of a pool by whether they can move to another pool.
 type poolMovePlan struct {
-	senders      []string // who sends for the other pool
-	ready        []string // IDs of domains
+	senders      []string // vendor accounts or mail servers of the target pool
+	ready        []string // IDs of the domains that can move now
 	numWaiting   int
-	numSkipped   int      // were in the pool before those that go back
-	failures     []string // each with the reason
-	vendorIssues string   // of the next vendor's account, in lines; empty: it has none
+	numSkipped   int      // domains that a rollback leaves in place
+	failures     []string // domains that cannot move, each with the reason
+	vendorIssues string   // formatted issues of the target vendor account, if any
 }
 
 func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) (plan poolMovePlan, err error) {
@@ -182,7 +187,8 @@ func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) 
 		case d.State == "leaving":
 		case isRollback && !wasMovedFrom(&d, to.ID):
 			plan.numSkipped++
-		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain: // whose customer typed the registered domain
+		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain:
+			// The customer entered the registered domain, and probably uses it in the From header.
 			plan.failures = append(plan.failures, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
 		case d.State == "pending" || d.State == "lost" || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
@@ -196,7 +202,8 @@ func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) 
 	return plan, nil
 }
 
-// next names who will send: an account at the next vendor, or the platform's own mail servers.
+// targetSenders returns the names of the senders for the target pool: one account at its vendor, or
+// the platform's own mail servers.
 func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([]string, error) {
 	names := sendersForVendor(to.Vendor, list)
 	switch {
@@ -214,7 +221,8 @@ func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([
 	return []string{c.Account}, nil
 }
 
-// sendersFor names the accounts at a mail vendor, or the platform's own mail servers that get keys now if vendor is empty.
+// sendersForVendor returns the names of the accounts at a mail vendor. If vendor is empty, it
+// returns the platform's own mail servers that have a valid token.
 func sendersForVendor(vendor string, list *api.SignerList) (names []string) {
 	connectors := map[string]bool{}
 	for _, v := range list.Vendors {

@@ -16,7 +16,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// A domain is ready at an account, and not at a vendor. So the command must know which account sends for the next pool.
+// Readiness is tracked per vendor account, not per vendor, so the command must determine which
+// account sends for the target pool.
 func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 	list := &api.SignerList{
 		Vendors: []api.Vendor{
@@ -48,7 +49,8 @@ func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 	}
 }
 
-// The command sends one request for each domain, and none of them concerns many. So it counts them itself.
+// The command sends one request per domain, so the server never asks for confirmation. The command
+// must count the domains itself.
 func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
 	for count, wantPrompt := range map[int]bool{confirmThreshold - 1: false, confirmThreshold: true} {
 		changes := 0
@@ -82,7 +84,8 @@ func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
 	}
 }
 
-// movePlatform is an API with pools and domains. The ID of a domain is its place in the list. The pool postmark has that vendor.
+// A fakePoolAPI is a fake API server with pools and domains. A domain's ID is its index in domains.
+// The pool named "postmark" sends through that vendor.
 type fakePoolAPI struct {
 	*testing.T
 	domains []api.Domain
@@ -119,7 +122,8 @@ func (p *fakePoolAPI) addDomain(name, pool string, vendors ...api.DomainVendor) 
 	})
 }
 
-// move types the command. It gives the pool of each domain afterwards.
+// runMove runs "authd pool move". It returns the resulting pool of each domain and the command's
+// standard error.
 func (p *fakePoolAPI) runMove(from, to string) (pools []string, errOutput string, err error) {
 	server := httptest.NewServer(p)
 	defer server.Close()
@@ -152,7 +156,8 @@ func TestPoolMoveUndoesMovesInReverseOrder(t *testing.T) {
 	}
 }
 
-// Some customers lack the wildcard, and one could no longer write from the address that they typed.
+// Two kinds of domain cannot move: those that lack the wildcard record, and one whose From address
+// the new vendor would reject.
 func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	p, ready := &fakePoolAPI{T: t}, api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
 	p.addDomain("moves.example", "own", ready)

@@ -1,6 +1,7 @@
 package cli
 
-// admit lets one more tenant use a pool that is limited to some, or keeps the new domains of one out.
+// updatePoolTenants adds a tenant to, or removes one from, the list of tenants that may add domains
+// to the pool.
 func (c *poolSetCmd) updatePoolTenants(s *session) error {
 	if c.RemoveTenant != "" {
 		if err := s.api.RemovePoolTenant(s.Ctx, c.Pool, c.RemoveTenant); err != nil {

@@ -11,8 +11,10 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// setVendor has a pool send through a mail vendor. Mail of the pool's other senders would fail SPF without their mechanisms, and
-// bounces would be lost without their hosts. So a pool loses neither unless flags say what it shall have.
+// setVendor configures p to send through the mail vendor given by --vendor. It returns an error if
+// that would drop existing SPF mechanisms or MX hosts, unless --spf and --mx replace them
+// explicitly. Otherwise mail from the pool's other senders would fail SPF, and their bounces would
+// be lost.
 func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 	if c.Vendor == "none" {
 		p.Vendor, p.RequiresExactFrom = "", false
@@ -38,8 +40,9 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 	return nil
 }
 
-// vendorsLeft names the mail vendors of a kind if no pool sends through one any more. Without an answer, it names none: authd signer
-// list tells the same.
+// unusedVendorAccounts returns the names of the accounts at a vendor if no pool uses that vendor
+// any more. It returns nil if a request fails, because "authd signer list" shows the same
+// information.
 func (s *session) unusedVendorAccounts(kind string) (names []string) {
 	if kind == "" {
 		return nil
@@ -61,7 +64,7 @@ func (s *session) unusedVendorAccounts(kind string) (names []string) {
 	return names
 }
 
-// printLeft says what is still to do at vendors that no pool sends through any more.
+// printUnusedVendors prints the cleanup steps for vendor accounts that no pool uses any more.
 func printUnusedVendors(w io.Writer, vendors []string) {
 	for _, name := range vendors {
 		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.VendorExitAdvice(name))

@@ -11,8 +11,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// progress shows how far long work is: a bar that is drawn again on a terminal,
-// a plain line now and then elsewhere.
+// A progressBar reports the progress of a long operation. On a terminal it redraws a bar in place.
+// Otherwise it prints a plain line at intervals.
 type progressBar struct {
 	w           io.Writer
 	label       string
@@ -24,7 +24,8 @@ type progressBar struct {
 	interval    time.Duration
 }
 
-// How often progress is shown.
+// Progress is shown every progressRedrawInterval on a terminal, and every progressLineInterval
+// otherwise.
 const (
 	progressRedrawInterval = 100 * time.Millisecond
 	progressLineInterval   = 5 * time.Second
@@ -42,7 +43,8 @@ func newProgressBar(w io.Writer, label string, total int) *progressBar {
 	return p
 }
 
-// at shows that so many are done, where it is time to.
+// update shows that done items are complete. It limits the rate of output, but always shows the
+// final update.
 func (p *progressBar) update(done int) {
 	now := time.Now()
 	if done < p.total && now.Sub(p.lastShownAt) < p.interval {
@@ -57,7 +59,7 @@ func (p *progressBar) update(done int) {
 	}
 }
 
-// end leaves the last state on the screen.
+// finish ends the bar's line, so that its last state stays on the screen.
 func (p *progressBar) finish() {
 	if p.isTerminal && !p.lastShownAt.IsZero() {
 		fmt.Fprintln(p.w)

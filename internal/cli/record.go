@@ -11,7 +11,7 @@ import (
 	"authd/zone"
 )
 
-// recordCmd is `authd record`.
+// recordCmd implements "authd record".
 type recordCmd struct {
 	clientFlags
 
@@ -34,19 +34,19 @@ If several tenants claim a domain, write the domain's ID in place of its name: w
 `
 }
 
-// owner is the platform zone or the domain that a name is in.
+// A recordLocation identifies the platform zone or domain that contains a DNS name.
 type recordLocation struct {
 	api.RecordOwner
-	name           string // of the zone or domain, or the domain's ID
-	relativeName   string // the name within it; @ is the zone or domain itself
-	isPlatformZone bool   // it is a platform zone
-	apex           string // the name of the zone or domain, even if name is an ID
+	name           string // name of the zone or domain, or the domain's ID
+	relativeName   string // relative to the apex; "@" for the apex itself
+	isPlatformZone bool
+	apex           string // name of the zone or domain, even if name is an ID
 }
 
-// ownerOf finds the zone or domain whose name is the longest end of a name.
+// locateRecord returns the platform zone or domain whose name is the longest suffix of name.
 func (s *session) locateRecord(name string) (recordLocation, error) {
 	zones, err := collectAll(s.api.Zones(s.Ctx))
-	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token sees no zones, and changes none
+	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token has no access to platform zones
 		return recordLocation{}, err
 	}
 	name = strings.TrimSuffix(name, ".")
@@ -61,7 +61,8 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			return loc, nil
 		}
 		d, err := s.api.Domain(s.Ctx, suffix)
-		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Domain == n.Host()) { // not one below the name
+		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Domain == n.Host()) {
+			// Require an exact match, because the API also finds a domain below the given name.
 			loc.RecordOwner = api.DomainRecords(suffix)
 			loc.apex = d.Domain
 			return loc, nil
@@ -106,7 +107,7 @@ func (c *recordListCmd) Run(s *session) error {
 	return s.printTable(records, func(w io.Writer) { printRecords(w, records.Items...) })
 }
 
-// printRecords prints records as a zone file has them.
+// printRecords prints record sets in zone file format.
 func printRecords(w io.Writer, sets ...api.RRset) {
 	for _, set := range sets {
 		printRecord(w, set.Name, set.Type, set.TTL, set.Values)
@@ -138,7 +139,7 @@ In a domain, it is 300, and 3600 for TXT records at the domain itself, to match 
 `
 }
 
-const defaultZoneRecordTTL = 3600 // of new records in a platform zone, in seconds
+const defaultZoneRecordTTL = 3600 // in seconds; for new records in a platform zone
 
 func (c *recordSetCmd) Run(s *session) error {
 	loc, err := s.locateRecord(c.Name)
@@ -206,7 +207,7 @@ func (c *recordRemoveCmd) Run(s *session) error {
 	return s.printLine(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
 }
 
-// changeRecord adds and removes values of one name and type.
+// changeRecord adds values to and removes values from the RRset with the given name and type.
 func (s *session) changeRecord(name, recordType string, change api.RecordChange) error {
 	loc, err := s.locateRecord(name)
 	if err != nil {

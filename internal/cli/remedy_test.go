@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestJoinBehindFirewallSaysWhatToOpen has the error of a machine that the first node's firewall does not let in.
+// When the first node's firewall blocks the joining machine, the hint must name the port to open.
 func TestJoinDialErrorHintsAtFirewall(t *testing.T) {
 	for _, cause := range []error{syscall.ETIMEDOUT, syscall.ECONNREFUSED} {
 		err := fmt.Errorf("joining by way of 192.0.2.11:7301: %w", &net.OpError{Op: "dial", Net: "tcp", Err: cause})

@@ -12,7 +12,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// rotateCmd is `authd rotate`.
+// rotateCmd implements "authd rotate".
 type rotateCmd struct {
 	clientFlags
 
@@ -90,7 +90,7 @@ func (c *rotateCmd) Run(s *session) error {
 	return c.startBulkRotation(s)
 }
 
-// back lets the key sign that a domain had before.
+// rollBackDomain reactivates the previous key of a single domain.
 func (c *rotateCmd) rollBackDomain(s *session) error {
 	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollbackRequest{From: c.From, Reason: c.Reason})
 	if err != nil {
@@ -99,7 +99,7 @@ func (c *rotateCmd) rollBackDomain(s *session) error {
 	return s.printTable(d, func(w io.Writer) { printKeys(w, d.Keys) })
 }
 
-// one rotates the keys of one domain at once.
+// rotateDomain rotates the keys of a single domain immediately.
 func (c *rotateCmd) rotateDomain(s *session) error {
 	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{From: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised})
 	if err != nil {
@@ -127,7 +127,8 @@ func (c *rotateCmd) rotateDomain(s *session) error {
 	})
 }
 
-// tooEarly says when to try again, if the next key is not ready. Any other error stays as it is.
+// rewriteTooEarlyError replaces the API error for a standby key that is not ready with one that
+// tells the user when to retry. It returns other errors unchanged.
 func rewriteTooEarlyError(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok || p.Code != api.CodeTooEarly || p.ReadyAt == nil {
@@ -136,7 +137,8 @@ func rewriteTooEarlyError(err error) error {
 	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", formatTime(p.ReadyAt))
 }
 
-// many has the cluster rotate the keys of many domains.
+// startBulkRotation asks the cluster to rotate the keys of many domains, and optionally follows its
+// progress.
 func (c *rotateCmd) startBulkRotation(s *session) error {
 	body := api.NewBulkRotation{
 		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
@@ -150,7 +152,8 @@ func (c *rotateCmd) startBulkRotation(s *session) error {
 		return err
 	}
 	message := fmt.Sprintf("rotation %s of %s begun", r.ID, pluralize(r.Total, "domain"))
-	if r.ETA != nil { // a small rotation may be done already, or hold after its first stage
+	if r.ETA != nil {
+		// A small rotation has no ETA if it is already done, or paused after its first stage.
 		message += "; all should have switched by " + formatTime(r.ETA)
 	}
 	if s.json || !c.shouldFollow(s) {

@@ -54,7 +54,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	}
 	run("rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
 	var id state.ID
-	for range 10 { // as the leader does
+	for range 10 { // simulate the leader's rotation job
 		for _, id = range fixture.State().Rotations().DueIDs(fixture.ClusterTime) {
 			fixture.MustApply(state.AdvanceRotation{ID: id})
 		}

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-// rotationCmd is `authd rotation`.
+// rotationCmd implements "authd rotation".
 type rotationCmd struct {
 	clientFlags
 
@@ -30,10 +30,10 @@ func (rotationCmd) Help() string {
 `
 }
 
-// followEvery is how often a rotation that is followed is asked for.
+// rotationPollInterval is how often --follow polls the status of a bulk rotation.
 const rotationPollInterval = 500 * time.Millisecond
 
-// followRotation shows progress until a rotation ends or holds.
+// followRotation shows the progress of a bulk rotation until it ends or pauses.
 func (s *session) followRotation(id string) error {
 	var bar *progressBar
 	for {
@@ -127,10 +127,12 @@ func (c *rotationShowCmd) Run(s *session) error {
 	return s.showRotation(&r)
 }
 
-// maxLeftOut is how many domains are named that a rotation has ended without.
+// maxUnswitchedShown limits how many waiting domains, and how many skipped ones, are listed for a
+// completed rotation.
 const maxUnswitchedShown = 10
 
-// showRotation prints a rotation. If it is done, it names the first domains that it has ended without.
+// showRotation prints a bulk rotation. If it is done, the output lists the first domains that did
+// not switch keys.
 func (s *session) showRotation(r *api.BulkRotation) error {
 	var unswitched []api.RotationOutcome
 	for _, group := range []struct {
@@ -162,7 +164,7 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 	})
 }
 
-// whyNot says why a domain has not switched.
+// unswitchedReason returns the reason why a domain has not switched to its next key.
 func unswitchedReason(o *api.RotationOutcome) string {
 	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.Records, " "))
 }
@@ -218,7 +220,7 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	writeRow(w, "ETA", eta)
 }
 
-// signersOnOld lists who still signs with old keys, as far as that is known.
+// formatSignersOnOldKey lists the signers that are known to still use an old key.
 func formatSignersOnOldKey(r *api.BulkRotation) string {
 	if r.SignersCheckedAt == nil {
 		return "not known yet"
@@ -233,7 +235,7 @@ func formatSignersOnOldKey(r *api.BulkRotation) string {
 	return text
 }
 
-// signerNames lists mail servers, as many as a line has room for.
+// formatSignerNames returns a comma-separated list of signers, truncated if it is long.
 func formatSignerNames(list []api.Signer) string {
 	const maxNames = 20
 	var names []string
@@ -246,7 +248,7 @@ func formatSignerNames(list []api.Signer) string {
 	return strings.Join(names, ", ")
 }
 
-// rotationVerb are the arguments of what is done to a rotation.
+// rotationActionArgs holds the arguments shared by "authd rotation pause", "resume" and "end".
 type rotationActionArgs struct {
 	ID     string `arg:"" help:"Rotation."`
 	Reason string `help:"Why, for the audit."`

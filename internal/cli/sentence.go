@@ -6,7 +6,8 @@ import (
 	"authd/api"
 )
 
-// sentence says what an event tells, for people. Programs read its type and data.
+// describeEvent returns a human-readable description of e. Programs should use the event's type and
+// data instead.
 func describeEvent(e api.Event) string {
 	var text strings.Builder
 	if e.Domain != "" {

@@ -29,7 +29,7 @@ func TestDescribeEvent(t *testing.T) {
 	}
 }
 
-// A domain with both algorithms has two keys at a time.
+// A domain that uses both algorithms has two active keys.
 func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 	for want, e := range map[string]api.EmergencyResult{
 		"Switched: new signs now; old is revoked.":                                                  {Active: []string{"new"}, Old: []string{"old"}, OldKeyAction: "revoke"},

@@ -10,7 +10,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// serverCmd is `authd server`.
+// serverCmd implements "authd server".
 type serverCmd struct {
 	clientFlags
 
@@ -33,10 +33,11 @@ secondaries: name servers that run other software, and copy the zones.
 
 var primaryNamePattern = regexp.MustCompile(`^ns[1-9][0-9]?$`)
 
-// ofNodes says whether the nodes answer at a name server, and not a secondary.
+// isPrimaryName reports whether name is one of ns1 to ns99, the name servers that authd's own nodes
+// serve. All other names denote secondaries.
 func isPrimaryName(name string) bool { return primaryNamePattern.MatchString(name) }
 
-// secondaryAlone refuses what is for secondaries.
+// requireSecondaryName returns a usage error unless name denotes a secondary.
 func requireSecondaryName(name string) error {
 	if isPrimaryName(name) {
 		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
@@ -96,7 +97,7 @@ func (c *serverSetCmd) Run(s *session) error {
 	return c.setPrimary(s)
 }
 
-// setNodes sets the addresses of a name server that the nodes are behind.
+// setPrimary sets the addresses of a name server that authd's own nodes serve.
 func (c *serverSetCmd) setPrimary(s *session) error {
 	before, err := s.api.NameServer(s.Ctx, c.Name)
 	if err != nil && !api.HasCode(err, api.CodeNotFound) {
@@ -123,7 +124,8 @@ func sameAddresses(a, b []string) bool {
 	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
-// spec is what the command asks for. What it does not name stays as it was.
+// secondarySpec builds the API request from the flags. Settings whose flags were omitted remain
+// nil, so that the server keeps their values.
 func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
 	secondarySpec.Addresses, secondarySpec.SignsZones = c.Addresses, c.Signs
 	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
@@ -141,7 +143,7 @@ func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err err
 	return secondarySpec, nil
 }
 
-// setSecondary adds a secondary, or changes it.
+// setSecondary adds or updates a secondary, and prints its configuration and the next steps.
 func (c *serverSetCmd) setSecondary(s *session) error {
 	spec, err := c.secondarySpec()
 	if err != nil {

@@ -18,7 +18,8 @@ func formatSecondaryNames(s api.Secondary) string {
 	return strings.Join(names, " and ")
 }
 
-// printAtRegistrar prints what the registrars of the platform zones need.
+// printRegistrarChanges prints the name server entry that the registrar of each platform zone needs
+// for the secondary s.
 func printRegistrarChanges(w io.Writer, s api.Secondary) {
 	for _, name := range s.Names {
 		name = strings.TrimSuffix(name, ".")
@@ -31,7 +32,8 @@ func printRegistrarChanges(w io.Writer, s api.Secondary) {
 	}
 }
 
-// printSecondaryConfig prints the configuration for one kind of server, or all.
+// printSecondaryConfig prints a secondary's configuration for the given name server software, or
+// for all suitable software if that is "all".
 func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software string) error {
 	list := []string{software}
 	if software == "all" {
@@ -65,7 +67,7 @@ func (serverListCmd) Help() string {
 
 func (c *serverListCmd) Run(s *session) error {
 	var servers struct {
-		Nodes       []api.NameServer `json:"nodes"` // names that the nodes are behind
+		Nodes       []api.NameServer `json:"nodes"` // name servers that the nodes serve
 		Secondaries []api.Secondary  `json:"secondaries"`
 	}
 	var err error
@@ -181,7 +183,7 @@ func (c *serverShowCmd) Run(s *session) error {
 	})
 }
 
-// config prints the configuration of a secondary.
+// showSecondaryConfig fetches and prints the configuration of a secondary.
 func (c *serverShowCmd) showSecondaryConfig(s *session) error {
 	if err := requireSecondaryName(c.Name); err != nil {
 		return err

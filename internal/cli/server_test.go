@@ -12,7 +12,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// An empty address ends NOTIFY elsewhere. Without the flag, it stays as it was.
+// An empty --notify clears the secondary's NOTIFY addresses. Omitting the flag leaves them
+// unchanged.
 func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 	for _, tt := range []struct {
 		flags   []string
@@ -38,7 +39,8 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 	}
 }
 
-// While a zone gets another key, the old one may end two days after the parent has the new record alone.
+// During a DNSSEC key rollover, the operator needs to see the parent's DS records: the old key may
+// be removed two days after only the new DS record remains.
 func TestParentCheckPrintsDSRecords(t *testing.T) {
 	for want, servers := range map[string][]api.ParentServer{
 		"":                              {{}, {UnknownReason: "no reply"}},

@@ -11,7 +11,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// settingsCmd is `authd settings`.
+// settingsCmd implements "authd settings".
 type settingsCmd struct {
 	clientFlags
 
@@ -98,12 +98,12 @@ func (c *settingsCmd) Run(s *session) error {
 	return c.updatePlatformSettings(s, change)
 }
 
-// cluster is what the flags change of how the cluster works.
+// settingsChange returns the changes to the cluster settings that the flags request.
 func (c *settingsCmd) settingsChange() api.SettingsChange {
 	return api.SettingsChange{Brand: c.Brand, FallbackDomain: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
-// appearance is what the flags change of what customers see.
+// appearanceChange returns the changes to the customer-facing appearance that the flags request.
 func (c *settingsCmd) appearanceChange() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
 		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, Help: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, Address: c.Address,
@@ -125,7 +125,7 @@ func (c *settingsCmd) updateTenantAppearance(s *session, change api.AppearanceCh
 	return s.api.ChangeTenantAppearance(s.Ctx, c.Tenant, change)
 }
 
-// platform changes what the flags say, and shows all settings.
+// updatePlatformSettings applies the requested changes, if any, and prints all settings.
 func (c *settingsCmd) updatePlatformSettings(s *session, appearance api.AppearanceChange) error {
 	var result struct {
 		api.Settings
@@ -186,10 +186,11 @@ func printAppearance(w io.Writer, a *api.Appearance) {
 	}
 }
 
-// maxLogo is in bytes: as text a logo is a third longer, and the API takes 50,000.
+// maxLogoSize is the maximum size of a logo file in bytes. Base64 encoding adds a third, and the
+// API accepts 50,000 bytes.
 const maxLogoSize = 37_000
 
-// readLogo makes a data URL of a file; an empty name means no logo.
+// readLogo returns the contents of a PNG or SVG file as a data URL. It returns "" if file is empty.
 func readLogo(file string) (string, error) {
 	if file == "" {
 		return "", nil

@@ -5,7 +5,8 @@ import (
 	"os"
 )
 
-// writeTemplate writes the template that DNS providers need to add the records of a domain like this one.
+// writeDomainConnectTemplate writes a Domain Connect template to the current directory. DNS
+// providers use it to add the records of all domains that have the same record names as domain.
 func writeDomainConnectTemplate(s *session, domain, logo string) error {
 	t, err := s.api.DomainConnectTemplate(s.Ctx, domain)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 // that it stands for, and adds the client flags that the command otherwise inherits from
 // [domainCmd].
 
-// addCmd is `authd add`.
+// addCmd implements "authd add".
 type addCmd struct {
 	clientFlags
 	domainAddCmd
@@ -17,7 +17,7 @@ type addCmd struct {
 
 func (c addCmd) Help() string { return shortcutHelp("add", c.domainAddCmd.Help()) }
 
-// listCmd is `authd list`.
+// listCmd implements "authd list".
 type listCmd struct {
 	clientFlags
 	domainListCmd
@@ -25,7 +25,7 @@ type listCmd struct {
 
 func (c listCmd) Help() string { return shortcutHelp("list", c.domainListCmd.Help()) }
 
-// showCmd is `authd show`.
+// showCmd implements "authd show".
 type showCmd struct {
 	clientFlags
 	domainShowCmd

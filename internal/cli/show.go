@@ -11,7 +11,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// domainShowCmd is `authd domain show`.
+// domainShowCmd implements "authd domain show".
 type domainShowCmd struct {
 	Name string `arg:"" name:"domain" help:"Domain or its ID."`
 
@@ -71,7 +71,7 @@ func (c *domainShowCmd) Run(s *session) error {
 	})
 }
 
-// records prints what the customer adds, ready to send or to save.
+// printSnippet prints the records that the customer must add, in the format given by --records.
 func (c *domainShowCmd) printSnippet(s *session, name string) error {
 	format := c.Records
 	if format == "" {
@@ -88,7 +88,7 @@ func (c *domainShowCmd) printSnippet(s *session, name string) error {
 	return err
 }
 
-// link makes a link to the domain's set-up page.
+// createSetupLink creates and prints a link to the domain's setup page.
 func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	body := api.NewSetupLink{Language: c.Language}
 	if c.Expires != "" {
@@ -112,7 +112,8 @@ func (c *domainShowCmd) createSetupLink(s *session, name string) error {
 	return s.printLine(link, "%s", link.URL)
 }
 
-// oneClick prints the link with which the customer's DNS provider adds the records.
+// printOneClickLink prints the Domain Connect link that lets the customer's DNS provider add the
+// records.
 func (c *domainShowCmd) printOneClickLink(s *session, name string) error {
 	setup, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
 	if err != nil {
@@ -128,7 +129,8 @@ func (c *domainShowCmd) printOneClickLink(s *session, name string) error {
 	return err
 }
 
-// linkLife reads 7d, or what time.ParseDuration reads.
+// parseLinkTTL parses a positive duration. It accepts a number of days, such as "7d", and the
+// syntax of [time.ParseDuration].
 func parseLinkTTL(text string) (ttl time.Duration, err error) {
 	if days, ok := strings.CutSuffix(text, "d"); ok {
 		n, parseErr := strconv.ParseUint(days, 10, 16)

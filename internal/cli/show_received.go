@@ -8,7 +8,7 @@ import (
 	"authd/api"
 )
 
-// printReceived says what receivers reported about a domain's mail.
+// printDMARCResults prints a summary of the DMARC reports for a domain, if there are any.
 func printDMARCResults(w io.Writer, d *api.Domain) {
 	if d.DMARCResults == nil {
 		return
@@ -31,7 +31,7 @@ func printDMARCResults(w io.Writer, d *api.Domain) {
 	}
 }
 
-// whoseServer has the words for whose a server is.
+// sourceOwnerLabels maps the owner of a sending server in a DMARC report to its display text.
 var sourceOwnerLabels = map[string]string{"platform": "yours", "other": "not yours", "unknown": "unknown"}
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }

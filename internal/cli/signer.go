@@ -13,7 +13,7 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// signerCmd is `authd signer`.
+// signerCmd implements "authd signer".
 type signerCmd struct {
 	clientFlags
 
@@ -71,7 +71,7 @@ func (c *signerListCmd) Run(s *session) error {
 	})
 }
 
-// signed lists what nodes signed for a token.
+// printSignatureCounts prints how many signatures the nodes made for a token, by domain.
 func (c *signerListCmd) printSignatureCounts(s *session) error {
 	counts, err := s.api.SignatureCounts(s.Ctx, c.Token)
 	if err != nil {
@@ -128,7 +128,8 @@ func printSigners(w io.Writer, list api.SignerList) {
 	}
 }
 
-// wrongAt is what the list of what is wrong says of some mail vendors, in lines; empty: nothing.
+// formatVendorIssues returns the current issues of the named vendor accounts as lines of text, or
+// "" if there are none.
 func (s *session) formatVendorIssues(vendors []string) (string, error) {
 	list, err := s.api.Issues(s.Ctx)
 	var text strings.Builder
@@ -192,7 +193,8 @@ func (c *signerForgetCmd) Run(s *session) error {
 	return s.printLine(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
 }
 
-// leaveDomains removes the records that a mail vendor with its own keys has in customers' domains.
+// removeVendorRecords removes the records of a vendor that signs with its own keys from all
+// domains. It returns the number of domains changed.
 func (s *session) removeVendorRecords(vendor, reason string) (count int, err error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
@@ -202,7 +204,7 @@ func (s *session) removeVendorRecords(vendor, reason string) (count int, err err
 			continue
 		}
 		if err := s.api.RemoveVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
-			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict { // another account there has the domain too
+			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeConflict { // another account at the vendor also uses the domain
 				continue
 			}
 			return count, err

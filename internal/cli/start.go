@@ -19,7 +19,7 @@ import (
 	"authd/zone"
 )
 
-// startCmd is `authd start`.
+// startCmd implements "authd start".
 type startCmd struct {
 	Zone    string       `arg:"" optional:"" help:"A name below a domain that you have, such as p.acme.example. Your customers' records will point to names in it."`
 	Address string       `placeholder:"IP" help:"This machine's public address, if it is behind NAT (default: that of its network interface)."`
@@ -98,7 +98,8 @@ func (c *startCmd) Run(env *cmdenv.Env) error {
 	return errors.Join(err, running.Wait())
 }
 
-// prepare makes this machine a node, after a question.
+// installNode writes the files that make this machine the first node. It first has the user confirm
+// the zone name, or validates the backup if --restore is set.
 func (c *startCmd) installNode(env *cmdenv.Env) error {
 	validate := c.confirmZone
 	if c.Restore != "" {
@@ -117,7 +118,7 @@ func (c *startCmd) installNode(env *cmdenv.Env) error {
 	return installer.Install(env.Ctx)
 }
 
-// agree asks whether the name of the zone is right.
+// confirmZone validates the zone name and, unless --yes is set, asks the user to confirm it.
 func (c *startCmd) confirmZone(env *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
@@ -138,7 +139,8 @@ func (c *startCmd) confirmZone(env *cmdenv.Env) error {
 	return nil
 }
 
-// isRegistered says whether a zone is a registered domain, and not a name below one.
+// isRegistrableDomain reports whether z is a registrable domain or a public suffix, as opposed to a
+// subdomain.
 func isRegistrableDomain(z zone.Name) bool {
 	registered, err := publicsuffix.EffectiveTLDPlusOne(z.Host())
 	return err != nil || registered == z.Host()
@@ -149,7 +151,8 @@ const (
 	parentPollInterval = 2 * time.Second
 )
 
-// setUpWhileRunning calls setUp, and interrupts it if a node in the foreground ends.
+// setUpWhileRunning calls setUpPlatform, and cancels it if a node that runs in the foreground
+// exits.
 func (c *startCmd) setUpWhileRunning(env *cmdenv.Env, running *node.LocalNode) error {
 	ctx, cancel := context.WithCancel(env.Ctx)
 	defer cancel()
@@ -169,7 +172,8 @@ func (c *startCmd) setUpWhileRunning(env *cmdenv.Env, running *node.LocalNode) e
 	return err
 }
 
-// setUp makes the zone, and waits until the world finds it.
+// setUpPlatform waits for the node to be ready, creates or restores the platform zone, and waits
+// until its parent delegates it.
 func (c *startCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error {
 	s, err := newSession(env, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
 	if err != nil {
@@ -218,17 +222,19 @@ func (c *startCmd) setUpPlatform(env *cmdenv.Env, running *node.LocalNode) error
 	return ps.printNextSteps(running)
 }
 
-// firstZone is the platform zone with which a cluster begins.
+// A platformSetup holds the state of "authd start" while it configures the first platform zone of a
+// cluster.
 type platformSetup struct {
 	*session
-	zoneName   string // empty: the one that is there
+	zoneName   string // if empty, the existing zone is used
 	publicAddr netip.Addr
-	mailAddrs  []netip.Addr // none: public
+	mailAddrs  []netip.Addr // if empty, publicAddr is used
 
-	restored bool // it has customers already
+	restored bool // the data came from a backup
 }
 
-// make makes what customers need: the zone, its name servers, a pool, and the address of the set-up page. What is there stays.
+// ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
+// already exist unchanged.
 func (ps *platformSetup) ensureZone() error {
 	zones, err := collectAll(ps.api.Zones(ps.Ctx))
 	if err != nil {
@@ -243,7 +249,9 @@ func (ps *platformSetup) ensureZone() error {
 	case !exists && len(zones) > 0:
 		return fmt.Errorf("this machine has started with %s already. For a second zone, type: authd zone set %s", zones[0].Zone, ps.zoneName)
 	}
-	for _, label := range []string{"ns1", "ns2"} { // customers copy both names, so that the second one can move to another machine
+	for _, label := range []string{"ns1", "ns2"} {
+		// Create both name servers now, because customers copy their names. The second can move to
+		// another machine later.
 		if err := ensureExists(ps.Ctx, ps.api.NameServer, label, func() error {
 			_, err := ps.api.SetNameServer(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
 			return err
@@ -260,10 +268,11 @@ func (ps *platformSetup) ensureZone() error {
 	return ensureExists(ps.Ctx, ps.api.Pool, "default", ps.createDefaultPool)
 }
 
-// letsEncrypt is the CA of the set-up page.
+// letsEncryptDirectoryURL is the ACME directory of the CA that issues the setup page's certificate.
 const letsEncryptDirectoryURL = "https://acme-v02.api.letsencrypt.org/directory"
 
-// open gives the set-up page its address and its certificate. The CA must find the zone first.
+// enableSetupPage sets the public address of the setup page and enables its certificate, unless an
+// address is already set. The zone must be delegated first, so that the CA can resolve it.
 func (ps *platformSetup) enableSetupPage() error {
 	appearance, err := ps.api.Appearance(ps.Ctx)
 	if err != nil || appearance.Address != "" {
@@ -276,7 +285,7 @@ func (ps *platformSetup) enableSetupPage() error {
 	return err
 }
 
-// ensure adds something that is not there yet.
+// ensureExists calls add if get reports that the resource with the given ID does not exist.
 func ensureExists[T any](ctx context.Context, get func(context.Context, string) (T, error), id string, add func() error) error {
 	if _, err := get(ctx, id); !api.HasCode(err, api.CodeNotFound) {
 		return err
@@ -284,7 +293,8 @@ func ensureExists[T any](ctx context.Context, get func(context.Context, string) 
 	return add()
 }
 
-// makePool makes the pool of all customers: the mail server's addresses, and its name for bounces.
+// createDefaultPool creates the default pool, with the mail server's addresses in SPF and mx1 as
+// the MX host for bounces.
 func (ps *platformSetup) createDefaultPool() error {
 	mailAddrs := ps.mailAddrs
 	if len(mailAddrs) == 0 {
@@ -308,7 +318,7 @@ func (ps *platformSetup) createDefaultPool() error {
 	return err
 }
 
-// point gives a name in the zone its addresses.
+// setAddressRecords sets the A and AAAA records of a name in the platform zone.
 func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) error {
 	values := map[string][]string{}
 	for _, addr := range addrs {
@@ -331,7 +341,8 @@ func (ps *platformSetup) createBackupToken() (string, error) {
 	return string(t.Token), err
 }
 
-// awaitParent prints the records that the zone needs in the zone above, and waits for them.
+// waitForDelegation prints the records that the parent zone needs, and polls until they are
+// published.
 func (ps *platformSetup) waitForDelegation() error {
 	check, err := ps.api.CheckZoneParent(ps.Ctx, ps.zoneName)
 	if err != nil {
@@ -357,7 +368,9 @@ func (ps *platformSetup) waitForDelegation() error {
 	}
 	for previous, printed := "", ""; check.Status != "same"; {
 		current := formatDelegationProblems(check)
-		if current == previous && current != printed { // not while the records are being changed
+		if current == previous && current != printed {
+			// Print a problem only after two checks agree, because the user may be editing the
+			// records.
 			fmt.Fprint(ps.Stdout, current)
 			printed = current
 		}
@@ -375,7 +388,8 @@ func (ps *platformSetup) waitForDelegation() error {
 	return err
 }
 
-// complaints are what is wrong with records that are there. Those that are missing need no words.
+// formatDelegationProblems describes the incorrect records in the parent zone, one per line. It
+// does not mention a delegation that is missing altogether.
 func formatDelegationProblems(c api.ParentCheck) (text string) {
 	if c.Status == "unknown" {
 		text = fmt.Sprintf("  Nobody knows yet whether they are there: %s\n", c.Detail)
@@ -388,7 +402,7 @@ func formatDelegationProblems(c api.ParentCheck) (text string) {
 	return text
 }
 
-// advise says what is missing before somebody depends on this machine.
+// printNextSteps prints the steps that remain before the installation is ready for production.
 func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	text := "\n"
 	if _, err := os.Stat(node.RecoveryFile); err == nil {
@@ -410,7 +424,7 @@ func (ps *platformSetup) printNextSteps(running *node.LocalNode) error {
 	}
 	customer := "customer.example"
 	if name, err := zone.ParseName(ps.zoneName); err == nil && !isRegistrableDomain(name) {
-		_, customer, _ = strings.Cut(ps.zoneName, ".") // a name of the operator's own is the easiest one
+		_, customer, _ = strings.Cut(ps.zoneName, ".") // the operator's own domain is the easiest one to try
 	}
 	_, err := fmt.Fprintf(ps.Stdout, "%s\nAdd your first customer:  authd add news.%s\n", text, customer)
 	return err

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// A machine may have addresses that strangers reach. The API is at one that was named.
+// A machine may have public addresses, so the generated configuration must bind the API only to an
+// address that the operator specified.
 func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 	for name, tt := range map[string]struct{ node, api, want string }{
 		"the node's own": {"192.0.2.11:7301", "", "192.0.2.11:8301"},

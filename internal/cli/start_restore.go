@@ -14,19 +14,21 @@ import (
 	"authd/internal/node"
 )
 
-// checkRestore reads the backup, and tries whether this node can open the keys in it. A new node gets its keys from the recovery file, so that file is
-// tried before this machine becomes a node.
+// checkRestore verifies that the backup is readable and that its private keys can be decrypted. A
+// new node takes its keys from the recovery file, so that file is tested before the node is
+// installed.
 func (c *startCmd) checkRestore(env *cmdenv.Env) error {
 	if _, err := os.Stat(node.RecoveryFile); err != nil {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryFile, err)
 	}
-	defer debug.FreeOSMemory() // the backup took as much as the node needs
+	defer debug.FreeOSMemory() // reading the backup used as much memory as the node needs
 	check := node.InspectBackupCmd{IdentityFlag: node.IdentityFlag{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
 }
 
-// restore gives a new node the data of a lost cluster, before the node has a zone. An empty zone would say that no customer has a key, and
-// receivers would reject mail that they otherwise try again.
+// restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is
+// created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
+// that they would otherwise retry.
 func (ps *platformSetup) restoreBackup(backup string) error {
 	cluster, err := ps.api.Cluster(ps.Ctx)
 	if err != nil {
@@ -36,7 +38,7 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 		return cmdenv.Usagef("--restore is for the first new machine, and this cluster has %d nodes: authd backup restore replaces their data", len(cluster.Nodes))
 	}
 	ps.restored = true
-	hasDomains := false // customers, whom an interrupted attempt may have restored
+	hasDomains := false // an interrupted attempt may have restored them already
 	for _, err := range ps.api.Domains(ps.Ctx, api.DomainFilter{}) {
 		if err != nil {
 			return err
@@ -56,8 +58,8 @@ func (ps *platformSetup) restoreBackup(backup string) error {
 	return ps.replaceLostAddresses()
 }
 
-// replaceLost puts this machine's address wherever the backup has that of a lost name server: also in the platform's records and pools,
-// because the first machine sends mail, too.
+// replaceLostAddresses replaces the addresses of the lost name servers with this machine's address.
+// It also updates the platform's records and pools, because the first machine sends mail too.
 func (ps *platformSetup) replaceLostAddresses() error {
 	servers, err := collectAll(ps.api.NameServers(ps.Ctx))
 	if err != nil {
@@ -101,7 +103,8 @@ func (ps *platformSetup) replaceLostAddresses() error {
 			return err
 		}
 	}
-	for _, s := range servers { // last, because they say what was lost
+	for _, s := range servers {
+		// Update the name servers last, because a retry needs them to find the lost addresses.
 		if _, err := ps.api.SetNameServer(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
 			return err
 		}
@@ -110,7 +113,8 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	return err
 }
 
-// here replaces lost addresses by this machine's.
+// substituteAddress returns a copy of values in which every lost address, bare or in an SPF
+// mechanism, is replaced with this machine's address. It removes duplicates.
 func (ps *platformSetup) substituteAddress(values, lost []string) []string {
 	out := values[:0:0]
 	for _, v := range values {

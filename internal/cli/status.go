@@ -9,7 +9,7 @@ import (
 	"authd/api"
 )
 
-// statusCmd is `authd status`.
+// statusCmd implements "authd status".
 type statusCmd struct {
 	clientFlags
 	Compare bool `help:"Have all nodes compare their data now. They also do it every hour."`
@@ -28,9 +28,9 @@ The exit status is for monitoring: 0 if nothing is wrong, 3 if something is, and
 `
 }
 
-// state is what the command found out.
+// A clusterStatus is the output of "authd status".
 type clusterStatus struct {
-	Issues         []api.Issue           `json:"wrong"` // the most urgent first
+	Issues         []api.Issue           `json:"wrong"` // most urgent first
 	Cluster        api.Cluster           `json:"cluster"`
 	KEK            api.KEKStatus         `json:"kek"`
 	StorageVersion api.StorageVersion    `json:"storage_version"`
@@ -69,7 +69,7 @@ func (c *statusCmd) Run(s *session) error {
 	return nil
 }
 
-// urgent is what is wrong, by how urgent it is.
+// issuesWithUrgency returns the issues that have the given urgency.
 func (st *clusterStatus) issuesWithUrgency(urgency string) (list []api.Issue) {
 	for _, issue := range st.Issues {
 		if issue.Urgency == urgency {
@@ -103,7 +103,8 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	if st.Cluster.Epoch > 0 {
 		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.Epoch)
 	}
-	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil }) // the version waits for it, which is no news
+	// An unhealthy node always blocks the storage version, so that is not worth reporting.
+	hasUnhealthyNode := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil })
 	if v := &st.StorageVersion; v.BlockedBy != "" && !hasUnhealthyNode || v.Pinned || v.Next > v.StorageVersion {
 		printStorageVersionSummary(w, v)
 	}

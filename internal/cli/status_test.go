@@ -7,7 +7,8 @@ import (
 	"authd/api"
 )
 
-// What wakes people comes first, and what never worked is no problem.
+// The most urgent issues are printed first. Issues that are not urgent come last, and do not count
+// as problems.
 func TestStatusGroupsIssuesByUrgency(t *testing.T) {
 	newIssue := func(urgency, subject string) api.Issue {
 		return api.Issue{Diagnosis: api.Diagnosis{Message: "It is " + urgency + ".", Remedy: "Do it."}, Subject: subject, Urgency: urgency}

@@ -7,7 +7,7 @@ import (
 	"authd/api"
 )
 
-// storageVersionCmd is `authd node storage-version`.
+// storageVersionCmd implements "authd node storage-version".
 type storageVersionCmd struct {
 	clientFlags
 	Raise  bool   `xor:"storage-version" help:"Raise the storage version now. Then there is no way back to an older program."`
@@ -58,7 +58,8 @@ func printStorageVersion(w io.Writer, version *api.StorageVersion) {
 	printStorageVersionSummary(w, version)
 }
 
-// sayStorageVersion says whether the way back to an older program is open.
+// printStorageVersionSummary prints the storage version, and whether and for how long a downgrade
+// is still possible.
 func printStorageVersionSummary(w io.Writer, version *api.StorageVersion) {
 	fmt.Fprintf(w, "The data have storage version %d.\n", version.StorageVersion)
 	if version.BlockedBy != "" {

@@ -15,7 +15,7 @@ import (
 	"authd/internal/survey"
 )
 
-// surveyCmd is `authd survey`.
+// surveyCmd implements "authd survey".
 type surveyCmd struct {
 	File     string `arg:"" help:"CSV with the columns domain and selector; '-' reads standard input."`
 	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
@@ -53,7 +53,7 @@ The exit status is 3 if a line of the list is bad.
 }
 
 func (c *surveyCmd) Run(env *cmdenv.Env) error {
-	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // it may be the list itself
+	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // do not overwrite a file, which may be the input
 		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
 	}
 	var pattern survey.Pattern
@@ -129,7 +129,8 @@ func (c *surveyCmd) readCustomers(in io.Reader) ([]importfile.Customer, []import
 	return importfile.ReadCustomers(in)
 }
 
-// zonesShown is how many domains have a line of their own. Usually, all CNAMEs point to one.
+// maxSurveyZonesShown limits the CNAME target zones that get a line of their own in the survey
+// report. Usually all CNAMEs point to one zone.
 const maxSurveyZonesShown = 3
 
 func formatSurveyReport(report *survey.Report) string {
@@ -161,7 +162,8 @@ func formatSurveyReport(report *survey.Report) string {
 	return b.String()
 }
 
-// examples names the first of n customers of a kind, for somebody who wants to check it.
+// formatExampleDomains returns a parenthesized list of the first few of the n customers that match,
+// so that the user can check them. It returns "" if match is nil.
 func formatExampleDomains(report *survey.Report, n int, match func(*survey.Customer) bool) string {
 	const maxExamples = 2
 	if match == nil {
@@ -179,7 +181,8 @@ func formatExampleDomains(report *survey.Report, n int, match func(*survey.Custo
 	return " (" + strings.Join(list, ", ") + ")"
 }
 
-// writtenText says who is in the list for the import, and why others are not.
+// formatImportListSummary reports how many customers were written to the import list, and why the
+// others were omitted. It returns "" unless --write is set.
 func (c *surveyCmd) formatImportListSummary(report *survey.Report) string {
 	if c.Write == "" {
 		return ""
@@ -200,7 +203,8 @@ func (c *surveyCmd) formatImportListSummary(report *survey.Report) string {
 	return text
 }
 
-// unboundText warns about listed customers whose CNAME targets are not in the list.
+// formatUnboundWarning returns a warning about listed customers whose CNAME targets were omitted
+// from the import list, or "" if there are none.
 func (c *surveyCmd) formatUnboundWarning(report *survey.Report) string {
 	isUnbound := func(customer *survey.Customer) bool { return len(customer.UnboundTargets) > 0 }
 	n := 0

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-// tenantCmd is `authd tenant`.
+// tenantCmd implements "authd tenant".
 type tenantCmd struct {
 	clientFlags
 
@@ -29,7 +29,7 @@ func (tenantCmd) Help() string {
 `
 }
 
-// tenantAddCmd is `authd tenant add`.
+// tenantAddCmd implements "authd tenant add".
 type tenantAddCmd struct {
 	ID   string `arg:"" help:"Short ID: a to z, 0 to 9 and hyphens. It never changes."`
 	Name string `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they see only that the request is from a customer of yours."`
@@ -161,7 +161,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	return s.printLine(t, "tenant %s: %d domains, at most %d by its own tokens; %d bytes past 8192 each, at most %d; at most %d changes an hour", t.ID, t.Domains, t.MaxDomains, t.Bytes, t.MaxBytes, t.MaxChanges)
 }
 
-// change does what the flags say to a tenant that is there.
+// applyFlags updates the existing tenant t as the flags request, and returns the result.
 func (c *tenantSetCmd) applyFlags(s *session, t api.Tenant) (api.Tenant, error) {
 	var err error
 	body := api.TenantPatch{MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges, Language: c.Language}

@@ -10,7 +10,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// tokenCmd is `authd token`.
+// tokenCmd implements "authd token".
 type tokenCmd struct {
 	clientFlags
 
@@ -115,7 +115,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	return s.printLine(t, "%s", string(t.Token))
 }
 
-// validity says how long a token is valid.
+// describeTokenValidity returns a phrase such as "until it is revoked" that states when t expires.
 func describeTokenValidity(t api.Token) string {
 	if t.ExpiresAt == nil {
 		return "until it is revoked"

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-// webhookCmd is `authd webhook`.
+// webhookCmd implements "authd webhook".
 type webhookCmd struct {
 	clientFlags
 
@@ -138,7 +138,8 @@ func (s *session) printWebhookSecret(secret api.WebhookSecret, err error) error 
 	return s.printLine(secret, "%s", string(secret.Secret))
 }
 
-// answerOf is what a receiver said, on one line.
+// formatWebhookResponse returns a one-line summary of a delivery attempt: the HTTP status, with the
+// start of the body on failure, or the error if there was no response.
 func formatWebhookResponse(a api.WebhookAttempt) string {
 	if a.Status == 0 {
 		return a.Problem

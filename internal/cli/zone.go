@@ -6,7 +6,7 @@ import (
 	"authd/api"
 )
 
-// zoneCmd is `authd zone`.
+// zoneCmd implements "authd zone".
 type zoneCmd struct {
 	clientFlags
 

@@ -93,7 +93,8 @@ func printParentCheck(w io.Writer, c api.ParentCheck) {
 	}
 }
 
-// serversOf are the names of a zone's servers, authd's first.
+// nameServerNames returns the names of the zone's name servers without duplicates: first those that
+// authd lists, then any others that the parent lists.
 func nameServerNames(c api.ParentCheck) (names []string) {
 	lists := [][]api.ParentNS{c.Want.NS}
 	for _, s := range c.Servers {
@@ -107,7 +108,8 @@ func nameServerNames(c api.ParentCheck) (names []string) {
 	return names
 }
 
-// given is what the parent's servers give of something, each answer once.
+// distinctParentAnswers applies format to each parent name server that answered, and returns the
+// distinct results.
 func distinctParentAnswers(c api.ParentCheck, format func(api.ParentServer) string) (answers []string) {
 	for _, s := range c.Servers {
 		if answer := format(s); s.UnknownReason == "" && !slices.Contains(answers, answer) {
@@ -117,7 +119,8 @@ func distinctParentAnswers(c api.ParentCheck, format func(api.ParentServer) stri
 	return answers
 }
 
-// addressesOf is what a list gives for a name server.
+// formatServerAddresses returns the sorted addresses that list has for the named name server, or a
+// placeholder if it has none.
 func formatServerAddresses(list []api.ParentNS, name string) string {
 	i := slices.IndexFunc(list, func(ns api.ParentNS) bool { return ns.Name == name })
 	switch {

@@ -13,10 +13,10 @@ var (
 	directivePattern          = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
 	supportedDirectivePattern = regexp.MustCompile(`(?i)^\$(TTL|ORIGIN)[ \t]`)
 
-	// validEscape matches \X and \DDD (RFC 1035, section 5.1).
+	// validEscapePattern matches \X and \DDD (RFC 1035, section 5.1).
 	validEscapePattern = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
 
-	// genericData matches the start of record data in the form of RFC 3597, section 5.
+	// genericDataPattern matches the start of record data in the form of RFC 3597, section 5.
 	genericDataPattern = regexp.MustCompile(`^\\#[\s(;]`)
 )
 
@@ -38,9 +38,9 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	}
 	var (
 		inQuote, inComment, escape bool
-		depth, openedAt            int  // of parentheses
-		first                      byte // of the current entry's first field, or 0
-		line                       int  // the last complete one
+		depth, openedAt            int  // nesting depth, and offset of the last "("
+		first                      byte // first byte of the current entry, or 0
+		line                       int  // number of the last complete line
 	)
 	for i, c := range text {
 		out = append(out, c)
