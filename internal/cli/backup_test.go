@@ -44,9 +44,9 @@ func TestRestoreRequiresConfirmation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := restore.confirmRestore(sessionWithInput("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
-		t.Errorf("%v", err)
+		t.Errorf("confirmRestore with answer y = %v, want an error with %q", err, "nothing was changed")
 	}
 	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil || !strings.Contains(out.String(), "It holds something.\nEverything that changed in the cluster at "+server.URL) {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("confirmRestore with answer yes = %v, printed %q, want nil and a prompt with the summary and %s", err, out, server.URL)
 	}
 }

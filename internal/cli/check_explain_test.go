@@ -29,7 +29,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	explanation := api.Explanation{From: "customer.example", Domain: "customer.example", State: api.MailReady}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/v1/explain/orders@customer.example" || r.URL.Query().Get("keys") == "" {
-			t.Errorf("authd was asked for %s", r.URL)
+			t.Errorf("request URL = %s, want /v1/explain/orders@customer.example with a keys parameter", r.URL)
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(explanation)
@@ -39,7 +39,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	replace := func(old, replacement string) func(string) string {
 		return func(message string) string {
 			if !strings.Contains(message, old) {
-				t.Errorf("the message has no %q", old)
+				t.Errorf("test message does not contain %q", old)
 			}
 			return strings.Replace(message, old, replacement, 1)
 		}
@@ -52,25 +52,25 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		record string // DKIM key record in DNS
 		want   string
 	}{
-		"nothing":                            {func(m string) string { return m }, record, wantVerified},
-		"it was saved with Unix's line ends": {func(m string) string { return strings.ReplaceAll(m, "\r\n", "\n") }, record, wantVerified},
-		"a mailbox on disk had it":           {func(m string) string { return "From ada Mon Dec 21 10:00:00 2026\n" + m }, record, wantVerified},
-		"somebody else signed it too":        {func(m string) string { return "DKIM-Signature: v=1; s=x; d=reader.example; b=AA==\r\n" + m }, record, wantVerified},
-		"its body was changed":               {replace("your order", "our order"), record, "its body is not the one that was signed"},
-		"a line was removed":                 {replace("Hello Bob,\r\n", ""), record, "its body is not the one that was signed"},
-		"a footer was added":                 {addFooter, record, `lines were added at the end of its body, from "_______" on`},
-		"its subject was marked":             {replace("Subject: ", "Subject: [a list] "), record, `"[a list]" was put in front of its Subject`},
-		"it was forwarded":                   {replace("Subject: ", "Subject: Fwd: "), record, `"Fwd:" was put in front of its Subject`},
-		"a list did both": {func(m string) string { return addFooter(replace("Subject: ", "Subject: [list] ")(m)) }, record,
+		"unmodified":                       {func(m string) string { return m }, record, wantVerified},
+		"Unix line endings":                {func(m string) string { return strings.ReplaceAll(m, "\r\n", "\n") }, record, wantVerified},
+		"mbox From line":                   {func(m string) string { return "From ada Mon Dec 21 10:00:00 2026\n" + m }, record, wantVerified},
+		"additional third-party signature": {func(m string) string { return "DKIM-Signature: v=1; s=x; d=reader.example; b=AA==\r\n" + m }, record, wantVerified},
+		"body modified":                    {replace("your order", "our order"), record, "its body is not the one that was signed"},
+		"body line removed":                {replace("Hello Bob,\r\n", ""), record, "its body is not the one that was signed"},
+		"footer added":                     {addFooter, record, `lines were added at the end of its body, from "_______" on`},
+		"subject tagged":                   {replace("Subject: ", "Subject: [a list] "), record, `"[a list]" was put in front of its Subject`},
+		"forwarded":                        {replace("Subject: ", "Subject: Fwd: "), record, `"Fwd:" was put in front of its Subject`},
+		"footer added and subject tagged": {func(m string) string { return addFooter(replace("Subject: ", "Subject: [list] ")(m)) }, record,
 			`lines were added at the end of its body, from "_______" on, and "[list]" was put in front of its Subject`},
-		"its subject is another one": {replace("Your  order", "Your invoice"), record, "a signed header is another one, or was signed with another private key. Signed are from, to, subject, date, reply-to"},
-		"a header was added":         {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "), record, "the header Reply-To was added"},
-		"its key is another one": {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
+		"subject replaced": {replace("Your  order", "Your invoice"), record, "a signed header is another one, or was signed with another private key. Signed are from, to, subject, date, reply-to"},
+		"header added":     {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "), record, "the header Reply-To was added"},
+		"different key in DNS": {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
 			"was signed with another private key"},
-		"its key was revoked":        {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=", "Receivers cannot use the signature with the key s1: key revoked"},
-		"it was signed too long ago": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
-		"only its headers are left":  {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
-		"no receiver finds its key":  {func(m string) string { return m }, "", wantUnknown},
+		"key revoked":       {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=", "Receivers cannot use the signature with the key s1: key revoked"},
+		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
+		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
+		"no key record":     {func(m string) string { return m }, "", wantUnknown},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
@@ -88,7 +88,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 				[]string{"check", "-", "--addr", server.URL})
 			wantValid := tt.want == wantVerified
 			if !strings.Contains(out.String(), tt.want) || wantValid != strings.Contains(out.String(), wantVerified) || (code == ExitOK) != (wantValid || tt.want == wantUnknown) {
-				t.Errorf("%s (%s): exit status %d, want %q:\n%s", name, canon, code, tt.want, &out)
+				t.Errorf("%s (%s): authd check - exited with status %d and printed:\n%s\nwant output with %q and a matching status", name, canon, code, &out, tt.want)
 			}
 		}
 	}

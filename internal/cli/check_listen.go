@@ -95,7 +95,7 @@ func (e *probeExporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write([]byte(result.formatMetrics())) // the client may have disconnected
 }
 
-var errTooManyProbes = errors.New("too many other domains are checked at the moment: ask again later")
+var errTooManyProbes = errors.New("too many concurrent checks: try again later")
 
 // probe returns the cached result for name, or runs a new check. Concurrent calls for the same name
 // share one check.

@@ -45,7 +45,7 @@ func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
 		"192.0.2.1":    {http.StatusBadRequest, "an address is not a name"},
 	} {
 		if status, text := scrapeProbe(e, target); status != want.status || !strings.Contains(text, want.text) {
-			t.Errorf("%q: %d %s\nwant %d %s", target, status, text, want.status, want.text)
+			t.Errorf("probe %q = %d %q, want %d with %q", target, status, text, want.status, want.text)
 		}
 	}
 }
@@ -77,13 +77,13 @@ func TestExporterLimitsAndCachesProbes(t *testing.T) {
 	close(release)
 	wg.Wait()
 	if maxRunning.Load() > maxConcurrentProbes {
-		t.Errorf("%d checks at once", maxRunning.Load())
+		t.Errorf("concurrent checks = %d, want at most %d", maxRunning.Load(), maxConcurrentProbes)
 	}
 	before := checks.Load()
 	if status, _ := scrapeProbe(e, "customerz.test"); status != http.StatusOK {
-		t.Errorf("after the others: %d", status)
+		t.Errorf("probe after the overload: status = %d, want 200", status)
 	}
 	if scrapeProbe(e, "customerz.test"); checks.Load() != before+1 {
-		t.Errorf("%d checks of one domain within a moment", checks.Load()-before)
+		t.Errorf("two probes of one domain ran %d checks, want 1", checks.Load()-before)
 	}
 }

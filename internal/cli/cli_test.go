@@ -23,7 +23,7 @@ func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 	for _, leaf := range parser.Model.Leaves(false) {
 		run := leaf.Target.Addr().MethodByName("Run")
 		if !run.IsValid() || run.Type().NumIn() != 1 {
-			t.Errorf("%s: no Run with one parameter", leaf.FullPath())
+			t.Errorf("%s has no Run method with exactly one parameter", leaf.FullPath())
 			continue
 		}
 		numCommands++
@@ -33,11 +33,11 @@ func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 			hasClientFlags = hasClientFlags || ok
 		}
 		if takesSession := run.Type().In(0) == reflect.TypeFor[*session](); takesSession != hasClientFlags {
-			t.Errorf("%s: runs with a %s, and has client flags: %t", leaf.FullPath(), run.Type().In(0), hasClientFlags)
+			t.Errorf("%s: Run takes %s and embeds clientFlags = %t, want clientFlags if and only if it takes *session", leaf.FullPath(), run.Type().In(0), hasClientFlags)
 		}
 	}
 	if numCommands < 40 {
-		t.Errorf("only %d commands found: the test looks for the wrong thing", numCommands)
+		t.Errorf("found %d commands, want at least 40", numCommands)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestDefaultAddressIsUnixSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := cli.Token.Addr; got != "unix:/var/lib/authd-dns/api.sock" {
-		t.Errorf("asked is %s", got)
+		t.Errorf("default --addr = %s, want unix:/var/lib/authd-dns/api.sock", got)
 	}
 }
 
@@ -67,16 +67,16 @@ func TestRootHelpFitsOneScreen(t *testing.T) {
 	screen := formatRootHelp(root)
 	lines := strings.Split(strings.TrimSuffix(screen, "\n"), "\n")
 	if len(lines) > 24 {
-		t.Errorf("%d lines, and a terminal has 24", len(lines))
+		t.Errorf("root help has %d lines, want at most 24", len(lines))
 	}
 	for _, line := range lines {
 		if len(line) > helpWidth {
-			t.Errorf("%q is longer than %d columns", line, helpWidth)
+			t.Errorf("help line %q is longer than %d columns", line, helpWidth)
 		}
 	}
 	for _, c := range root.Children {
 		if listed := slices.Contains(strings.Fields(screen), c.Name); listed == c.Hidden {
-			t.Errorf("authd %s: named is %t, hidden is %t; its group must be one of %q and %q", c.Name, listed, c.Hidden, detailedHelpGroups, compactHelpGroups)
+			t.Errorf("authd %s: listed in help = %t, hidden = %t, want exactly one; its group must be in %q or %q", c.Name, listed, c.Hidden, detailedHelpGroups, compactHelpGroups)
 		}
 	}
 }
@@ -100,25 +100,25 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	root := NewCommandParser(t.Context()).Model.Node
 	for word, command := range commandSynonyms {
 		if findSubcommand(root, command) == nil || findSubcommand(root, word) != nil {
-			t.Errorf("authd %s does not exist, or authd %s does", command, word)
+			t.Errorf("synonym %q maps to %q, want a word that is not a command to map to one that is", word, command)
 		}
 	}
 	var out strings.Builder
 	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd check"?`) {
-		t.Errorf("code %d: %s", code, &out)
+		t.Errorf("authd explain = %d, %q, want %d and a suggestion of authd check", code, &out, ExitUsage)
 	}
 }
 
 func TestGroupHelpSectionOrder(t *testing.T) {
 	var out strings.Builder
 	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"signer", "--help"}); code != ExitOK {
-		t.Errorf("exit status %d", code)
+		t.Errorf("authd signer --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0
 	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer forget", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
 		pos := strings.Index(out.String(), part)
 		if pos <= last {
-			t.Errorf("%q is missing, or too early:\n%s", part, out.String())
+			t.Errorf("help section %q is missing or out of order:\n%s", part, out.String())
 		}
 		last = pos
 	}

@@ -27,7 +27,7 @@ func TestValuesMayBeginWithDash(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
 	env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0
-	parser := newParser(env, new(commands), func(int) { t.Error("it printed help") })
+	parser := newParser(env, new(commands), func(int) { t.Error("parser printed help, want it to parse the command") })
 	checkValues := func(command *kong.Node, v *kong.Value, texts []string) {
 		if !acceptsAnyString(v) {
 			return
@@ -52,7 +52,7 @@ func TestValuesMayBeginWithDash(t *testing.T) {
 		}
 	}
 	if tested < 500 {
-		t.Errorf("%d values tried: the test looks for the wrong thing", tested)
+		t.Errorf("tested %d values, want at least 500", tested)
 	}
 }
 
@@ -104,7 +104,7 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 		got = got.Index(0)
 	}
 	if fmt.Sprint(got) != text {
-		t.Errorf("authd %s: %s is %v", strings.Join(args, " "), target.Name, got)
+		t.Errorf("authd %s: %s = %v, want %s", strings.Join(args, " "), target.Name, got, text)
 	}
 }
 
@@ -143,16 +143,16 @@ func TestFlagsAreNotParsedAsValues(t *testing.T) {
 	} {
 		env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 		cli := new(commands)
-		parser := newParser(env, cli, func(int) { t.Error("it printed help") })
+		parser := newParser(env, cli, func(int) { t.Error("parser printed help, want it to parse the command") })
 		t.Setenv("AUTHD_TOKEN", "x")
 		_, err := parser.Parse(reorderArgs(parser.Model.Node, append(slices.Clone(prefix), tt.args...)))
 		got := cli.Record.Set
 		switch {
 		case tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)):
-			t.Errorf("%q: %v, want %q", tt.args, err, tt.wantErr)
+			t.Errorf("Parse(%q) = %v, want an error with %q", tt.args, err, tt.wantErr)
 		case tt.wantErr == "" && (err != nil || got.TTL != 60 || !cli.Record.Wait || cli.Record.Output != "json" ||
 			!slices.Equal(got.Values, []string{"-Ab", "c", "--wait", "-h", "--"})):
-			t.Errorf("%q: %v, %+v", tt.args, err, got)
+			t.Errorf("Parse(%q) = %v, %+v, want no error, TTL 60, --wait, JSON output and the values [-Ab c --wait -h --]", tt.args, err, got)
 		}
 	}
 }

@@ -33,11 +33,11 @@ func TestPrintDomainExplainsState(t *testing.T) {
 		printDomain(&b, &tt.domain, nil)
 		for _, want := range tt.want {
 			if !strings.Contains(b.String(), want) {
-				t.Errorf("%s is shown as\n%s\nwithout %q", tt.domain.State, b.String(), want)
+				t.Errorf("printDomain in state %s printed:\n%s\nwant output with %q", tt.domain.State, b.String(), want)
 			}
 		}
 		if strings.Contains(b.String(), "a2._domainkey.customer.example: ") {
-			t.Errorf("a record that is found has advice:\n%s", b.String())
+			t.Errorf("printDomain printed:\n%s\nwant no advice for a2, whose record was found", b.String())
 		}
 	}
 }
@@ -53,6 +53,6 @@ func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	printDomain(&out, &d, nil)
 	if text := out.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
 		!strings.Contains(text, "authd show abc --paste") || strings.Contains(text, "v=spf1") {
-		t.Errorf("%s", text)
+		t.Errorf("printDomain printed:\n%s\nwant the needed record with its due date, the --paste hint, and no SPF record", text)
 	}
 }

@@ -23,7 +23,7 @@ func TestDKIMRecordComparisonIgnoresFormatting(t *testing.T) {
 		{"v=spf1 -all", "v=spf1 ~all", false},
 	} {
 		if got := isCompatibleDKIMRecord(tt.old, tt.new); got != tt.want {
-			t.Errorf("%q and %q: %t", tt.old, tt.new, got)
+			t.Errorf("isCompatibleDKIMRecord(%q, %q) = %t, want %t", tt.old, tt.new, got, tt.want)
 		}
 	}
 }
@@ -35,7 +35,7 @@ func TestParseNameServerAddresses(t *testing.T) {
 		"": "", "https://ns1.old.test": "", "one two": "",
 	} {
 		if got, err := addDefaultDNSPort(in); got != want || (err == nil) != (want != "") {
-			t.Errorf("%q: %q, %v", in, got, err)
+			t.Errorf("addDefaultDNSPort(%q) = %q, %v, want %q (with an error if empty)", in, got, err, want)
 		}
 	}
 	for in, want := range map[string]string{
@@ -43,7 +43,7 @@ func TestParseNameServerAddresses(t *testing.T) {
 		"node.p-dns.test:8301": "node.p-dns.test:53", "https://[2001:db8::1]:8301": "[2001:db8::1]:53", "://": "",
 	} {
 		if got, err := dnsAddrFromAPIAddr(in); got != want || (err == nil) != (want != "") {
-			t.Errorf("%q: %q, %v", in, got, err)
+			t.Errorf("dnsAddrFromAPIAddr(%q) = %q, %v, want %q (with an error if empty)", in, got, err, want)
 		}
 	}
 }
@@ -51,12 +51,12 @@ func TestParseNameServerAddresses(t *testing.T) {
 func TestTargetQuestions(t *testing.T) {
 	list, err := targetQuestions(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
 	if err != nil || len(list) != 6 {
-		t.Errorf("%v, %v", list, err)
+		t.Errorf("targetQuestions(2 keys, bounce, click) = %v, %v, want 6 questions", list, err)
 	}
 	if list, err := targetQuestions(nil); list != nil || err != nil {
-		t.Errorf("%v, %v", list, err)
+		t.Errorf("targetQuestions(nil) = %v, %v, want nil, nil", list, err)
 	}
 	if _, err := targetQuestions(&api.NewTargets{Keys: []string{"s1..old.test"}}); err == nil {
-		t.Error("a bad name is asked for")
+		t.Error("targetQuestions with an invalid name succeeded, want an error")
 	}
 }

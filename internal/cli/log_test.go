@@ -70,25 +70,25 @@ func lastVerifiedSeq(v *auditlog.Verifier) uint64 {
 func TestVerifyAcceptsValidAuditFile(t *testing.T) {
 	v, err := verifyLogLines(t, sampleAuditLines(t))
 	if err != nil || v.Count != 5 || v.First != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
-		t.Errorf("%+v: %v", v, err)
+		t.Errorf("verify whole file = %+v, %v, want 5 entries from 1 to 6 and 1 gap", v, err)
 	}
 	// Verification starts at the first available entry, so archived files are not needed.
 	v, err = verifyLogLines(t, sampleAuditLines(t)[1:])
 	if err != nil || v.First != 2 || lastVerifiedSeq(v) != 6 {
-		t.Errorf("%+v: %v", v, err)
+		t.Errorf("verify without the first entry = %+v, %v, want entries 2 to 6", v, err)
 	}
 }
 
 func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
 	if _, err := verifyLogLines(t, nil); err == nil {
-		t.Error("an empty file is a whole chain")
+		t.Error("verifying an empty file succeeded, want an error")
 	}
 	if err := func() error { _, err := verifyLogFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
-		t.Errorf("no files: %v", err)
+		t.Errorf("verifyLogFiles(no files) = %v, want an error with \"no entries\"", err)
 	}
 	lines := sampleAuditLines(t)
 	if _, err := verifyLogLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
-		t.Errorf("changes in front of a gap were taken away: %v", err)
+		t.Errorf("verify with entries removed before a gap = %v, want an error that the gap follows entry 1", err)
 	}
 }
 
@@ -105,14 +105,14 @@ func TestVerifyDetectsMissingOrReorderedFiles(t *testing.T) {
 		names = append(names, name)
 	}
 	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || lastVerifiedSeq(v) != 3 {
-		t.Errorf("all: %+v", v)
+		t.Errorf("verifyLogFiles(all files) = %+v, %v, want 3 entries ending at 3", v, err)
 	}
 	for wantErr, files := range map[string][]string{
 		"audit-0003.jsonl: line 1: entry 3 follows entry 1": {names[0], names[2]},
 		"audit-0001.jsonl: line 1: entry 1 follows entry 2": {names[1], names[0]},
 	} {
 		if _, err := verifyLogFiles(files, nil); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%v, want …%s…", err, wantErr)
+			t.Errorf("verifyLogFiles(%q) = %v, want an error with %q", files, err, wantErr)
 		}
 	}
 }
@@ -146,13 +146,13 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 		write(names[i], first, line)
 	}
 	if v, err := verifyLogFiles(names, nil); err != nil || v.Count != 3 || v.First != 1 {
-		t.Errorf("all: %+v", v)
+		t.Errorf("verifyLogFiles(all files) = %+v, %v, want 3 entries starting at 1", v, err)
 	}
 	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.Count != 2 || v.First != 2 || lastVerifiedSeq(v) != 3 {
-		t.Errorf("without the first: %+v", v)
+		t.Errorf("verifyLogFiles(without the first file) = %+v, %v, want entries 2 to 3", v, err)
 	}
 	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
-		t.Errorf("without the second: %v", err)
+		t.Errorf("verifyLogFiles(without the second file) = %v, want an error about the missing entry 2", err)
 	}
 	text, err := os.ReadFile(names[1])
 	if err != nil {
@@ -161,8 +161,8 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	if err := os.WriteFile(names[1], bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := verifyLogFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 is not what it was") {
-		t.Errorf("the first change that is left was altered: %v", err)
+	if _, err := verifyLogFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 has been altered") {
+		t.Errorf("verifyLogFiles(first remaining entry altered) = %v, want an error that entry 2 has been altered", err)
 	}
 }
 
@@ -179,12 +179,12 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	}
 	for wantErr, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
-		"the cluster says 6 with " + entries[4].Hash:                        func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
-		"the cluster says 7 with":                                           func(_, second *api.AuditPage) { second.Last = 7 },
-		"the chain ends at entry 5":                                         func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
-		"entry 5 follows entry 3":                                           func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
-		"entry 1 is not what it was":                                        func(first, _ *api.AuditPage) { first.BaseHash = entries[0].Hash },
-		"entry 5 is not what it was: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
+		"the cluster says 6 with " + entries[4].Hash:                      func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
+		"the cluster says 7 with":                                         func(_, second *api.AuditPage) { second.Last = 7 },
+		"the chain ends at entry 5":                                       func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
+		"entry 5 follows entry 3":                                         func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
+		"entry 1 has been altered":                                        func(first, _ *api.AuditPage) { first.BaseHash = entries[0].Hash },
+		"entry 5 has been altered: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
 	} {
 		next := uint64(4)
 		first := api.AuditPage{Items: entries[:4:4], Next: &next, First: 1, Last: 6, BaseHash: audit.Hash{}.String(), HeadHash: entries[5].Hash}
@@ -206,7 +206,7 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 		}
 		err = (&logCmd{}).runVerify(s)
 		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%v, want …%s…", err, wantErr)
+			t.Errorf("runVerify() = %v, want an error with %q (or nil if that is empty)", err, wantErr)
 		}
 		server.Close()
 	}
@@ -221,7 +221,7 @@ func TestVerifyDetectsEveryAlteredByte(t *testing.T) {
 				altered[n] = bytes.Clone(line)
 				altered[n][i] ^= flip
 				if _, err := verifyLogLines(t, altered); err == nil {
-					t.Fatalf("line %d, byte %d: %s", n+1, i, altered[n])
+					t.Fatalf("verification succeeded with line %d, byte %d altered, want an error: %s", n+1, i, altered[n])
 				}
 			}
 		}
@@ -231,16 +231,16 @@ func TestVerifyDetectsEveryAlteredByte(t *testing.T) {
 func TestVerifyDetectsAddedRemovedAndSwappedEntries(t *testing.T) {
 	l := sampleAuditLines(t)
 	for name, lines := range map[string][][]byte{
-		"removed":  {l[0], l[2]},
-		"twice":    {l[0], l[1], l[1]},
-		"swapped":  {l[1], l[0]},
-		"a gap":    {l[0], l[3]},
-		"no line":  {l[0], {}},
-		"nothing":  {},
-		"no entry": {[]byte("{}")},
+		"removed":                      {l[0], l[2]},
+		"duplicated":                   {l[0], l[1], l[1]},
+		"swapped":                      {l[1], l[0]},
+		"entries missing before a gap": {l[0], l[3]},
+		"empty line":                   {l[0], {}},
+		"empty file":                   {},
+		"empty object":                 {[]byte("{}")},
 	} {
 		if v, err := verifyLogLines(t, lines); err == nil {
-			t.Errorf("%s: %+v", name, v)
+			t.Errorf("%s: verification succeeded with %+v, want an error", name, v)
 		}
 	}
 }

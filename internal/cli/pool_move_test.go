@@ -41,10 +41,10 @@ func TestPoolMoveSelectsTargetAccount(t *testing.T) {
 	} {
 		names, err := (&poolMoveCmd{Account: tt.account}).targetSenders(&api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: tt.to}}, list)
 		if got := strings.Join(names, " "); got != tt.want || (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%+v: %q, %v", tt, got, err)
+			t.Errorf("targetSenders(from %q, to %q, account %q) = %q, %v, want %q and error %q", tt.from, tt.to, tt.account, got, err, tt.want, tt.wantErr)
 		}
 		if slices.Contains(names, "ses-eu") {
-			t.Errorf("%+v: the old account, or a connector as a mail server", tt)
+			t.Errorf("%+v: targetSenders includes ses-eu, want neither the old account nor a connector listed as a mail server", tt)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
 		}
 		err = (&poolMoveCmd{From: "a", To: "b"}).Run(s)
 		if prompted := strings.Contains(fmt.Sprint(err), "this moves 10 domains from pool a to b"); prompted != wantPrompt || (changes == 0) != wantPrompt {
-			t.Errorf("%d domains, %d changes: %v", count, changes, err)
+			t.Errorf("moving %d domains made %d changes and returned %v, want confirmation before any change = %t", count, changes, err, wantPrompt)
 		}
 		server.Close()
 	}
@@ -146,12 +146,12 @@ func TestPoolMoveUndoesMovesInReverseOrder(t *testing.T) {
 	}
 	for _, step := range [][3]string{{"a", "b", "b b c"}, {"b", "c", "c c c"}, {"c", "b", "b b c"}, {"b", "a", "a b c"}} {
 		if pools, _, err := p.runMove(step[0], step[1]); err != nil || strings.Join(pools, " ") != step[2] {
-			t.Fatalf("from %s to %s: the domains are in %s, want %s: %v", step[0], step[1], pools, step[2], err)
+			t.Fatalf("after move from %s to %s: pools = %s, want %s; error: %v", step[0], step[1], pools, step[2], err)
 		}
 	}
 	for _, d := range p.domains {
 		if len(d.Labels) > 0 {
-			t.Errorf("%s still has the labels %v", d.Domain, d.Labels)
+			t.Errorf("%s has labels %v after all moves were undone, want none", d.Domain, d.Labels)
 		}
 	}
 }
@@ -171,11 +171,11 @@ func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
 	}
 	pools, errOutput, err := p.runMove("own", "postmark")
 	if pools[0] != "postmark" || slices.Contains(pools[1:], "postmark") || !strings.Contains(fmt.Sprint(err), "21 stay in own") {
-		t.Errorf("the domains are in %s: %v", pools, err)
+		t.Errorf("pools = %s, error = %v, want only the first domain in postmark and an error that 21 stay", pools, err)
 	}
 	for _, line := range want {
 		if !strings.Contains(errOutput, "\n"+line) {
-			t.Errorf("%q is not in\n%s", line, errOutput)
+			t.Errorf("standard error is missing %q:\n%s", line, errOutput)
 		}
 	}
 }

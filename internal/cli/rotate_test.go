@@ -20,11 +20,11 @@ func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
 	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
 	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &readyAt}
 	if got, want := formatError(rewriteTooEarlyError(early)), "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+		t.Errorf("formatted error = %q, want %q", got, want)
 	}
 	for _, other := range []error{errors.New("no node answers"), &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly}} {
 		if got := rewriteTooEarlyError(other); got != other {
-			t.Errorf("%v became %v", other, got)
+			t.Errorf("rewriteTooEarlyError(%v) = %v, want it unchanged", other, got)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 		fixture.AdvanceTime(4 * 24 * time.Hour)
 	}
 	if got := fixture.DomainByName("send.lost.example").State; got != state.DomainLost {
-		t.Fatalf("the domain is %s", got)
+		t.Fatalf("state of send.lost.example = %s, want lost", got)
 	}
 	server := httptest.NewServer(fixture.Handler)
 	defer server.Close()
@@ -48,7 +48,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	run := func(args ...string) string {
 		var out strings.Builder
 		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out}, append(args, "--addr", server.URL)); code != ExitOK {
-			t.Fatalf("%s: exit status %d: %s", args, code, &out)
+			t.Fatalf("authd %s: exit status = %d, want 0: %s", args, code, &out)
 		}
 		return out.String()
 	}
@@ -68,10 +68,10 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	out := run("rotation", "show", id.String())
 	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: no key signs for it yet`} {
 		if !regexp.MustCompile(`(?m)^` + want + `$`).MatchString(out) {
-			t.Errorf("want %s:\n%s", want, out)
+			t.Errorf("authd rotation show: want a line that matches %s, got:\n%s", want, out)
 		}
 	}
 	if followed := run("rotation", "show", id.String(), "--follow"); !strings.HasSuffix(followed, out) {
-		t.Errorf("whoever follows it reads:\n%s", followed)
+		t.Errorf("authd rotation show --follow printed:\n%s\nwant it to end with:\n%s", followed, out)
 	}
 }

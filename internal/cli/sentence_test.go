@@ -24,7 +24,7 @@ func TestDescribeEvent(t *testing.T) {
 		"domain.added no JSON":                                              {Type: "domain.added", Data: json.RawMessage(`no JSON`)},
 	} {
 		if got := describeEvent(e); got != want {
-			t.Errorf("got  %s\nwant %s", got, want)
+			t.Errorf("describeEvent(%s) = %q, want %q", e.Type, got, want)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestEmergencyResultUsesPluralForTwoKeys(t *testing.T) {
 		var out strings.Builder
 		printEmergencyResult(&out, &e)
 		if first, _, _ := strings.Cut(out.String(), "\n"); first != want {
-			t.Errorf("it says %q, not %q", first, want)
+			t.Errorf("first line of printEmergencyResult = %q, want %q", first, want)
 		}
 	}
 }

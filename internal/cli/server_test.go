@@ -34,7 +34,7 @@ func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
 		}
 		spec, err := cli.Server.Set.secondarySpec()
 		if err != nil || (spec.Notify != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.Notify, tt.want) {
-			t.Errorf("%q: %+v, %v", tt.flags, spec, err)
+			t.Errorf("secondarySpec() with %q = %+v, %v, want Notify %q (set: %t)", tt.flags, spec, err, tt.want, tt.wantSet)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 		var out bytes.Buffer
 		printParentCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
-			t.Errorf("want %q in:\n%s", want, &out)
+			t.Errorf("printParentCheck printed:\n%s\nwant DS line %q", &out, want)
 		}
 	}
 }

@@ -13,13 +13,13 @@ import (
 // address that the operator specified.
 func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 	for name, tt := range map[string]struct{ node, api, want string }{
-		"the node's own": {"192.0.2.11:7301", "", "192.0.2.11:8301"},
-		"IPv6":           {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},
-		"another":        {"192.0.2.11:7301", "10.0.0.11", "10.0.0.11:8301"},
-		"all, as asked":  {"192.0.2.11:7301", "0.0.0.0", "0.0.0.0:8301"},
-		"a name":         {"n1.example:7301", "", "!n1.example; say where its API listens: --api node-1=IP"},
-		"a name, given":  {"n1.example:7301", "192.0.2.11", "192.0.2.11:8301"},
-		"no address":     {"192.0.2.11:7301", "192.0.2.11:8301", `!--api: "192.0.2.11:8301" is not an IP address`},
+		"node address":               {"192.0.2.11:7301", "", "192.0.2.11:8301"},
+		"IPv6":                       {"[2001:db8::11]:7301", "", "[2001:db8::11]:8301"},
+		"separate API address":       {"192.0.2.11:7301", "10.0.0.11", "10.0.0.11:8301"},
+		"explicit wildcard address":  {"192.0.2.11:7301", "0.0.0.0", "0.0.0.0:8301"},
+		"host name without --api":    {"n1.example:7301", "", "!n1.example; say where its API listens: --api node-1=IP"},
+		"host name with --api":       {"n1.example:7301", "192.0.2.11", "192.0.2.11:8301"},
+		"--api is not an IP address": {"192.0.2.11:7301", "192.0.2.11:8301", `!--api: "192.0.2.11:8301" is not an IP address`},
 	} {
 		dir := t.TempDir()
 		args := []string{"start", "--files", dir, "--node", "node-1=" + tt.node}
@@ -30,20 +30,20 @@ func TestStartFilesBindsAPIToExplicitAddress(t *testing.T) {
 		code := Run(t.Context(), args, nil, &out, &stderr)
 		if wantErr, wantFailure := strings.CutPrefix(tt.want, "!"); wantFailure {
 			if code != ExitUsage || !strings.Contains(stderr.String(), wantErr) {
-				t.Errorf("%s: %d %s", name, code, stderr.String())
+				t.Errorf("%s: Run() = %d, %q, want %d and an error with %q", name, code, stderr.String(), ExitUsage, wantErr)
 			}
 			continue
 		}
 		text, err := os.ReadFile(filepath.Join(dir, "node-1", "authd.toml"))
 		if err != nil {
-			t.Fatalf("%s: %v %s", name, err, stderr.String())
+			t.Fatalf("%s: read generated configuration: %v\nstandard error: %s", name, err, stderr.String())
 		}
 		if !strings.Contains(string(text), fmt.Sprintf("listen    = [%q]\n", tt.want)) {
-			t.Errorf("%s: the API does not listen at %s alone:\n%s", name, tt.want, text)
+			t.Errorf("%s: want the API to listen only on %s, got configuration:\n%s", name, tt.want, text)
 		}
 	}
 	var stderr bytes.Buffer
 	if code := Run(t.Context(), []string{"start", "--files", t.TempDir(), "--node", "node-1=192.0.2.1:7301", "--api", "node-2=192.0.2.2"}, nil, &stderr, &stderr); code != ExitUsage {
-		t.Errorf("--api of no node: %d %s", code, stderr.String())
+		t.Errorf("Run() with --api for an unknown node = %d, %q, want %d", code, stderr.String(), ExitUsage)
 	}
 }

@@ -18,12 +18,12 @@ func TestStatusGroupsIssuesByUrgency(t *testing.T) {
 	st.printTable(&b)
 	const want = "Mail that worked fails, or will within a day:\n  node-1: It is now. Do it.\nMail works. Look at this before it fails:\n  It is soon. Do it.\n"
 	if text := b.String(); !strings.HasPrefix(text, want) || !strings.HasSuffix(text, "\nNot urgent:\n  It is later. Do it.\n") {
-		t.Error(text)
+		t.Errorf("status output = %q, want prefix %q and the non-urgent issue last", text, want)
 	}
 	b.Reset()
 	st.Issues = st.Issues[2:]
 	if st.printTable(&b); !strings.HasPrefix(b.String(), "Nothing is wrong.\n") {
-		t.Error(b.String())
+		t.Errorf("status output with only a non-urgent issue = %q, want prefix %q", b.String(), "Nothing is wrong.\n")
 	}
 }
 
@@ -31,14 +31,14 @@ func TestStatusShowsIssueSubjectAndPendingVoter(t *testing.T) {
 	var out strings.Builder
 	printIssues(&out, "Wrong:", []api.Issue{{Diagnosis: api.Diagnosis{Code: "no_dns", Message: "This node reaches no customer's name server."}, Subject: "node-2"}})
 	if !strings.Contains(out.String(), "node-2: ") {
-		t.Errorf("no node is named: %s", &out)
+		t.Errorf("printIssues printed %s, want it to name node-2", &out)
 	}
 	voter := api.Member{Voter: true, Healthy: true}
 	for i, fourth := range []api.Member{{Healthy: true}, {}, voter} {
 		out.Reset()
 		printNodes(&out, &api.Cluster{Nodes: []api.Member{voter, voter, voter, fourth}})
 		if strings.Contains(out.String(), "waits for its vote") != (i == 0) {
-			t.Errorf("the fourth node is %+v: %s", fourth, &out)
+			t.Errorf("printNodes with fourth node %+v printed:\n%s\nwant the note about its vote only for a healthy non-voter", fourth, &out)
 		}
 	}
 }
