@@ -20,18 +20,18 @@ type Env struct {
 }
 
 // Shell runs a shell command of the operator's, with more in its environment.
-func (a *Env) RunShell(command string, environment ...string) error {
-	c := exec.CommandContext(a.Ctx, "sh", "-c", command)
-	c.Env = append(os.Environ(), environment...)
-	c.Stdout, c.Stderr = RawWriter(a.Stderr), RawWriter(a.Stderr)
-	return c.Run()
+func (e *Env) RunShell(command string, extraEnv ...string) error {
+	cmd := exec.CommandContext(e.Ctx, "sh", "-c", command)
+	cmd.Env = append(os.Environ(), extraEnv...)
+	cmd.Stdout, cmd.Stderr = RawWriter(e.Stderr), RawWriter(e.Stderr)
+	return cmd.Run()
 }
 
 // Prompter gives what asks a person a question and reads the line of the answer.
-func (a *Env) Prompter() func(question string) (string, error) {
-	in := bufio.NewReader(a.Stdin) // which may read ahead, so one for all questions
+func (e *Env) Prompter() func(question string) (string, error) {
+	in := bufio.NewReader(e.Stdin) // which may read ahead, so one for all questions
 	return func(question string) (string, error) {
-		fmt.Fprint(a.Stdout, question)
+		fmt.Fprint(e.Stdout, question)
 		line, err := in.ReadString('\n')
 		if line = strings.TrimSpace(line); line != "" {
 			err = nil // the last line need not end
@@ -43,7 +43,7 @@ func (a *Env) Prompter() func(question string) (string, error) {
 // UsageError is a wrong command line: nothing was tried.
 type UsageError struct{ Err error }
 
-func (u UsageError) Error() string { return u.Err.Error() }
-func (u UsageError) Unwrap() error { return u.Err }
+func (e UsageError) Error() string { return e.Err.Error() }
+func (e UsageError) Unwrap() error { return e.Err }
 
 func Usagef(format string, args ...any) error { return UsageError{fmt.Errorf(format, args...)} }

@@ -13,31 +13,31 @@ import (
 type SanitizingWriter struct{ W io.Writer }
 
 // Write implements io.Writer. Each character that a terminal would obey becomes U+FFFD.
-func (p SanitizingWriter) Write(b []byte) (int, error) {
+func (sw SanitizingWriter) Write(b []byte) (int, error) {
 	text := b
-	if i := bytes.IndexFunc(b, obeyed); i >= 0 || !utf8.Valid(b) {
+	if i := bytes.IndexFunc(b, isTerminalControl); i >= 0 || !utf8.Valid(b) {
 		text = bytes.Map(func(r rune) rune {
-			if obeyed(r) {
+			if isTerminalControl(r) {
 				return utf8.RuneError
 			}
 			return r
 		}, b)
 	}
-	if _, err := p.W.Write(text); err != nil {
+	if _, err := sw.W.Write(text); err != nil {
 		return 0, err
 	}
 	return len(b), nil
 }
 
 // obeyed says whether a terminal does something else with a character than to show it. Some only change the direction of the text.
-func obeyed(r rune) bool {
+func isTerminalControl(r rune) bool {
 	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 }
 
 // Raw is the writer behind a Plain one, for other programs and for progress that is drawn again.
 func RawWriter(w io.Writer) io.Writer {
-	if p, ok := w.(SanitizingWriter); ok {
-		return p.W
+	if sw, ok := w.(SanitizingWriter); ok {
+		return sw.W
 	}
 	return w
 }

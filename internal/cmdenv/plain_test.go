@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestNothingPrintedControlsATerminal(t *testing.T) {
+func TestSanitizingWriterReplacesControlCharacters(t *testing.T) {
 	for text, want := range map[string]string{
 		"a table\twith ümläuts, 日本語 and ✓\n":      "a table\twith ümläuts, 日本語 and ✓\n",
 		"\x1b]52;c;Y3VybA==\a":                    "�]52;c;Y3VybA==�", // fills the clipboard

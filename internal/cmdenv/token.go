@@ -17,35 +17,35 @@ const (
 )
 
 // tokenBytes bounds a token file.
-const tokenBytes = 4 << 10
+const maxTokenFileBytes = 4 << 10
 
 // AccessToken is the API token of a command: the one in the file that a flag names,
 // or else that of the environment. Empty: there is none.
-func (a *Env) AccessToken(flag string) (string, error) {
-	path, from := flag, "--token-file"
+func (e *Env) AccessToken(tokenFile string) (string, error) {
+	path, source := tokenFile, "--token-file"
 	if path == "" {
 		if text := os.Getenv(envToken); text != "" {
 			return text, nil
 		}
-		path, from = os.Getenv(envTokenFile), envTokenFile
+		path, source = os.Getenv(envTokenFile), envTokenFile
 	}
 	if path == "" {
 		return "", nil
 	}
-	text, err := a.ReadTokenFile(path)
+	text, err := e.ReadTokenFile(path)
 	if err == nil {
 		text, err = ParseTokenFile(text)
 	}
 	if err != nil {
-		return "", fmt.Errorf("reading %s: %w", from, err)
+		return "", fmt.Errorf("reading %s: %w", source, err)
 	}
 	return text, nil
 }
 
 // ReadTokenFile reads a file with a secret; - is standard input. It warns where others
 // can read the file too.
-func (a *Env) ReadTokenFile(path string) (string, error) {
-	from := a.Stdin
+func (e *Env) ReadTokenFile(path string) (string, error) {
+	r := e.Stdin
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
@@ -57,14 +57,14 @@ func (a *Env) ReadTokenFile(path string) (string, error) {
 			return "", err
 		}
 		// The modes of systemd's credentials are its own.
-		credentials := os.Getenv("CREDENTIALS_DIRECTORY")
-		credential := credentials != "" && filepath.Dir(path) == filepath.Clean(credentials)
-		if mode := info.Mode(); mode.IsRegular() && mode.Perm()&0o077 != 0 && !credential {
-			fmt.Fprintf(a.Stderr, "authd: warning: %s has mode %04o, so others on this machine can use the token: chmod 600 %s\n", path, mode.Perm(), path)
+		credentialsDir := os.Getenv("CREDENTIALS_DIRECTORY")
+		isCredential := credentialsDir != "" && filepath.Dir(path) == filepath.Clean(credentialsDir)
+		if mode := info.Mode(); mode.IsRegular() && mode.Perm()&0o077 != 0 && !isCredential {
+			fmt.Fprintf(e.Stderr, "authd: warning: %s has mode %04o, so others on this machine can use the token: chmod 600 %s\n", path, mode.Perm(), path)
 		}
-		from = f
+		r = f
 	}
-	text, err := io.ReadAll(io.LimitReader(from, tokenBytes))
+	text, err := io.ReadAll(io.LimitReader(r, maxTokenFileBytes))
 	return string(text), err
 }
 
@@ -79,12 +79,12 @@ func ParseTokenFile(content string) (string, error) {
 
 // SaveSecret makes a secret and keeps it in a new file that only this user can read.
 // The file is there first: a secret that is shown once must not be made and then lost.
-func SaveSecret(path string, make func() (string, error)) error {
+func SaveSecret(path string, create func() (string, error)) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("making the file for the token: %w", err)
 	}
-	text, err := make()
+	text, err := create()
 	if err != nil {
 		return errors.Join(err, f.Close(), os.Remove(path))
 	}
