@@ -1,4 +1,5 @@
-// Package cmdenv gives a command its context, standard streams and access token.
+// Package cmdenv provides a command with its context, standard streams and access token. It does
+// not parse command lines. Start with [Env].
 package cmdenv
 
 import (
@@ -11,15 +12,16 @@ import (
 	"strings"
 )
 
-// Env is what a command has of whoever runs it.
+// An Env holds the context and the standard streams of a running command.
 type Env struct {
-	Ctx    context.Context // cancelled by SIGINT and SIGTERM
+	Ctx    context.Context // canceled by SIGINT and SIGTERM
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
 }
 
-// Shell runs a shell command of the operator's, with more in its environment.
+// RunShell runs command with sh -c, adding the NAME=value pairs in extraEnv to its environment. All
+// output of the command goes to e.Stderr, unsanitized.
 func (e *Env) RunShell(command string, extraEnv ...string) error {
 	cmd := exec.CommandContext(e.Ctx, "sh", "-c", command)
 	cmd.Env = append(os.Environ(), extraEnv...)
@@ -27,23 +29,24 @@ func (e *Env) RunShell(command string, extraEnv ...string) error {
 	return cmd.Run()
 }
 
-// Prompter gives what asks a person a question and reads the line of the answer.
+// Prompter returns a function that prints a question and reads one line as the answer.
 func (e *Env) Prompter() func(question string) (string, error) {
-	in := bufio.NewReader(e.Stdin) // which may read ahead, so one for all questions
+	in := bufio.NewReader(e.Stdin) // shared by all prompts, because it reads ahead
 	return func(question string) (string, error) {
 		fmt.Fprint(e.Stdout, question)
 		line, err := in.ReadString('\n')
 		if line = strings.TrimSpace(line); line != "" {
-			err = nil // the last line need not end
+			err = nil // the last line may lack a newline
 		}
 		return line, err
 	}
 }
 
-// UsageError is a wrong command line: nothing was tried.
+// A UsageError reports an invalid command line. The command has not attempted anything.
 type UsageError struct{ Err error }
 
 func (e UsageError) Error() string { return e.Err.Error() }
 func (e UsageError) Unwrap() error { return e.Err }
 
+// Usagef returns a [UsageError] with a message formatted by [fmt.Errorf].
 func Usagef(format string, args ...any) error { return UsageError{fmt.Errorf(format, args...)} }

@@ -8,11 +8,13 @@ import (
 	"unicode/utf8"
 )
 
-// Plain is a terminal, or what takes its place, that shows text and nothing else. Much of what authd prints comes from other people's DNS and
-// servers. With control characters, such text could write over other lines, or fill the clipboard.
+// A SanitizingWriter removes terminal control characters from the text that it writes to W. Much of
+// authd's output comes from third-party DNS records and servers, and control characters in it could
+// overwrite other lines or set the clipboard.
 type SanitizingWriter struct{ W io.Writer }
 
-// Write implements io.Writer. Each character that a terminal would obey becomes U+FFFD.
+// Write implements [io.Writer]. It replaces each control character other than newline and tab, and
+// each invalid UTF-8 byte, with U+FFFD.
 func (sw SanitizingWriter) Write(b []byte) (int, error) {
 	text := b
 	if i := bytes.IndexFunc(b, isTerminalControl); i >= 0 || !utf8.Valid(b) {
@@ -29,12 +31,14 @@ func (sw SanitizingWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// obeyed says whether a terminal does something else with a character than to show it. Some only change the direction of the text.
+// isTerminalControl reports whether r is a control character other than newline and tab. Characters
+// that change the direction of text count as control characters.
 func isTerminalControl(r rune) bool {
 	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 }
 
-// Raw is the writer behind a Plain one, for other programs and for progress that is drawn again.
+// RawWriter returns the writer that w wraps if w is a [SanitizingWriter], and w otherwise. It is
+// meant for the output of child processes and for progress displays that redraw a line.
 func RawWriter(w io.Writer) io.Writer {
 	if sw, ok := w.(SanitizingWriter); ok {
 		return sw.W
@@ -42,7 +46,8 @@ func RawWriter(w io.Writer) io.Writer {
 	return w
 }
 
-// Terminal is the file behind a writer, if it is one.
+// UnderlyingFile returns the file that w writes to, and reports whether w writes directly to a
+// file.
 func UnderlyingFile(w io.Writer) (*os.File, bool) {
 	f, ok := RawWriter(w).(*os.File)
 	return f, ok

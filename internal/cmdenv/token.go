@@ -9,18 +9,17 @@ import (
 	"strings"
 )
 
-// Tokens reach a command through the environment or a file, never as an argument:
-// everybody on the machine can list the arguments of all processes.
+// A command receives its token through the environment or a file, never as an argument, because any
+// local user can list the arguments of all processes.
 const (
 	envToken     = "AUTHD_TOKEN"
 	envTokenFile = "AUTHD_TOKEN_FILE"
 )
 
-// tokenBytes bounds a token file.
 const maxTokenFileBytes = 4 << 10
 
-// AccessToken is the API token of a command: the one in the file that a flag names,
-// or else that of the environment. Empty: there is none.
+// AccessToken returns the command's API token. It uses the first that is set of tokenFile (the
+// value of --token-file), $AUTHD_TOKEN and $AUTHD_TOKEN_FILE. It returns "" if none is set.
 func (e *Env) AccessToken(tokenFile string) (string, error) {
 	path, source := tokenFile, "--token-file"
 	if path == "" {
@@ -42,8 +41,8 @@ func (e *Env) AccessToken(tokenFile string) (string, error) {
 	return text, nil
 }
 
-// ReadTokenFile reads a file with a secret; - is standard input. It warns where others
-// can read the file too.
+// ReadTokenFile returns the contents of a file that holds a secret. The path "-" means standard
+// input. It prints a warning if other users can access the file.
 func (e *Env) ReadTokenFile(path string) (string, error) {
 	r := e.Stdin
 	if path != "-" {
@@ -56,7 +55,7 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// The modes of systemd's credentials are its own.
+		// systemd chooses the modes of its credential files, so do not warn about those.
 		credentialsDir := os.Getenv("CREDENTIALS_DIRECTORY")
 		isCredential := credentialsDir != "" && filepath.Dir(path) == filepath.Clean(credentialsDir)
 		if mode := info.Mode(); mode.IsRegular() && mode.Perm()&0o077 != 0 && !isCredential {
@@ -68,7 +67,8 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 	return string(text), err
 }
 
-// TokenLine reads the only line of a file with an access token.
+// ParseTokenFile returns the access token in content, which must contain nothing else but
+// surrounding white space.
 func ParseTokenFile(content string) (string, error) {
 	text := strings.TrimSpace(content)
 	if !strings.HasPrefix(text, "authd_") || strings.ContainsAny(text, " \r\n\t") {
@@ -77,8 +77,9 @@ func ParseTokenFile(content string) (string, error) {
 	return text, nil
 }
 
-// SaveSecret makes a secret and keeps it in a new file that only this user can read.
-// The file is there first: a secret that is shown once must not be made and then lost.
+// SaveSecret calls create and stores the resulting secret in a new file that only the current user
+// can read. It creates the file first, so that a secret that is shown only once is not issued when
+// there is nowhere to store it.
 func SaveSecret(path string, create func() (string, error)) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

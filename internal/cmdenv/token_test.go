@@ -21,7 +21,7 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 	own, other := writeFile("own", "authd_own\n", 0o600), writeFile("other", "authd_other\r\n", 0o600)
 	for name, tt := range map[string]struct {
 		flag, text, path string
-		want             string // or, behind a !, what the error says
+		want             string // the token, or "!" followed by part of the error
 	}{
 		"none":                         {"", "", "", ""},
 		"the environment":              {"", "authd_env", "", "authd_env"},
@@ -55,7 +55,7 @@ func TestReadableTokenFileCausesWarning(t *testing.T) {
 	t.Setenv("CREDENTIALS_DIRECTORY", "")
 	for mode, wantWarning := range map[os.FileMode]bool{0o600: false, 0o400: false, 0o640: true, 0o604: true} {
 		t.Chdir(t.TempDir())
-		const path = "token" // as people name it, beside them
+		const path = "token" // a relative path, as users often give
 		if err := errors.Join(os.WriteFile(path, []byte("authd_x"), mode), os.Chmod(path, mode)); err != nil {
 			t.Fatal(err)
 		}
@@ -69,7 +69,7 @@ func TestReadableTokenFileCausesWarning(t *testing.T) {
 	}
 }
 
-// A secret that is shown once must not be made when there is nowhere to keep it.
+// A secret that is shown only once must not be created if it cannot be stored.
 func TestSaveSecretCreatesFileBeforeSecret(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "token")
 	calls := 0
