@@ -15,7 +15,7 @@ func TestSanitizingWriterReplacesControlCharacters(t *testing.T) {
 	} {
 		var b strings.Builder
 		if n, err := (SanitizingWriter{&b}).Write([]byte(text)); n != len(text) || err != nil || b.String() != want {
-			t.Errorf("%q is printed as %q, want %q (%d, %v)", text, b.String(), want, n, err)
+			t.Errorf("Write(%q) = %d, %v and wrote %q; want %d, nil and %q", text, n, err, b.String(), len(text), want)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 func ParseTokenFile(content string) (string, error) {
 	text := strings.TrimSpace(content)
 	if !strings.HasPrefix(text, "authd_") || strings.ContainsAny(text, " \r\n\t") {
-		return "", errors.New("it must hold one access token and nothing else, as authd token create made it")
+		return "", errors.New("file must contain one access token and nothing else, as written by authd token create")
 	}
 	return text, nil
 }
@@ -83,7 +83,7 @@ func ParseTokenFile(content string) (string, error) {
 func SaveSecret(path string, create func() (string, error)) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("making the file for the token: %w", err)
+		return fmt.Errorf("creating token file: %w", err)
 	}
 	text, err := create()
 	if err != nil {
@@ -93,7 +93,7 @@ func SaveSecret(path string, create func() (string, error)) error {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("the token was made, but its file could not be written: revoke it and make another: %w", err)
+		return fmt.Errorf("writing token file (the token was created: revoke it and create another): %w", err)
 	}
 	return nil
 }

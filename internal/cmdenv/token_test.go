@@ -23,18 +23,18 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 		flag, text, path string
 		want             string // the token, or "!" followed by part of the error
 	}{
-		"none":                         {"", "", "", ""},
-		"the environment":              {"", "authd_env", "", "authd_env"},
-		"a file of the environment":    {"", "", own, "authd_own"},
-		"the token before a file":      {"", "authd_env", own, "authd_env"},
-		"the flag before all":          {other, "authd_env", own, "authd_other"},
-		"standard input":               {"-", "authd_env", "", "authd_stdin"},
-		"no such file":                 {filepath.Join(dir, "none"), "authd_env", "", "!reading --token-file: open"},
-		"no such file, by environment": {"", "", filepath.Join(dir, "none"), "!reading AUTHD_TOKEN_FILE: open"},
-		"an empty file":                {writeFile("empty", "", 0o600), "", "", "!one access token and nothing else"},
-		"a join token":                 {writeFile("join", "K7Q2ABCD", 0o600), "", "", "!one access token"},
-		"two tokens":                   {writeFile("two", "authd_a\nauthd_b", 0o600), "", "", "!one access token"},
-		"a directory":                  {dir, "", "", "!reading --token-file"},
+		"none":                                   {"", "", "", ""},
+		"the environment":                        {"", "authd_env", "", "authd_env"},
+		"file named in the environment":          {"", "", own, "authd_own"},
+		"token variable overrides file variable": {"", "authd_env", own, "authd_env"},
+		"flag overrides the environment":         {other, "authd_env", own, "authd_other"},
+		"standard input":                         {"-", "authd_env", "", "authd_stdin"},
+		"no such file":                           {filepath.Join(dir, "none"), "authd_env", "", "!reading --token-file: open"},
+		"no such file, by environment":           {"", "", filepath.Join(dir, "none"), "!reading AUTHD_TOKEN_FILE: open"},
+		"an empty file":                          {writeFile("empty", "", 0o600), "", "", "!one access token and nothing else"},
+		"a join token":                           {writeFile("join", "K7Q2ABCD", 0o600), "", "", "!one access token"},
+		"two tokens":                             {writeFile("two", "authd_a\nauthd_b", 0o600), "", "", "!one access token"},
+		"a directory":                            {dir, "", "", "!reading --token-file"},
 	} {
 		t.Setenv(envToken, tt.text)
 		t.Setenv(envTokenFile, tt.path)
@@ -43,10 +43,10 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 		got, err := env.AccessToken(tt.flag)
 		if wantErr, fails := strings.CutPrefix(tt.want, "!"); fails {
 			if err == nil || !strings.Contains(err.Error(), wantErr) || strings.Contains(err.Error(), "authd_") {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: AccessToken() error = %v, want one that contains %q and no token", name, err, wantErr)
 			}
 		} else if err != nil || got != tt.want || stderr.Len() > 0 {
-			t.Errorf("%s: %q, %v, %s", name, got, err, stderr.String())
+			t.Errorf("%s: AccessToken() = %q, %v with warning %q; want %q, nil and no warning", name, got, err, stderr.String(), tt.want)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestReadableTokenFileCausesWarning(t *testing.T) {
 			t.Error(err)
 		}
 		if got := strings.Contains(stderr.String(), "chmod 600 "+path); got != wantWarning || !wantWarning && stderr.Len() > 0 {
-			t.Errorf("mode %04o: %q", mode, stderr.String())
+			t.Errorf("mode %04o: stderr = %q, want warning = %t", mode, stderr.String(), wantWarning)
 		}
 	}
 }
@@ -79,17 +79,17 @@ func TestSaveSecretCreatesFileBeforeSecret(t *testing.T) {
 	}
 	text, err := os.ReadFile(path)
 	if info, _ := os.Stat(path); err != nil || string(text) != "authd_x\n" || info.Mode().Perm() != 0o600 {
-		t.Errorf("%q, %v, %v", text, err, info)
+		t.Errorf("saved file: contents %q, error %v, info %v; want the token with mode 0600", text, err, info)
 	}
 	if err := SaveSecret(path, create); !errors.Is(err, os.ErrExist) || calls != 1 {
-		t.Errorf("onto a file that is there: %v, made %d", err, calls)
+		t.Errorf("SaveSecret(existing file) = %v with %d secrets created in total, want ErrExist and 1", err, calls)
 	}
 	other := filepath.Join(t.TempDir(), "refused")
 	errRejected := errors.New("no")
 	if err := SaveSecret(other, func() (string, error) { return "", errRejected }); !errors.Is(err, errRejected) {
-		t.Error(err)
+		t.Errorf("SaveSecret(failing create) = %v, want %v", err, errRejected)
 	}
 	if _, err := os.Stat(other); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a refusal leaves a file: %v", err)
+		t.Errorf("Stat after failed SaveSecret = %v, want ErrNotExist", err)
 	}
 }
