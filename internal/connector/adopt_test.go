@@ -11,51 +11,51 @@ import (
 )
 
 // withSESRecords is a customer who has SES's own CNAMEs, and whom the operator lets the connector take over.
-func (p *platform) withSESRecords(domain string) {
+func (env *testEnv) addEasyDKIMCustomer(domain string) {
 	const selector = "ses1"
-	p.dns.set(p.dns.cname, selector+"._domainkey."+domain, selector+"."+domain+".dkim.amazonses.com")
-	p.dns.set(p.dns.txt, selector+"."+domain+".dkim.amazonses.com", "p="+publicOf(parsedKey(p.T, domain, selector)))
-	p.ses.with(func() {
-		p.ses.identities[domain] = &sesIdentity{easy: true, selector: selector, key: parsedKey(p.T, domain, selector)}
+	env.dns.set(env.dns.cname, selector+"._domainkey."+domain, selector+"."+domain+".dkim.amazonses.com")
+	env.dns.set(env.dns.txt, selector+"."+domain+".dkim.amazonses.com", "p="+publicKeyText(parsedKey(env.T, domain, selector)))
+	env.ses.withLock(func() {
+		env.ses.identities[domain] = &sesIdentity{easyDKIM: true, selector: selector, key: parsedKey(env.T, domain, selector)}
 	})
-	p.adopt[domain] = true
-	p.mu.Lock()
-	p.keys[domain] = nil // authd waits for the customer's records
-	p.mu.Unlock()
+	env.adopt[domain] = true
+	env.mu.Lock()
+	env.keys[domain] = nil // authd waits for the customer's records
+	env.mu.Unlock()
 }
 
 // SES signs nothing while it looks for the record of authd's key. So the platform holds back the mail of a domain that is not
 // ready. One in ten customers never adds authd's records.
-func TestCustomersWithSESRecordsMoveToAuthdsKeys(t *testing.T) {
+func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		const domains, never = 300, 30
-		p := newPlatform(t)
-		p.bounce, p.adopt = "", map[string]bool{}
+		const domains, numInactive = 300, 30
+		env := newTestEnv(t)
+		env.bouncePrefix, env.adopt = "", map[string]bool{}
 		for i := range domains {
-			p.withSESRecords(nthDomain(i))
+			env.addEasyDKIMCustomer(nthDomain(i))
 		}
-		defer p.connector("one", stateDir(t, "ses"))()
-		sleep(time.Hour)
-		waited := p.watchWaits("one")
-		unsigned, sent, gap := 0, 0, 0
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		advanceTime(time.Hour)
+		longestWait := env.trackLongestWait("one")
+		unsigned, sent, wouldBeUnsigned := 0, 0, 0
 		for step := range 6 * 60 * 6 {
-			minute, whole := step/6, step%6 == 0
-			if i := never + minute; whole && minute%2 == 0 && i < domains { // customers act at their own pace
-				p.rotate(nthDomain(i), "k1", false, false)
-				p.rotate(nthDomain(i+1), "k1", false, false)
+			minute, onMinute := step/6, step%6 == 0
+			if i := numInactive + minute; onMinute && minute%2 == 0 && i < domains { // customers act at their own pace
+				env.rotateKey(nthDomain(i), "k1", false, false)
+				env.rotateKey(nthDomain(i+1), "k1", false, false)
 			}
 			for i := range domains {
-				now := whole && i%20 == minute%20
-				if acted := never + minute - i; !now && (acted < 0 || acted > 5) {
+				isDue := onMinute && i%20 == minute%20
+				if minutesSinceSetup := numInactive + minute - i; !isDue && (minutesSinceSetup < 0 || minutesSinceSetup > 5) {
 					continue // who just added the records sends all the time
 				}
-				ready := p.sends("one", nthDomain(i), true)
-				signed := p.send(nthDomain(i)) != ""
+				ready := env.canSendVia("one", nthDomain(i), true)
+				signed := env.send(nthDomain(i)) != ""
 				if !signed {
-					gap++
+					wouldBeUnsigned++
 				}
 				if ready {
 					sent++
@@ -64,46 +64,46 @@ func TestCustomersWithSESRecordsMoveToAuthdsKeys(t *testing.T) {
 					unsigned++
 				}
 			}
-			sleep(10 * time.Second)
+			advanceTime(10 * time.Second)
 		}
 		if unsigned > 0 || sent < domains*17 {
 			t.Errorf("%d of %d messages were unsigned", unsigned, sent)
 		}
 		for i := range domains {
-			if i < never {
-				if got := p.send(nthDomain(i)); got != "ses1" {
+			if i < numInactive {
+				if got := env.send(nthDomain(i)); got != "ses1" {
 					t.Errorf("the key of %s is %q, and the customer did nothing", nthDomain(i), got)
 				}
 				continue
 			}
-			p.wantSigned(nthDomain(i), "k1")
-			p.wantState("one", nthDomain(i), api.VendorReady, "")
+			env.checkSigned(nthDomain(i), "k1")
+			env.checkReportedState("one", nthDomain(i), api.VendorReady, "")
 		}
-		p.ses.wantPace()
-		t.Logf("%d messages sent; %d more would have been unsigned; mail of a domain waited for %s at most", sent, gap, waited())
+		env.ses.checkNotThrottled()
+		t.Logf("%d messages sent; %d more would have been unsigned; mail of a domain waited for %s at most", sent, wouldBeUnsigned, longestWait())
 	})
 }
 
 // Nobody knows whether SES finds authd's records behind CNAMEs. If it does not, one customer waits, and the others go on.
-func TestOnlyOneCustomerWithSESRecordsIsTriedFirst(t *testing.T) {
+func TestAdoptionStartsWithOneCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.bounce, p.adopt = "", map[string]bool{}
+		env := newTestEnv(t)
+		env.bouncePrefix, env.adopt = "", map[string]bool{}
 		for i := range 20 {
-			p.withSESRecords(nthDomain(i))
+			env.addEasyDKIMCustomer(nthDomain(i))
 		}
-		defer p.connector("one", stateDir(t, "ses"))()
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		for i := range 20 {
-			p.rotate(nthDomain(i), "k1", false, true)
+			env.rotateKey(nthDomain(i), "k1", false, true)
 		}
-		sleep(confirmTime - time.Hour)
+		advanceTime(verificationTimeout - time.Hour)
 		unsigned := 0
 		for i := range 20 {
-			if p.send(nthDomain(i)) == "" {
+			if env.send(nthDomain(i)) == "" {
 				unsigned++
-				p.wantState("one", nthDomain(i), api.VendorWaiting, "HOST_NOT_FOUND")
+				env.checkReportedState("one", nthDomain(i), api.VendorWaiting, "HOST_NOT_FOUND")
 			} else {
-				p.wantState("one", nthDomain(i), api.VendorReady, "")
+				env.checkReportedState("one", nthDomain(i), api.VendorReady, "")
 			}
 		}
 		if unsigned != 1 {
@@ -112,10 +112,10 @@ func TestOnlyOneCustomerWithSESRecordsIsTriedFirst(t *testing.T) {
 	})
 }
 
-func TestDomainsToAdoptAreNames(t *testing.T) {
+func TestAdoptListValidation(t *testing.T) {
 	for _, bad := range []string{"Customer.example", "customer", "customer.example.\n", ""} {
-		o := accountConfig{Vendor: "ses", Dir: "/x", Name: "x", AccountKeyFile: "k", Adopt: []string{"customer.example", bad}}
-		if err := o.validate(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("adopt: %q", bad)) {
+		cfg := accountConfig{Vendor: "ses", Dir: "/x", Name: "x", AccountKeyFile: "k", Adopt: []string{"customer.example", bad}}
+		if err := cfg.validate(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("adopt: %q", bad)) {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}

@@ -13,36 +13,39 @@ import (
 // bring makes a domain known to a vendor that signs with its own keys, has authd publish the records that the vendor wants, and then has the
 // vendor look for them. It begins with what the vendor says now. So it makes no difference whether the connector has lost its disk, or whether
 // somebody else added the domain or changed its key there.
-func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) error {
-	now, err := q.wants(ctx, d.Domain, in.delegated)
+func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, entry *domainEntry) error {
+	status, err := q.fetchRequiredRecords(ctx, d.Domain, entry.delegated)
 	if err != nil {
 		return err
 	}
 	d.Managed = true
-	if d.ready() && !now.signs { // also if authd does not publish the records yet
+	if d.isReady() && !status.isSigning { // also if authd does not publish the records yet
 		d.State, d.WaitingSince = stateWaiting, time.Now()
 	}
-	if err := q.publishFor(ctx, d.Domain, &now); err != nil {
+	if err := q.publishRecords(ctx, d.Domain, &status); err != nil {
 		return err
 	}
 	d.Published = true
-	if now.missing != "" {
-		err := q.call(ctx, callRead, func(ctx context.Context) (err error) { now, err = q.records.check(ctx, d.Domain); return err })
+	if status.unverified != "" {
+		err := q.callVendor(ctx, callRead, func(ctx context.Context) (err error) {
+			status, err = q.recordVendor.verifyRecords(ctx, d.Domain)
+			return err
+		})
 		if err != nil {
 			return err
 		}
 	}
-	if d.WaitingSince.IsZero() || d.ready() && !now.signs {
+	if d.WaitingSince.IsZero() || d.isReady() && !status.isSigning {
 		d.WaitingSince = time.Now()
 	}
 	d.Reason = ""
-	if now.missing != "" {
-		d.Reason = "the vendor has not found " + now.missing + " yet"
+	if status.unverified != "" {
+		d.Reason = "the vendor has not found " + status.unverified + " yet"
 	}
 	switch {
-	case now.signs:
+	case status.isSigning:
 		d.State, d.WasReady, d.Current.Verified = stateReady, true, true
-	case time.Since(d.WaitingSince) > confirmTime:
+	case time.Since(d.WaitingSince) > verificationTimeout:
 		d.State = stateFailed
 	default:
 		d.State = stateWaiting
@@ -51,36 +54,39 @@ func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) er
 }
 
 // wants asks which records the vendor wants for a domain, and adds the domain there if the vendor does not know it.
-func (q *vendorQueue) wants(ctx context.Context, domain string, delegated bool) (out wantedByVendor, err error) {
-	ask := func(ctx context.Context) (err error) { out, err = q.records.wants(ctx, domain); return err }
-	if err = q.call(ctx, callRead, ask); !errors.Is(err, errUnknown) {
+func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, delegated bool) (out recordStatus, err error) {
+	fetch := func(ctx context.Context) (err error) {
+		out, err = q.recordVendor.requiredRecords(ctx, domain)
+		return err
+	}
+	if err = q.callVendor(ctx, callRead, fetch); !errors.Is(err, errDomainNotFound) {
 		return out, err
 	}
-	err = q.call(ctx, callCreate, func(ctx context.Context) error { return q.records.add(ctx, domain, delegated) })
-	if err != nil && !errors.Is(err, errExists) {
+	err = q.callVendor(ctx, callCreate, func(ctx context.Context) error { return q.recordVendor.addDomain(ctx, domain, delegated) })
+	if err != nil && !errors.Is(err, errDomainExists) {
 		return out, err
 	}
-	err = q.call(ctx, callRead, ask)
+	err = q.callVendor(ctx, callRead, fetch)
 	return out, err
 }
 
 // publishFor has authd publish records. If the vendor will look for one, it returns when all nodes answer with them. If authd has too many new
 // keys to publish, they wait for staff, and that is a problem of the whole account.
-func (q *vendorQueue) publishFor(ctx context.Context, domain string, wanted *wantedByVendor) error {
+func (q *reconciler) publishRecords(ctx context.Context, domain string, status *recordStatus) error {
 	var options []api.Option
-	if wanted.missing != "" || !wanted.signs {
+	if status.unverified != "" || !status.isSigning {
 		options = append(options, api.WaitForPropagation())
 	}
-	err := q.publish(ctx, domain, api.VendorRecords{Items: wanted.records}, options...)
+	err := q.publish(ctx, domain, api.VendorRecords{Items: status.records}, options...)
 	p, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case p != nil && p.Code == api.CodeConfirmCountRequired:
 		err = &accountError{api.AccountTooManyKeys, ""}
 	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
-		err = fmt.Errorf("%w: authd does not publish the records: %s", errRefused, p.Detail)
+		err = fmt.Errorf("%w: authd does not publish the records: %s", errRejected, p.Detail)
 	case err != nil:
 		return fmt.Errorf("asking authd: %w", err)
 	}
-	q.account.noteCall(callPublish, err, time.Now())
+	q.account.recordCall(callPublish, err, time.Now())
 	return err
 }

@@ -19,7 +19,7 @@ import (
 
 // check tests every account in the configuration file without changing anything. It writes what
 // works to stdout and what does not to stderr, and returns an error if it found a problem.
-func check(ctx context.Context, path string, logger *slog.Logger, stdout, stderr io.Writer) error {
+func checkConfig(ctx context.Context, path string, logger *slog.Logger, stdout, stderr io.Writer) error {
 	c, err := loadConfig(path)
 	if err != nil {
 		return err
@@ -48,23 +48,23 @@ func check(ctx context.Context, path string, logger *slog.Logger, stdout, stderr
 // checkAccount tests one account at the vendor and its token at every node, and writes how many of
 // its domains are ready.
 func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slog.Logger, w io.Writer) (problems []keyclient.Problem, err error) {
-	about := "account " + a.Name
+	subject := "account " + a.Name
 	add := func(errs ...error) {
 		for _, err := range errs {
 			if err != nil {
-				problems = append(problems, keyclient.Problem{Subject: about, Err: err})
+				problems = append(problems, keyclient.Problem{Subject: subject, Err: err})
 			}
 		}
 	}
-	add(a.tryVendor(ctx, w)...)
-	client, err := c.client(a)
+	add(a.probeVendor(ctx, w)...)
+	client, err := c.clientConfig(a)
 	if err != nil {
 		add(err)
 		return problems, nil
 	}
-	domains, atNodes, err := keyclient.ProbeNodes(ctx, client, logger, w)
-	for _, p := range atNodes {
-		problems = append(problems, keyclient.Problem{Subject: about + ": " + p.Subject, Err: p.Err})
+	domains, nodeProblems, err := keyclient.ProbeNodes(ctx, client, logger, w)
+	for _, p := range nodeProblems {
+		problems = append(problems, keyclient.Problem{Subject: subject + ": " + p.Subject, Err: p.Err})
 	}
 	if err != nil {
 		return problems, err
@@ -72,27 +72,27 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 	if keyclient.RequiresTenant(domains) {
 		add(fmt.Errorf("token_file: %w", keyclient.ErrTokenRequiresTenant))
 	}
-	add(untakenKeys(a.Vendor, domains)...)
-	return problems, a.showVendor(w, domains)
+	add(unsupportedKeyErrors(a.Vendor, domains)...)
+	return problems, a.printDomainStatus(w, domains)
 }
 
 // showVendor writes which of the domains that authd has are not ready at a mail vendor.
-func (o *accountConfig) showVendor(to io.Writer, domains []api.FromDomainKeys) error {
-	all, err := (&vendorDisk{disk: keyclient.PrivateDir(o.Dir)}).load()
+func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainKeys) error {
+	entries, err := (&domainStore{dir: keyclient.PrivateDir(a.Dir)}).load()
 	if err != nil {
 		return err
 	}
 	for _, d := range domains {
-		if at := all[d.From]; at != nil {
-			at.listed = true
+		if entry := entries[d.From]; entry != nil {
+			entry.listed = true
 		}
 	}
-	maps.DeleteFunc(all, func(_ string, d *queued) bool { return !d.listed }) // removed from authd
+	maps.DeleteFunc(entries, func(_ string, d *domainEntry) bool { return !d.listed }) // removed from authd
 	var b strings.Builder
 	ready, shown := 0, 0
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		d := all[name]
-		if d.ready() {
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		d := entries[name]
+		if d.isReady() {
 			ready++
 		}
 		if d.Reason != "" && shown < keyclient.MaxListedDomains {
@@ -100,95 +100,95 @@ func (o *accountConfig) showVendor(to io.Writer, domains []api.FromDomainKeys) e
 			fmt.Fprintf(&b, "  %s: %s\n", name, d.Reason)
 		}
 	}
-	_, err = fmt.Fprintf(to, "%s: %d of %d domains are ready there\n%s", o.Name, ready, len(all), b.String())
+	_, err = fmt.Fprintf(w, "%s: %d of %d domains are ready there\n%s", a.Name, ready, len(entries), b.String())
 	return err
 }
 
 // checker is a vendor that can say more of an account before the connector works there.
-type checker interface {
-	missing(ctx context.Context, o *accountConfig, to io.Writer) []error
+type accountDiagnoser interface {
+	diagnose(ctx context.Context, a *accountConfig, w io.Writer) []error
 }
 
 // tryVendor finds out what is missing in a vendor's account before the connector works there. It asks for a domain that nobody can have.
-func (o *accountConfig) tryVendor(ctx context.Context, to io.Writer) []error {
-	kind := vendors[o.Vendor]
-	v, err := kind.open(o)
+func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
+	spec := vendorSpecs[a.Vendor]
+	v, err := spec.open(a)
 	if err != nil {
 		return []error{err}
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*vendorTime)
+	ctx, cancel := context.WithTimeout(ctx, 2*vendorCallTimeout)
 	defer cancel()
-	keys, takes := v.(keyVendor)
-	if !takes {
-		return []error{v.account(ctx)}
+	keys, isKeyVendor := v.(keyVendor)
+	if !isKeyVendor {
+		return []error{v.checkAccount(ctx)}
 	}
-	err = paced(ctx, kind.pace, func() error {
-		_, err := keys.read(ctx, nobodys, api.SigningKey{})
+	err = callWithRetry(ctx, spec.callInterval, func() error {
+		_, err := keys.getDomain(ctx, probeDomain, api.SigningKey{})
 		return err
 	})
-	if _, ofAccount := errors.AsType[*accountError](err); err != nil && !ofAccount && !errors.Is(err, errUnknown) && !errors.Is(err, errRefused) && !errors.Is(err, errBusy) {
-		err = &accountError{api.AccountUnreachable, lastWords(err)}
+	if _, isAccountErr := errors.AsType[*accountError](err); err != nil && !isAccountErr && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errRejected) && !errors.Is(err, errRateLimited) {
+		err = &accountError{api.AccountUnreachable, rootCause(err)}
 	}
-	if !errors.Is(err, errUnknown) {
+	if !errors.Is(err, errDomainNotFound) {
 		return []error{err}
 	}
-	if c, ok := v.(checker); ok {
-		return c.missing(ctx, o, to)
+	if c, ok := v.(accountDiagnoser); ok {
+		return c.diagnose(ctx, a, w)
 	}
 	return nil
 }
 
 // untakenKeys lists the domains whose keys a vendor cannot take.
-func untakenKeys(format string, domains []api.FromDomainKeys) (wrong []error) {
-	if mailvendor.HasOwnKeys(format) {
+func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs []error) {
+	if mailvendor.HasOwnKeys(vendorName) {
 		return nil
 	}
 	for _, d := range domains {
-		why := ""
+		reason := ""
 		for _, k := range d.Selectors {
 			switch {
 			case k.Domain != d.From: // another signature, such as the platform's
 				continue
 			case k.Algorithm != "rsa":
-				why = "the vendor takes RSA keys alone. A domain keeps its algorithm, so remove it, and add it to a pool with rsa2048"
+				reason = "the vendor takes RSA keys alone. A domain keeps its algorithm, so remove it, and add it to a pool with rsa2048"
 				continue
-			case vendors[format].noDots && strings.Contains(k.Selector, "."):
-				why = fmt.Sprintf("the vendor takes no selector with a dot, such as %s. To get another one: authd rotate %s", k.Selector, d.From)
+			case vendorSpecs[vendorName].rejectsDottedSelectors && strings.Contains(k.Selector, "."):
+				reason = fmt.Sprintf("the vendor takes no selector with a dot, such as %s. To get another one: authd rotate %s", k.Selector, d.From)
 				continue
 			}
-			why = "" // one key is enough
+			reason = "" // one key is enough
 			break
 		}
 		if d.Imported && d.Domain == d.From {
-			why = importedReason(d.From)
+			reason = importedReason(d.From)
 		}
-		if why != "" && len(wrong) < keyclient.MaxListedDomains {
-			wrong = append(wrong, fmt.Errorf("%s: %s", d.From, why))
+		if reason != "" && len(errs) < keyclient.MaxListedDomains {
+			errs = append(errs, fmt.Errorf("%s: %s", d.From, reason))
 		}
 	}
-	return wrong
+	return errs
 }
 
 // nobodys is a domain that nobody can have (RFC 6761 section 6.4).
-const nobodys = "authd-connector-check.invalid"
+const probeDomain = "authd-connector-check.invalid"
 
 // noKey is a key that no vendor takes.
-func noKey() api.SigningKey {
+func invalidKey() api.SigningKey {
 	return api.SigningKey{Selector: "-", Key: api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
 }
 
 // paced makes one call when the vendor may accept it. A connector that runs makes calls too.
-func paced(ctx context.Context, pace time.Duration, call func() error) error {
-	const tries, margin = 10, 50 * time.Millisecond
-	for range tries {
+func callWithRetry(ctx context.Context, interval time.Duration, call func() error) error {
+	const maxAttempts, margin = 10, 50 * time.Millisecond
+	for range maxAttempts {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(pace + margin):
+		case <-time.After(interval + margin):
 		}
-		if err := call(); !errors.Is(err, errBusy) {
+		if err := call(); !errors.Is(err, errRateLimited) {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: other programs, such as a running connector, make all the calls that it allows. Try again when they are done", errBusy)
+	return fmt.Errorf("%w: other programs, such as a running connector, make all the calls that it allows. Try again when they are done", errRateLimited)
 }

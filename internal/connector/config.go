@@ -93,7 +93,7 @@ func (c *config) validate() error {
 }
 
 func (a *accountConfig) validate() error {
-	if _, ok := vendors[a.Vendor]; !ok {
+	if _, ok := vendorSpecs[a.Vendor]; !ok {
 		return fmt.Errorf("vendor: %q: want one of %s", a.Vendor, strings.Join(mailvendor.Names(), ", "))
 	}
 	if a.Name == "" {
@@ -120,7 +120,7 @@ func (a *accountConfig) validate() error {
 }
 
 // client returns the configuration of the API client that speaks for an account.
-func (c *config) client(a *accountConfig) (api.Config, error) {
+func (c *config) clientConfig(a *accountConfig) (api.Config, error) {
 	client, err := keyclient.ClientConfig(c.Nodes, c.CA, a.TokenFile, "authd-connector")
 	client.SignerName = a.Name
 	return client, err

@@ -15,7 +15,7 @@ import (
 )
 
 // vendorDomain is what the connector knows of a domain at a vendor. Each has a file of its own.
-type vendorDomain struct {
+type domainRecord struct {
 	Domain string `json:"domain"`
 	// Registered is the registered domain that it is in, or itself.
 	RegisteredDomain string `json:"registered,omitempty"`
@@ -24,13 +24,13 @@ type vendorDomain struct {
 	// Published says that authd published the records that the vendor wanted, such as that of its own key.
 	Published bool `json:"published,omitempty"`
 	// Given is the key that the vendor got last. It counts as in use before the call.
-	Current givenToVendor `json:"given,omitzero"`
+	Current deliveredKey `json:"given,omitzero"`
 	// Old are keys from before, the latest last, until the vendor signs with Given.
-	Previous []givenToVendor `json:"old,omitempty"`
+	Previous []deliveredKey `json:"old,omitempty"`
 	// Refused is the public key whose record the vendor did not find in time.
 	FailedKey   string      `json:"refused,omitempty"`
 	FailedKeyAt time.Time   `json:"refused_at,omitzero"`
-	State       vendorState `json:"state,omitempty"`
+	State       domainState `json:"state,omitempty"`
 	// Declined says that the vendor refused the next key, whatever the state. Reason says why.
 	KeyRejected bool `json:"declined,omitempty"`
 	// Since is when the domain began to wait for the vendor.
@@ -46,32 +46,32 @@ type vendorDomain struct {
 }
 
 // vendorState is how a domain stands at a vendor.
-type vendorState string
+type domainState string
 
 const (
 	// stateWaiting: the vendor does not sign for the domain yet, or not with a key that it may use.
-	stateWaiting vendorState = ""
+	stateWaiting domainState = ""
 	// stateReady: the vendor signs with Given, or still with a key before it that is not stolen. Reason may say that a newer key
 	// was refused.
-	stateReady vendorState = "ready"
+	stateReady domainState = "ready"
 	// stateAnnounced: the vendor still signs, but authd knows that it will not while it looks for the record of the next key. The
 	// vendor has not accepted that key yet.
-	stateAnnounced vendorState = "announced"
+	stateAnnounced domainState = "announced"
 	// stateFailed: somebody has to do something, and Reason says what.
-	stateFailed vendorState = "failed"
+	stateFailed domainState = "failed"
 )
 
-func (d *vendorDomain) ready() bool { return d.State == stateReady }
+func (d *domainRecord) isReady() bool { return d.State == stateReady }
 
 // notReady notes that the vendor does not sign any more, or not with a key that it may use.
-func (d *vendorDomain) notReady() {
-	if d.ready() {
+func (d *domainRecord) markNotReady() {
+	if d.isReady() {
 		d.State = stateWaiting
 	}
 }
 
 // givenToVendor is a key that a vendor has.
-type givenToVendor struct {
+type deliveredKey struct {
 	Selector    string    `json:"selector"`
 	PublicKey   string    `json:"public"` // the p= of its record. Its api.KeySum, if the connector lost its disk, and has it from authd
 	DeliveredAt time.Time `json:"at"`
@@ -82,58 +82,58 @@ type givenToVendor struct {
 }
 
 // in says whether a list of authd's has this very key. Selectors are used again.
-func (k *givenToVendor) in(sums []string) bool { return slices.Contains(sums, k.sum()) }
+func (k *deliveredKey) isIn(checksums []string) bool { return slices.Contains(checksums, k.checksum()) }
 
 // is says whether this is authd's key with this p= in its record.
-func (k *givenToVendor) is(public string) bool {
-	return k.PublicKey != "" && k.sum() == api.KeyChecksum(public)
+func (k *deliveredKey) matches(publicKey string) bool {
+	return k.PublicKey != "" && k.checksum() == api.KeyChecksum(publicKey)
 }
 
-func (k *givenToVendor) sum() string {
-	const sumLength = 16
-	if len(k.PublicKey) == sumLength {
+func (k *deliveredKey) checksum() string {
+	const checksumLength = 16
+	if len(k.PublicKey) == checksumLength {
 		return k.PublicKey
 	}
 	return api.KeyChecksum(k.PublicKey)
 }
 
 // inUse are the keys that the vendor may sign with.
-func (d *vendorDomain) inUse() api.DomainKeyUsage {
-	in := api.DomainKeyUsage{Domain: d.Domain, Selectors: []string{}}
+func (d *domainRecord) keyUsage() api.DomainKeyUsage {
+	usage := api.DomainKeyUsage{Domain: d.Domain, Selectors: []string{}}
 	for _, k := range append(slices.Clone(d.Previous), d.Current) {
 		if k.Selector == "" {
 			continue
 		}
-		if in.Checksums = append(in.Checksums, k.sum()); !slices.Contains(in.Selectors, k.Selector) {
-			in.Selectors = append(in.Selectors, k.Selector)
+		if usage.Checksums = append(usage.Checksums, k.checksum()); !slices.Contains(usage.Selectors, k.Selector) {
+			usage.Selectors = append(usage.Selectors, k.Selector)
 		}
 	}
-	return in
+	return usage
 }
 
 // replace notes that the vendor gets another key.
-func (d *vendorDomain) replace(k givenToVendor) {
-	if d.Current.Selector != "" && d.Current.sum() != k.sum() {
-		const most = 4 // more wait only if the vendor finds no record for years
+func (d *domainRecord) setCurrentKey(k deliveredKey) {
+	if d.Current.Selector != "" && d.Current.checksum() != k.checksum() {
+		const maxPreviousKeys = 4 // more wait only if the vendor finds no record for years
 		d.Previous = append(d.Previous, d.Current)
-		d.Previous = slices.Clone(d.Previous[max(0, len(d.Previous)-most):])
+		d.Previous = slices.Clone(d.Previous[max(0, len(d.Previous)-maxPreviousKeys):])
 	}
 	d.Current, d.NextCheck = k, time.Time{}
-	d.notReady()
+	d.markNotReady()
 }
 
 // goOn takes back what was announced: the vendor goes on signing with the key that it has, unless nobody knows which one that is.
-func (d *vendorDomain) goOn() (ready bool) {
+func (d *domainRecord) cancelAnnouncement() (ready bool) {
 	if d.State = stateWaiting; d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
 		d.State = stateReady
 	}
-	return d.ready()
+	return d.isReady()
 }
 
 // wayBack is the last key that worked and whose signatures receivers still accept; nil: there is none.
-func (d *vendorDomain) wayBack(replaced []string) *givenToVendor {
+func (d *domainRecord) rollbackKey(replaced []string) *deliveredKey {
 	for _, k := range slices.Backward(d.Previous) {
-		if k.Verified && k.in(replaced) {
+		if k.Verified && k.isIn(replaced) {
 			return &k
 		}
 	}
@@ -141,57 +141,57 @@ func (d *vendorDomain) wayBack(replaced []string) *givenToVendor {
 }
 
 // keepsOld says whether the vendor goes on with an old key because it did not find the record of the new one.
-func (d *vendorDomain) keepsOld(replaced []string, key string) bool {
-	return d.FailedKey == key && time.Since(d.FailedKeyAt) < refusedTime && d.Current.in(replaced)
+func (d *domainRecord) staysRolledBack(replaced []string, key string) bool {
+	return d.FailedKey == key && time.Since(d.FailedKeyAt) < failedKeyCooldown && d.Current.isIn(replaced)
 }
 
 // plan says when to check the domain again. ready is the time until then for a domain that is ready. For others, busy is the shortest
 // time, so that other domains get their turn.
-func (d *vendorDomain) plan(err error, now time.Time, busy, ready time.Duration) {
+func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {
 	switch {
 	case err != nil:
-		d.Reason, d.NextCheck = strings.TrimPrefix(err.Error(), errRefused.Error()+": "), now.Add(refusedCheck)
+		d.Reason, d.NextCheck = strings.TrimPrefix(err.Error(), errRejected.Error()+": "), now.Add(rejectedRetryInterval)
 		if d.State == stateAnnounced {
-			d.goOn()
+			d.cancelAnnouncement()
 		}
-		if !d.ready() {
+		if !d.isReady() {
 			d.State = stateFailed
 		}
 	case d.NextCheck.After(now): // it is planned already
-	case d.ready() && d.Reason == "":
-		d.NextCheck = now.Add(ready)
+	case d.isReady() && d.Reason == "":
+		d.NextCheck = now.Add(readyInterval)
 	default:
-		d.NextCheck = now.Add(min(max(now.Sub(d.WaitingSince)/2, firstCheck, busy), lastCheck))
+		d.NextCheck = now.Add(min(max(now.Sub(d.WaitingSince)/2, minCheckInterval, minDelay), maxCheckInterval))
 	}
 }
 
 // vendorDisk keeps what a vendor has.
-type vendorDisk struct {
-	disk *keyclient.Dir
-	keys *keyclient.Sealer
+type domainStore struct {
+	dir    *keyclient.Dir
+	sealer *keyclient.Sealer
 }
 
-const vendorSuffix = ".json"
+const recordFileSuffix = ".json"
 
-func openVendorDisk(dir, keyFile string) (*vendorDisk, error) {
-	var keys *keyclient.Sealer
+func openDomainStore(dir, keyFile string) (*domainStore, error) {
+	var sealer *keyclient.Sealer
 	if keyFile != "" { // a recordVendor gets no keys
 		var err error
-		if keys, err = keyclient.OpenSealer(keyFile); err != nil {
+		if sealer, err = keyclient.OpenSealer(keyFile); err != nil {
 			return nil, fmt.Errorf("opening state_key_file: %w", err)
 		}
 	}
 	d := keyclient.PrivateDir(dir)
 	d.SyncWrites = true
-	return &vendorDisk{disk: d, keys: keys}, nil
+	return &domainStore{dir: d, sealer: sealer}, nil
 }
 
 // load reads all domains. It changes nothing on the disk, because authd-connector check may run as root.
-func (v *vendorDisk) load() (map[string]*queued, error) {
-	if _, err := os.Stat(v.disk.Path); errors.Is(err, fs.ErrNotExist) {
-		return map[string]*queued{}, nil
+func (s *domainStore) load() (map[string]*domainEntry, error) {
+	if _, err := os.Stat(s.dir.Path); errors.Is(err, fs.ErrNotExist) {
+		return map[string]*domainEntry{}, nil
 	}
-	root, err := v.disk.Open()
+	root, err := s.dir.Open()
 	if err != nil {
 		return nil, err
 	}
@@ -200,23 +200,23 @@ func (v *vendorDisk) load() (map[string]*queued, error) {
 	if err != nil {
 		return nil, err
 	}
-	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasSuffix(f.Name(), vendorSuffix) })
-	all := make(map[string]*queued, len(files))
+	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasSuffix(f.Name(), recordFileSuffix) })
+	entries := make(map[string]*domainEntry, len(files))
 	for _, f := range files {
 		text, err := root.ReadFile(f.Name())
 		if err != nil {
 			return nil, err
 		}
-		d := &queued{}
-		if err := json.Unmarshal(text, &d.vendorDomain); err != nil {
+		d := &domainEntry{}
+		if err := json.Unmarshal(text, &d.domainRecord); err != nil {
 			return nil, fmt.Errorf("%s is damaged: delete it, and the connector asks the vendor: %w", f.Name(), err)
 		}
-		all[d.Domain] = d
+		entries[d.Domain] = d
 	}
-	return all, nil
+	return entries, nil
 }
 
-func (v *vendorDisk) save(d *vendorDomain) error {
+func (s *domainStore) save(d *domainRecord) error {
 	if !keyclient.IsSafeFileName(d.Domain) {
 		return fmt.Errorf("%q cannot be the name of a file", d.Domain)
 	}
@@ -224,18 +224,18 @@ func (v *vendorDisk) save(d *vendorDomain) error {
 	if err != nil {
 		return err
 	}
-	return v.disk.WriteFile(d.Domain+vendorSuffix, text)
+	return s.dir.WriteFile(d.Domain+recordFileSuffix, text)
 }
 
 // given is a key that the vendor is about to get.
-func (v *vendorDisk) given(domain string, k api.SigningKey) givenToVendor {
-	return givenToVendor{
-		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), Sealed: v.keys.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
+func (s *domainStore) sealKey(domain string, k api.SigningKey) deliveredKey {
+	return deliveredKey{
+		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), Sealed: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
 	}
 }
 
 // open gives a key that the vendor had.
-func (v *vendorDisk) open(domain string, g givenToVendor) (api.SigningKey, error) {
-	text, err := v.keys.Open(domain+" "+g.PublicKey, g.Sealed)
-	return api.SigningKey{Domain: domain, Selector: g.Selector, PublicKey: g.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err
+func (s *domainStore) unsealKey(domain string, k deliveredKey) (api.SigningKey, error) {
+	text, err := s.sealer.Open(domain+" "+k.PublicKey, k.Sealed)
+	return api.SigningKey{Domain: domain, Selector: k.Selector, PublicKey: k.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err
 }

@@ -13,10 +13,10 @@ import (
 var errDown = errors.New("connection refused")
 
 // testKeys are some private keys. To make one takes a few milliseconds.
-var testKeys = sync.OnceValue(func() (all []string) {
-	const smallest = 1024 // bits that Go takes
+var testKeys = sync.OnceValue(func() (pems []string) {
+	const minRSABits = 1024 // bits that Go takes
 	for range 16 {
-		key, err := rsa.GenerateKey(rand.Reader, smallest)
+		key, err := rsa.GenerateKey(rand.Reader, minRSABits)
 		if err != nil {
 			panic(err)
 		}
@@ -24,9 +24,9 @@ var testKeys = sync.OnceValue(func() (all []string) {
 		if err != nil {
 			panic(err)
 		}
-		all = append(all, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
+		pems = append(pems, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
 	}
-	return all
+	return pems
 })
 
 // testKey is the private key of a selector.

@@ -11,147 +11,147 @@ import (
 )
 
 // An old key is in use until the last region has found the next one. One region that is away does not hold up the others.
-func TestDomainInTwoRegions(t *testing.T) {
+func TestRegionsRotateIndependently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.bounce = ""
-		defer p.connector("frankfurt", stateDir(t, "frankfurt"))()
-		virginia := newSES(t, p.dns)
+		env := newTestEnv(t)
+		env.bouncePrefix = ""
+		defer env.startConnector("frankfurt", newStateDir(t, "frankfurt"))()
+		virginia := newSESFake(t, env.dns)
 		virginia.region = "us-east-1"
-		p.vendor = virginia.client()
-		defer p.connector("virginia", stateDir(t, "virginia"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		virginia.with(func() { virginia.down = true })
-		p.rotate(customer, "k2", false, false)
-		sleep(time.Hour)
-		p.wantSigned(customer, "k2")
-		p.wantState("frankfurt", customer, api.VendorReady, "")
-		p.wantInUse("frankfurt", customer, "k2")
-		p.wantInUse("virginia", customer, "k1") // nobody can give it the next key
-		virginia.with(func() { virginia.down = false })
-		sleep(time.Hour)
-		if got := virginia.send(customer); got != "k2" {
+		env.vendor = virginia.newVendorClient()
+		defer env.startConnector("virginia", newStateDir(t, "virginia"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		virginia.withLock(func() { virginia.down = true })
+		env.rotateKey(testDomain, "k2", false, false)
+		advanceTime(time.Hour)
+		env.checkSigned(testDomain, "k2")
+		env.checkReportedState("frankfurt", testDomain, api.VendorReady, "")
+		env.checkKeysInUse("frankfurt", testDomain, "k2")
+		env.checkKeysInUse("virginia", testDomain, "k1") // nobody can give it the next key
+		virginia.withLock(func() { virginia.down = false })
+		advanceTime(time.Hour)
+		if got := virginia.send(testDomain); got != "k2" {
 			t.Errorf("the region that was away signs with %q", got)
 		}
-		p.wantState("virginia", customer, api.VendorReady, "")
-		p.wantInUse("virginia", customer, "k2")
+		env.checkReportedState("virginia", testDomain, api.VendorReady, "")
+		env.checkKeysInUse("virginia", testDomain, "k2")
 	})
 }
 
 // While a tenant is suspended, SES loses sight of the key's record, and gives up after five days.
-func TestTenantComesBackAfterASuspension(t *testing.T) {
+func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for name, days := range map[string]int{"an hour": 0, "three days": 3, "three weeks": 21} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPlatform(t)
-				p.bounce = ""
-				defer p.connector("one", stateDir(t, "ses"))()
-				p.rotate(customer, "k1", false, false)
-				sleep(time.Hour)
-				record := p.dns.txt["k1."+customer+".p-dns.test"]
-				p.hear(api.FromDomainKeys{From: customer, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}})
-				p.dns.mu.Lock()
-				delete(p.dns.txt, "k1."+customer+".p-dns.test")
-				p.dns.mu.Unlock()
-				p.ses.with(func() { p.ses.calls = nil })
+				env := newTestEnv(t)
+				env.bouncePrefix = ""
+				defer env.startConnector("one", newStateDir(t, "ses"))()
+				env.rotateKey(testDomain, "k1", false, false)
+				advanceTime(time.Hour)
+				record := env.dns.txt["k1."+testDomain+".p-dns.test"]
+				env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}})
+				env.dns.mu.Lock()
+				delete(env.dns.txt, "k1."+testDomain+".p-dns.test")
+				env.dns.mu.Unlock()
+				env.ses.withLock(func() { env.ses.calls = nil })
 				synctest.Wait() // until the connector has heard of it
-				p.told = func(_ string, in api.DomainKeyUsage) {
-					if in.Vendor.State == api.VendorReady && p.send(customer) == "" {
+				env.onReport = func(_ string, in api.DomainKeyUsage) {
+					if in.Vendor.State == api.VendorReady && env.send(testDomain) == "" {
 						t.Error("the domain is ready, and SES does not sign")
 					}
 				}
-				sleep(time.Hour)
+				advanceTime(time.Hour)
 				for range days {
-					sleep(24 * time.Hour)
-					p.wantSigned(customer, "")
-					p.wantState("one", customer, api.VendorWaiting, "no key that signs")
+					advanceTime(24 * time.Hour)
+					env.checkSigned(testDomain, "")
+					env.checkReportedState("one", testDomain, api.VendorWaiting, "no key that signs")
 				}
-				p.ses.with(func() {
-					if len(p.ses.calls) > 0 {
-						t.Errorf("the connector called SES for a suspended tenant: %v", p.ses.calls)
+				env.ses.withLock(func() {
+					if len(env.ses.calls) > 0 {
+						t.Errorf("the connector called SES for a suspended tenant: %v", env.ses.calls)
 					}
 				})
-				p.dns.set(p.dns.txt, "k1."+customer+".p-dns.test", record)
-				p.hear(p.item(customer))
-				sleep(time.Hour)
-				p.wantSigned(customer, "k1")
-				p.wantState("one", customer, api.VendorReady, "")
+				env.dns.set(env.dns.txt, "k1."+testDomain+".p-dns.test", record)
+				env.sendFeedItem(env.feedItem(testDomain))
+				advanceTime(time.Hour)
+				env.checkSigned(testDomain, "k1")
+				env.checkReportedState("one", testDomain, api.VendorReady, "")
 			})
 		})
 	}
 }
 
 // The domain gets new keys when it comes back, also if another tenant has it then. Nobody may sign with the old ones.
-func TestDomainLeavesAndComesBack(t *testing.T) {
+func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.bounce = ""
-		dir := stateDir(t, "ses")
-		stop := p.connector("one", dir)
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		p.hear(api.FromDomainKeys{From: customer, Selectors: []api.SigningSelector{}})
-		p.ses.with(func() { p.ses.calls = nil })
-		sleep(72 * time.Hour)
-		p.ses.with(func() {
-			if len(p.ses.calls) > 0 || p.ses.identities[customer] == nil {
-				t.Errorf("the connector did something to a domain that left: %v", p.ses.calls)
+		env := newTestEnv(t)
+		env.bouncePrefix = ""
+		dir := newStateDir(t, "ses")
+		stop := env.startConnector("one", dir)
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		env.sendFeedItem(api.FromDomainKeys{From: testDomain, Selectors: []api.SigningSelector{}})
+		env.ses.withLock(func() { env.ses.calls = nil })
+		advanceTime(72 * time.Hour)
+		env.ses.withLock(func() {
+			if len(env.ses.calls) > 0 || env.ses.identities[testDomain] == nil {
+				t.Errorf("the connector did something to a domain that left: %v", env.ses.calls)
 			}
 		})
-		p.wantInUse("one", customer, "k1")
-		p.rotate(customer, "k2", true, false)
-		sleep(time.Hour)
-		p.wantSigned(customer, "k2")
-		p.wantInUse("one", customer, "k2")
+		env.checkKeysInUse("one", testDomain, "k1")
+		env.rotateKey(testDomain, "k2", true, false)
+		advanceTime(time.Hour)
+		env.checkSigned(testDomain, "k2")
+		env.checkKeysInUse("one", testDomain, "k2")
 
 		stop() // it changes its tenant while the connector is off
-		p.rotate(customer, "k3", true, true)
-		p.ses.with(func() { p.ses.calls = nil })
-		defer p.connector("one", dir)()
-		sleep(time.Minute)
-		p.wantKey(customer, "k3")
-		p.wantState("one", customer, api.VendorWaiting, "")
-		sleep(2 * confirmTime)
-		p.wantKey(customer, "k3") // SES does not find its record, and the old key does not go back all the same
-		p.wantState("one", customer, api.VendorFailed, "HOST_NOT_FOUND")
-		p.ses.with(func() {
-			if i := slices.IndexFunc(p.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }); i != 0 {
-				t.Errorf("the first call does not replace the old tenant's key: %v", p.ses.calls)
+		env.rotateKey(testDomain, "k3", true, true)
+		env.ses.withLock(func() { env.ses.calls = nil })
+		defer env.startConnector("one", dir)()
+		advanceTime(time.Minute)
+		env.checkSESKey(testDomain, "k3")
+		env.checkReportedState("one", testDomain, api.VendorWaiting, "")
+		advanceTime(2 * verificationTimeout)
+		env.checkSESKey(testDomain, "k3") // SES does not find its record, and the old key does not go back all the same
+		env.checkReportedState("one", testDomain, api.VendorFailed, "HOST_NOT_FOUND")
+		env.ses.withLock(func() {
+			if i := slices.IndexFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }); i != 0 {
+				t.Errorf("the first call does not replace the old tenant's key: %v", env.ses.calls)
 			}
 		})
 	})
 }
 
 // SES signs nothing while it looks for a new key's record. The platform hears that half a minute before, even if authd took no reports at first.
-func TestAnnouncementsThatAreLostAreMadeAgain(t *testing.T) {
+func TestLostAnnouncementIsRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		hears := func(reports bool) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.deaf = !reports
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		acceptReports := func(accept bool) {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			env.dropReports = !accept
 		}
-		hears(false)
-		p.rotate(customer, "k2", false, false)
-		sleep(5 * time.Minute)
-		p.wantSigned(customer, "k1")
-		hears(true)
+		acceptReports(false)
+		env.rotateKey(testDomain, "k2", false, false)
+		advanceTime(5 * time.Minute)
+		env.checkSigned(testDomain, "k1")
+		acceptReports(true)
 		for range 600 {
-			sleep(time.Second)
-			p.mu.Lock()
-			states := p.states["one "+customer]
-			p.mu.Unlock()
-			if last := states[len(states)-1]; p.send(customer) == "" && (strings.HasPrefix(last.state, api.VendorReady) || time.Since(last.at) < noticeTime) {
+			advanceTime(time.Second)
+			env.mu.Lock()
+			states := env.stateHistory["one "+testDomain]
+			env.mu.Unlock()
+			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, api.VendorReady) || time.Since(last.at) < announcementPeriod) {
 				t.Fatalf("SES does not sign, and authd heard %q %s ago", last.state, time.Since(last.at))
 			}
 		}
-		p.wantSigned(customer, "k2")
+		env.checkSigned(testDomain, "k2")
 	})
 }

@@ -12,59 +12,59 @@ import (
 )
 
 // wantNoKeyGiven fails if the vendor got a key since a moment.
-func (p *platform) wantNoKeyGiven(what string) {
-	p.Helper()
-	p.ses.with(func() {
-		if slices.ContainsFunc(p.ses.calls, func(c string) bool { return strings.HasPrefix(c, "P") }) {
-			p.Errorf("%s: SES got keys that it has: %v", what, p.ses.calls)
+func (env *testEnv) checkNoKeyDelivered(label string) {
+	env.Helper()
+	env.ses.withLock(func() {
+		if slices.ContainsFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "P") }) {
+			env.Errorf("%s: SES got keys that it has: %v", label, env.ses.calls)
 		}
 	})
 }
 
 // A connector that knows nothing works for an account where everything is right: its disk was lost, or it is a second one. SES would stop
 // signing if it got its keys again.
-func TestConnectorWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
+func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, silent := range []bool{false, true} { // SES may not say the selector
-		for name, next := range map[string]string{"lost disk": "one", "second connector": "two"} {
-			t.Run(fmt.Sprint(name, ", silent ", silent), func(t *testing.T) {
+	for _, hidesSelector := range []bool{false, true} { // SES may not say the selector
+		for name, nextConnector := range map[string]string{"lost disk": "one", "second connector": "two"} {
+			t.Run(fmt.Sprint(name, ", silent ", hidesSelector), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					const domains = 6
-					p := newPlatform(t)
-					p.bounce, p.ses.silent = "", silent
-					stop := p.connector("one", stateDir(t, "ses"))
+					env := newTestEnv(t)
+					env.bouncePrefix, env.ses.hidesSelector = "", hidesSelector
+					stop := env.startConnector("one", newStateDir(t, "ses"))
 					for i := range domains {
 						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] { // selectors are used again
-							p.rotate(nthDomain(i), key, false, false)
-							sleep(10 * time.Minute)
+							env.rotateKey(nthDomain(i), key, false, false)
+							advanceTime(10 * time.Minute)
 						}
 					}
-					sleep(time.Hour)
-					if next == "one" {
+					advanceTime(time.Hour)
+					if nextConnector == "one" {
 						stop()
 					} else {
 						defer stop()
 					}
-					p.ses.with(func() { p.ses.calls = nil })
-					p.mu.Lock()
-					clear(p.story)
-					p.mu.Unlock()
-					defer p.connector(next, stateDir(t, "ses"))()
-					sleep(time.Minute)
+					env.ses.withLock(func() { env.ses.calls = nil })
+					env.mu.Lock()
+					clear(env.transitions)
+					env.mu.Unlock()
+					defer env.startConnector(nextConnector, newStateDir(t, "ses"))()
+					advanceTime(time.Minute)
 					for i := range domains {
-						p.wantState(next, nthDomain(i), api.VendorReady, "")
+						env.checkReportedState(nextConnector, nthDomain(i), api.VendorReady, "")
 					}
-					sleep(2 * readyCheck)
-					p.mu.Lock()
-					for at, story := range p.story {
-						if !slices.Equal(story, []string{"ready: "}) {
-							t.Errorf("authd heard of %s: %q", at, story)
+					advanceTime(2 * maxReadyInterval)
+					env.mu.Lock()
+					for key, transitions := range env.transitions {
+						if !slices.Equal(transitions, []string{"ready: "}) {
+							t.Errorf("authd heard of %s: %q", key, transitions)
 						}
 					}
-					p.mu.Unlock()
-					p.wantNoKeyGiven(name)
+					env.mu.Unlock()
+					env.checkNoKeyDelivered(name)
 				})
 			})
 		}
@@ -72,64 +72,64 @@ func TestConnectorWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 }
 
 // While the connector was off, keys changed: some as planned, and some because they were stolen.
-func TestConnectorWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
+func TestConnectorWithoutStateInstallsOnlyChangedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.bounce = ""
-		stop := p.connector("one", stateDir(t, "ses"))
+		env := newTestEnv(t)
+		env.bouncePrefix = ""
+		stop := env.startConnector("one", newStateDir(t, "ses"))
 		keys := map[string]string{"same.example": "k1", "planned.example": "k2", "stolen.example": "k2", "slot.example": "k1#2"}
 		for domain := range keys {
-			p.rotate(domain, "k1", false, false)
+			env.rotateKey(domain, "k1", false, false)
 		}
-		sleep(time.Hour)
+		advanceTime(time.Hour)
 		stop()
 		for domain, key := range keys {
 			if key != "k1" {
-				p.rotate(domain, key, domain != "planned.example", false)
+				env.rotateKey(domain, key, domain != "planned.example", false)
 			}
 		}
-		p.ses.with(func() { p.ses.calls = nil })
-		defer p.connector("one", stateDir(t, "ses"))()
-		sleep(25 * time.Second)
-		p.wantKey("stolen.example", "k2")
-		p.wantKey("slot.example", "k1#2")
-		p.wantKey("planned.example", "k1")
-		sleep(time.Hour)
+		env.ses.withLock(func() { env.ses.calls = nil })
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		advanceTime(25 * time.Second)
+		env.checkSESKey("stolen.example", "k2")
+		env.checkSESKey("slot.example", "k1#2")
+		env.checkSESKey("planned.example", "k1")
+		advanceTime(time.Hour)
 		for domain, key := range keys {
-			p.wantKey(domain, key)
-			p.wantState("one", domain, api.VendorReady, "")
+			env.checkSESKey(domain, key)
+			env.checkReportedState("one", domain, api.VendorReady, "")
 		}
-		p.ses.with(func() {
-			puts := slices.DeleteFunc(slices.Clone(p.ses.calls), func(c string) bool { return c != "PUT dkim/signing" })
+		env.ses.withLock(func() {
+			puts := slices.DeleteFunc(slices.Clone(env.ses.calls), func(c string) bool { return c != "PUT dkim/signing" })
 			if len(puts) != 3 {
-				t.Errorf("SES got %d keys, want 3: %v", len(puts), p.ses.calls)
+				t.Errorf("SES got %d keys, want 3: %v", len(puts), env.ses.calls)
 			}
 		})
 	})
 }
 
 // A platform moves to another region. SES has none of the domains there.
-func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
+func TestNewRegionCreatesDomainsWithoutReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 50
-		p := newPlatform(t)
-		p.bounce = ""
-		defer p.connector("frankfurt", stateDir(t, "frankfurt"))()
+		env := newTestEnv(t)
+		env.bouncePrefix = ""
+		defer env.startConnector("frankfurt", newStateDir(t, "frankfurt"))()
 		for i := range domains {
-			p.rotate(nthDomain(i), "k1", false, false)
+			env.rotateKey(nthDomain(i), "k1", false, false)
 		}
-		sleep(time.Hour)
-		virginia := newSES(t, p.dns)
+		advanceTime(time.Hour)
+		virginia := newSESFake(t, env.dns)
 		virginia.region = "us-east-1"
-		p.vendor = virginia.client()
-		defer p.connector("virginia", stateDir(t, "virginia"))()
-		sleep(10 * time.Second)
-		p.wantState("virginia", nthDomain(0), api.VendorWaiting, "")
-		sleep(10 * time.Minute)
+		env.vendor = virginia.newVendorClient()
+		defer env.startConnector("virginia", newStateDir(t, "virginia"))()
+		advanceTime(10 * time.Second)
+		env.checkReportedState("virginia", nthDomain(0), api.VendorWaiting, "")
+		advanceTime(10 * time.Minute)
 		for i := range domains {
-			p.wantState("virginia", nthDomain(i), api.VendorReady, "")
+			env.checkReportedState("virginia", nthDomain(i), api.VendorReady, "")
 		}
-		virginia.with(func() {
+		virginia.withLock(func() {
 			if first := virginia.calls[0]; first != "POST" {
 				t.Errorf("the connector looks for a domain that is not in the list: %s", first)
 			}
@@ -138,36 +138,36 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 }
 
 // Other programs make most of the calls that SES allows.
-func TestBusyAccountHasNoProblem(t *testing.T) {
-	a := account{refused: map[vendorCall]refusedCall{}}
+func TestRateLimitLeavesAccountStatusUnchanged(t *testing.T) {
+	a := accountHealth{blocked: map[callKind]blockedCall{}}
 	now := time.Now()
-	a.noteCall(callAccount, errBusy, now)
-	if a.known || a.closed != nil || a.next.Sub(now) > time.Minute {
+	a.recordCall(callAccount, errRateLimited, now)
+	if a.statusKnown || a.outage != nil || a.nextCheck.Sub(now) > time.Minute {
 		t.Errorf("nobody knows yet how the account stands: %+v", a)
 	}
-	a.noteCall(callAccount, &accountError{api.AccountSandbox, "x"}, now)
-	a.noteCall(callAccount, errBusy, now.Add(time.Minute))
-	if got := a.worst(now.Add(time.Minute)); got == nil || got.problem != api.AccountSandbox {
+	a.recordCall(callAccount, &accountError{api.AccountSandbox, "x"}, now)
+	a.recordCall(callAccount, errRateLimited, now.Add(time.Minute))
+	if got := a.worstProblem(now.Add(time.Minute)); got == nil || got.problem != api.AccountSandbox {
 		t.Errorf("the sandbox is forgotten: %+v", got)
 	}
 }
 
 // SES gives up on a domain, and again as soon as it has the key anew. Another key would not help, so somebody has to find out why.
-func TestSESThatGivesUpAtOnceNeedsSomebody(t *testing.T) {
+func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.bounce = ""
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		p.wantState("one", customer, api.VendorReady, "")
-		p.ses.with(func() { p.ses.givesUp, p.ses.calls = true, nil })
+		env := newTestEnv(t)
+		env.bouncePrefix = ""
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		env.checkReportedState("one", testDomain, api.VendorReady, "")
+		env.ses.withLock(func() { env.ses.givesUp, env.ses.calls = true, nil })
 		const hours = 3
-		sleep(hours * time.Hour)
-		p.wantState("one", customer, api.VendorFailed, "INVALID_VALUE")
-		p.ses.with(func() {
+		advanceTime(hours * time.Hour)
+		env.checkReportedState("one", testDomain, api.VendorFailed, "INVALID_VALUE")
+		env.ses.withLock(func() {
 			puts := 0
-			for _, c := range p.ses.calls {
+			for _, c := range env.ses.calls {
 				if strings.HasPrefix(c, "PUT") {
 					puts++
 				}
@@ -175,9 +175,9 @@ func TestSESThatGivesUpAtOnceNeedsSomebody(t *testing.T) {
 			if puts == 0 || puts > hours {
 				t.Errorf("within %d hours, SES got the key %d times again", hours, puts)
 			}
-			p.ses.givesUp = false
+			env.ses.givesUp = false
 		})
-		sleep(2 * time.Hour)
-		p.wantState("one", customer, api.VendorReady, "")
+		advanceTime(2 * time.Hour)
+		env.checkReportedState("one", testDomain, api.VendorReady, "")
 	})
 }

@@ -22,71 +22,71 @@ import (
 // mailgun is one account at Mailgun, in one region. A domain there can have several keys, and the old one signs until
 // Mailgun has found the record of the new one.
 type mailgun struct {
-	base   string
-	key    func() (string, error) // read for each call, so a new key needs no restart
-	client *http.Client
+	baseURL string
+	apiKey  func() (string, error) // read for each call, so a new key needs no restart
+	client  *http.Client
 }
 
 const (
 	// mailgunMark is the selector of the key that Mailgun makes with a new domain. That key never signs: it says that authd
 	// made the domain.
-	mailgunMark = "made-by-authd"
+	mailgunMarkerSelector = "made-by-authd"
 	// mailgunKeys is how many keys a domain can have. Mailgun's Go client says five, and its older documents say three.
-	mailgunKeys = 3
+	mailgunMaxKeys = 3
 )
 
-var mailgunKind = vendorKind{open: openMailgun, pace: 200 * time.Millisecond, oldSigns: true}
+var mailgunSpec = vendorSpec{open: openMailgun, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
 // mailgunAPIs maps each region to the URL of its API.
-var mailgunAPIs = map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"}
+var mailgunBaseURLs = map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"}
 
-func openMailgun(o *accountConfig) (vendor, error) {
-	base, ok := mailgunAPIs[o.Region]
+func openMailgun(cfg *accountConfig) (vendor, error) {
+	baseURL, ok := mailgunBaseURLs[cfg.Region]
 	if !ok {
-		return nil, fmt.Errorf("region: %q: want us or eu, where your domains at Mailgun are", o.Region)
+		return nil, fmt.Errorf("region: %q: want us or eu, where your domains at Mailgun are", cfg.Region)
 	}
-	if o.BounceHost {
+	if cfg.BounceHost {
 		return nil, errors.New("bounce_host: the connector cannot set it at Mailgun: leave it out")
 	}
-	if len(o.Adopt) > 0 {
+	if len(cfg.Adopt) > 0 {
 		return nil, errors.New("adopt: the connector cannot take over domains at Mailgun: leave it out")
 	}
-	if o.Endpoint != "" {
-		base = strings.TrimRight(o.Endpoint, "/")
+	if cfg.Endpoint != "" {
+		baseURL = strings.TrimRight(cfg.Endpoint, "/")
 	}
-	key := func() (string, error) { return accountKey(o.AccountKeyFile) }
+	key := func() (string, error) { return readAccountKey(cfg.AccountKeyFile) }
 	if _, err := key(); err != nil {
 		return nil, keyFileError(err)
 	}
-	return &mailgun{base, key, &http.Client{}}, nil
+	return &mailgun{baseURL, key, &http.Client{}}, nil
 }
 
 // account finds out whether the API key works. Mailgun has no call that says how the account stands.
-func (m *mailgun) account(ctx context.Context) error {
-	err := m.call(ctx, http.MethodGet, "/v4/domains?limit=1", nil, nil)
-	if errors.Is(err, errRefused) {
-		return &accountError{api.AccountMissingPermission, strings.TrimPrefix(err.Error(), errRefused.Error()+": ")}
+func (m *mailgun) checkAccount(ctx context.Context) error {
+	err := m.doRequest(ctx, http.MethodGet, "/v4/domains?limit=1", nil, nil)
+	if errors.Is(err, errRejected) {
+		return &accountError{api.AccountMissingPermission, strings.TrimPrefix(err.Error(), errRejected.Error()+": ")}
 	}
 	return err
 }
 
-func (m *mailgun) list(ctx context.Context, from string) (page []listedAtVendor, next string, err error) {
-	const most = 1000 // that Mailgun gives at once
-	var got struct {
+func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+	const pageSize = 1000 // that Mailgun gives at once
+	var reply struct {
 		Items []struct {
 			Name  string `json:"name"`
 			State string `json:"state"`
 		} `json:"items"`
 	}
-	skip, _ := strconv.Atoi(from) // it was made here
-	if err := m.call(ctx, http.MethodGet, fmt.Sprintf("/v4/domains?limit=%d&skip=%d", most, skip), nil, &got); err != nil {
+	skip, _ := strconv.Atoi(cursor) // it was made here
+	if err := m.doRequest(ctx, http.MethodGet, fmt.Sprintf("/v4/domains?limit=%d&skip=%d", pageSize, skip), nil, &reply); err != nil {
 		return nil, "", err
 	}
-	for _, one := range got.Items {
-		page = append(page, listedAtVendor{one.Name, one.State == "active"})
+	for _, item := range reply.Items {
+		page = append(page, listedDomain{item.Name, item.State == "active"})
 	}
-	if len(page) == most {
-		next = strconv.Itoa(skip + most)
+	if len(page) == pageSize {
+		next = strconv.Itoa(skip + pageSize)
 	}
 	return page, next, nil
 }
@@ -105,138 +105,138 @@ type mailgunKey struct {
 }
 
 // is says whether Mailgun has this key, and not an older one with the same selector.
-func (one mailgunKey) is(k api.SigningKey) bool {
-	return one.Selector == k.Selector && (one.Record.Value == "" || strings.Contains(one.Record.Value, "p="+k.PublicKey))
+func (key mailgunKey) matches(k api.SigningKey) bool {
+	return key.Selector == k.Selector && (key.Record.Value == "" || strings.Contains(key.Record.Value, "p="+k.PublicKey))
 }
 
-func (m *mailgun) read(ctx context.Context, domain string, k api.SigningKey) (have atVendor, err error) {
-	at := mailgunPath(domain)
+func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey) (remote remoteDomain, err error) {
+	path := mailgunPath(domain)
 	var d struct {
 		Domain struct {
 			State string `json:"state"` // active, unverified or disabled
 		} `json:"domain"`
 		Records []mailgunRecord `json:"sending_dns_records"`
 	}
-	if err := m.call(ctx, http.MethodGet, at, nil, &d); err != nil {
-		return have, err
+	if err := m.doRequest(ctx, http.MethodGet, path, nil, &d); err != nil {
+		return remote, err
 	}
-	keys, err := m.keys(ctx, domain)
+	keys, err := m.listKeys(ctx, domain)
 	if err != nil {
-		return have, err
+		return remote, err
 	}
-	have.ours = slices.ContainsFunc(keys, func(one mailgunKey) bool { return one.Selector == mailgunMark })
-	have.selector = mailgunMark
-	i := slices.IndexFunc(keys, func(one mailgunKey) bool { return one.is(k) })
-	if !have.ours || i < 0 {
-		return have, nil
+	remote.createdByAuthd = slices.ContainsFunc(keys, func(key mailgunKey) bool { return key.Selector == mailgunMarkerSelector })
+	remote.selector = mailgunMarkerSelector
+	i := slices.IndexFunc(keys, func(key mailgunKey) bool { return key.matches(k) })
+	if !remote.createdByAuthd || i < 0 {
+		return remote, nil
 	}
-	have.selector, have.exact = k.Selector, keys[i].Record.Value != ""
+	remote.selector, remote.keyConfirmed = k.Selector, keys[i].Record.Value != ""
 	if !keys[i].Record.Active || d.Domain.State != "active" {
-		if err := m.call(ctx, http.MethodPut, at+"/verify", nil, &d); err != nil {
-			return have, err
+		if err := m.doRequest(ctx, http.MethodPut, path+"/verify", nil, &d); err != nil {
+			return remote, err
 		}
 	}
 	if !keys[i].Record.Active {
-		var now struct {
+		var activation struct {
 			Active bool `json:"active"`
 		}
-		err := m.call(ctx, http.MethodPut, at+"/keys/"+url.PathEscape(k.Selector)+"/activate", nil, &now)
-		if err == nil && !now.Active {
-			err = fmt.Errorf("%w: its record is not valid", errRefused)
+		err := m.doRequest(ctx, http.MethodPut, path+"/keys/"+url.PathEscape(k.Selector)+"/activate", nil, &activation)
+		if err == nil && !activation.Active {
+			err = fmt.Errorf("%w: its record is not valid", errRejected)
 		}
-		if errors.Is(err, errRefused) || errors.Is(err, errUnknown) {
-			have.reason = fmt.Sprintf("Mailgun does not sign with the key %s yet: %v", k.Selector, err)
-			return have, nil
+		if errors.Is(err, errRejected) || errors.Is(err, errDomainNotFound) {
+			remote.reason = fmt.Sprintf("Mailgun does not sign with the key %s yet: %v", k.Selector, err)
+			return remote, nil
 		}
 		if err != nil {
-			return have, err
+			return remote, err
 		}
 	}
 	changed := !keys[i].Record.Active
 	for _, old := range keys {
 		if old.Record.Active && old.Selector != k.Selector {
-			if err := m.call(ctx, http.MethodPut, at+"/keys/"+url.PathEscape(old.Selector)+"/deactivate", nil, nil); err != nil {
-				return have, err
+			if err := m.doRequest(ctx, http.MethodPut, path+"/keys/"+url.PathEscape(old.Selector)+"/deactivate", nil, nil); err != nil {
+				return remote, err
 			}
 			changed = true
 		}
 	}
 	if changed && d.Domain.State != "active" { // it looked for the record of the key that it made, which has none
-		if err := m.call(ctx, http.MethodPut, at+"/verify", nil, &d); err != nil {
-			return have, err
+		if err := m.doRequest(ctx, http.MethodPut, path+"/verify", nil, &d); err != nil {
+			return remote, err
 		}
 	}
-	have.signs = true
+	remote.isSigning = true
 	if d.Domain.State != "active" {
-		have.limited, have.reason = true, "Mailgun says that the domain is "+d.Domain.State
+		remote.sendingLimited, remote.reason = true, "Mailgun says that the domain is "+d.Domain.State
 		for _, r := range d.Records {
 			if r.Valid != "valid" && strings.HasPrefix(r.Value, "v=spf1") {
-				have.reason += fmt.Sprintf(", and wants a TXT record %s with %s", r.Name, r.Value)
+				remote.reason += fmt.Sprintf(", and wants a TXT record %s with %s", r.Name, r.Value)
 			}
 		}
 	}
-	return have, nil
+	return remote, nil
 }
 
-func (m *mailgun) create(ctx context.Context, domain string, k api.SigningKey) error {
-	err := m.call(ctx, http.MethodPost, "/v4/domains", map[string]string{
-		"name": domain, "dkim_selector": mailgunMark, "force_dkim_authority": "true", "use_automatic_sender_security": "false",
+func (m *mailgun) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
+	err := m.doRequest(ctx, http.MethodPost, "/v4/domains", map[string]string{
+		"name": domain, "dkim_selector": mailgunMarkerSelector, "force_dkim_authority": "true", "use_automatic_sender_security": "false",
 	}, nil)
-	if errors.Is(err, errRefused) && m.call(ctx, http.MethodGet, mailgunPath(domain), nil, nil) == nil {
-		return errExists
+	if errors.Is(err, errRejected) && m.doRequest(ctx, http.MethodGet, mailgunPath(domain), nil, nil) == nil {
+		return errDomainExists
 	}
 	if err != nil {
 		return err
 	}
-	return m.install(ctx, domain, k)
+	return m.installKey(ctx, domain, k)
 }
 
-func (m *mailgun) install(ctx context.Context, domain string, k api.SigningKey) error {
+func (m *mailgun) installKey(ctx context.Context, domain string, k api.SigningKey) error {
 	text, err := mailgunPEM(k)
 	if err != nil {
 		return err
 	}
-	keys, err := m.keys(ctx, domain)
+	keys, err := m.listKeys(ctx, domain)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(keys, func(one mailgunKey) bool { return one.is(k) }) {
-		signing := 0 // two, if a connector ended before it had deactivated the older key
+	if !slices.ContainsFunc(keys, func(key mailgunKey) bool { return key.matches(k) }) {
+		numActive := 0 // two, if a connector ended before it had deactivated the older key
 		for _, old := range keys {
-			if old.Record.Active && old.Selector != mailgunMark {
-				signing++
+			if old.Record.Active && old.Selector != mailgunMarkerSelector {
+				numActive++
 			}
 		}
 		for _, old := range keys {
-			unused := old.Selector != mailgunMark && (!old.Record.Active || signing > 1)
-			if old.Selector == k.Selector || unused && len(keys) >= mailgunKeys {
-				which := url.Values{"signing_domain": {domain}, "selector": {old.Selector}}
-				if err := m.call(ctx, http.MethodDelete, "/v1/dkim/keys?"+which.Encode(), nil, nil); err != nil {
+			unused := old.Selector != mailgunMarkerSelector && (!old.Record.Active || numActive > 1)
+			if old.Selector == k.Selector || unused && len(keys) >= mailgunMaxKeys {
+				query := url.Values{"signing_domain": {domain}, "selector": {old.Selector}}
+				if err := m.doRequest(ctx, http.MethodDelete, "/v1/dkim/keys?"+query.Encode(), nil, nil); err != nil {
 					return err
 				}
 				if old.Record.Active {
-					signing--
+					numActive--
 				}
 			}
 		}
 		form := map[string]string{"signing_domain": domain, "selector": k.Selector, "pem": text}
-		if err := m.call(ctx, http.MethodPost, "/v1/dkim/keys", form, nil); err != nil {
+		if err := m.doRequest(ctx, http.MethodPost, "/v1/dkim/keys", form, nil); err != nil {
 			return err
 		}
 	}
-	_, _ = m.read(ctx, domain, k) // the key signs at once if its record is there; otherwise the queue checks again
+	_, _ = m.getDomain(ctx, domain, k) // the key signs at once if its record is there; otherwise the queue checks again
 	return nil
 }
 
-func (m *mailgun) bounce(context.Context, string, string) error {
-	return fmt.Errorf("%w: the connector cannot set a bounce host at Mailgun", errRefused)
+func (m *mailgun) setBounceHost(context.Context, string, string) error {
+	return fmt.Errorf("%w: the connector cannot set a bounce host at Mailgun", errRejected)
 }
 
-func (m *mailgun) keys(ctx context.Context, domain string) ([]mailgunKey, error) {
+func (m *mailgun) listKeys(ctx context.Context, domain string) ([]mailgunKey, error) {
 	var list struct {
 		Items []mailgunKey `json:"items"`
 	}
-	err := m.call(ctx, http.MethodGet, mailgunPath(domain)+"/keys", nil, &list)
+	err := m.doRequest(ctx, http.MethodGet, mailgunPath(domain)+"/keys", nil, &list)
 	return list.Items, err
 }
 
@@ -246,18 +246,18 @@ func mailgunPath(domain string) string { return "/v4/domains/" + url.PathEscape(
 func mailgunPEM(k api.SigningKey) (string, error) {
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return "", fmt.Errorf("%w: authd's key %s is not PEM", errRefused, k.Selector)
+		return "", fmt.Errorf("%w: authd's key %s is not PEM", errRejected, k.Selector)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	own, ok := key.(*rsa.PrivateKey)
+	rsaKey, ok := key.(*rsa.PrivateKey)
 	if err != nil || !ok {
-		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errRefused, k.Selector)
+		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errRejected, k.Selector)
 	}
-	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(own)})), nil
+	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)})), nil
 }
 
 // call makes one request, and reads the reply into out, unless out is nil.
-func (m *mailgun) call(ctx context.Context, method, path string, form map[string]string, out any) error {
+func (m *mailgun) doRequest(ctx context.Context, method, path string, form map[string]string, out any) error {
 	var body bytes.Buffer // it takes all that is written
 	w := multipart.NewWriter(&body)
 	for name, value := range form {
@@ -266,14 +266,14 @@ func (m *mailgun) call(ctx context.Context, method, path string, form map[string
 	if form != nil {
 		_ = w.Close()
 	}
-	r, err := http.NewRequestWithContext(ctx, method, m.base+path, &body)
+	r, err := http.NewRequestWithContext(ctx, method, m.baseURL+path, &body)
 	if err != nil {
 		return err
 	}
 	if form != nil {
 		r.Header.Set("Content-Type", w.FormDataContentType())
 	}
-	key, err := m.key()
+	key, err := m.apiKey()
 	if err != nil {
 		return err
 	}
@@ -282,5 +282,5 @@ func (m *mailgun) call(ctx context.Context, method, path string, form map[string
 	if err != nil {
 		return err
 	}
-	return readReply("Mailgun", reply, out)
+	return decodeReply("Mailgun", reply, out)
 }

@@ -24,23 +24,23 @@ import (
 // Mailgun is asked to. It is not documented which of two active keys signs, so send wants both to be good.
 type mailgunFake struct {
 	*testing.T
-	dns *records
+	dns *fakeDNS
 
-	mu      sync.Mutex
-	domains map[string]*mailgunFakeDomain // by host of the API and name
-	calls   []string
-	quota   int  // of domains
-	status  int  // of all replies; 0: that of the call
-	lost    int  // as at sesFake
-	refuses int  // one in so many keys; 0: none
-	silent  bool // to activate a key without a record is no error, and changes nothing
-	before  func()
-	key     string // that the connector has
+	mu                       sync.Mutex
+	domains                  map[string]*mailgunFakeDomain // by host of the API and name
+	calls                    []string
+	quota                    int  // of domains
+	status                   int  // of all replies; 0: that of the call
+	lossMode                 int  // as at sesFake
+	rejectOneIn              int  // one in so many keys; 0: none
+	ignoresInvalidActivation bool // to activate a key without a record is no error, and changes nothing
+	beforeCall               func()
+	connectorKey             string // that the connector has
 }
 
 // refusesKey says whether Mailgun never takes a key.
-func (f *mailgunFake) refusesKey(domain, selector string) bool {
-	return f.refuses > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.refuses) == 0
+func (f *mailgunFake) rejectsKey(domain, selector string) bool {
+	return f.rejectOneIn > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.rejectOneIn) == 0
 }
 
 type mailgunFakeDomain struct {
@@ -57,22 +57,22 @@ type mailgunFakeKey struct {
 
 const mailgunEU = "api.eu.mailgun.net"
 
-func newMailgunFake(t *testing.T, dns *records) *mailgunFake {
-	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, quota: 1000, key: "key-1"}
+func newMailgunFake(t *testing.T, dns *fakeDNS) *mailgunFake {
+	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, quota: 1000, connectorKey: "key-1"}
 }
 
 // with reads or changes the fake.
-func (f *mailgunFake) with(do func()) {
+func (f *mailgunFake) withLock(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	do()
+	fn()
 }
 
 // readKey stands in for the connector's API key file.
 func (f *mailgunFake) readKey() (string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.key, nil
+	return f.connectorKey, nil
 }
 
 func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -81,10 +81,10 @@ func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.before != nil && (r.URL.Path != "/v4/domains" || r.Method == http.MethodPost) {
-		f.before()
+	if f.beforeCall != nil && (r.URL.Path != "/v4/domains" || r.Method == http.MethodPost) {
+		f.beforeCall()
 	}
-	if f.lost == 1 {
+	if f.lossMode == 1 {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
@@ -94,26 +94,26 @@ func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	case f.status != 0:
 		http.Error(w, "no JSON", f.status)
 	case user != "api" || key != "key-1":
-		f.refuse(w, http.StatusUnauthorized, "Forbidden")
+		f.writeError(w, http.StatusUnauthorized, "Forbidden")
 	default:
-		f.answer(w, r)
+		f.handle(w, r)
 	}
-	if f.lost == 2 {
-		f.lost = 1
+	if f.lossMode == 2 {
+		f.lossMode = 1
 		return nil, errDown
 	}
 	return w.Result(), nil
 }
 
-func (f *mailgunFake) refuse(w http.ResponseWriter, status int, why string) {
+func (f *mailgunFake) writeError(w http.ResponseWriter, status int, reason string) {
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(map[string]string{"message": why})
+	_ = json.NewEncoder(w).Encode(map[string]string{"message": reason})
 }
 
-func (f *mailgunFake) answer(w http.ResponseWriter, r *http.Request) {
-	const most = 1 << 16
+func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
+	const maxFormBytes = 1 << 16
 	if r.Method == http.MethodPost {
-		if err := r.ParseMultipartForm(most); err != nil {
+		if err := r.ParseMultipartForm(maxFormBytes); err != nil {
 			f.Errorf("%s %s: %v", r.Method, r.URL, err)
 		}
 	}
@@ -123,52 +123,52 @@ func (f *mailgunFake) answer(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if r.URL.Path == "/v4/domains" {
-		f.page(w, r)
+		f.listDomains(w, r)
 		return
 	}
 	if r.URL.Path == "/v1/dkim/keys" {
 		d := f.domains[r.URL.Host+" "+r.FormValue("signing_domain")]
 		f.calls = append(f.calls, r.Method+" "+r.FormValue("selector"))
 		if d == nil {
-			f.refuse(w, http.StatusNotFound, "domain not found")
+			f.writeError(w, http.StatusNotFound, "domain not found")
 		} else if r.Method == http.MethodDelete {
 			d.keys = slices.DeleteFunc(d.keys, func(k *mailgunFakeKey) bool { return k.selector == r.FormValue("selector") })
 			_, _ = w.Write([]byte(`{"message": "success"}`))
-		} else if f.refusesKey(d.name, r.FormValue("selector")) {
-			f.refuse(w, http.StatusBadRequest, "this key is refused")
-		} else if err := d.take(r.FormValue("selector"), r.FormValue("pem")); err != nil {
-			f.refuse(w, http.StatusBadRequest, err.Error())
+		} else if f.rejectsKey(d.name, r.FormValue("selector")) {
+			f.writeError(w, http.StatusBadRequest, "this key is refused")
+		} else if err := d.importKey(r.FormValue("selector"), r.FormValue("pem")); err != nil {
+			f.writeError(w, http.StatusBadRequest, err.Error())
 		} else {
 			_, _ = w.Write([]byte(`{"signing_domain": "` + d.name + `"}`))
 		}
 		return
 	}
 	path, ok := strings.CutPrefix(r.URL.Path, "/v4/domains/")
-	name, what, _ := strings.Cut(path, "/")
+	name, subresource, _ := strings.Cut(path, "/")
 	d := f.domains[r.URL.Host+" "+name]
-	f.calls = append(f.calls, strings.TrimSpace(r.Method+" "+what))
-	selector, isKey := strings.CutPrefix(what, "keys/")
+	f.calls = append(f.calls, strings.TrimSpace(r.Method+" "+subresource))
+	selector, isKey := strings.CutPrefix(subresource, "keys/")
 	selector, action, _ := strings.Cut(selector, "/")
 	switch {
 	case !ok:
 		f.Errorf("Mailgun has no path %s", r.URL)
 	case d == nil:
-		f.refuse(w, http.StatusNotFound, "domain not found")
-	case r.Method == http.MethodGet && what == "":
-		f.show(w, d)
-	case r.Method == http.MethodPut && what == "verify":
+		f.writeError(w, http.StatusNotFound, "domain not found")
+	case r.Method == http.MethodGet && subresource == "":
+		f.writeDomain(w, d)
+	case r.Method == http.MethodPut && subresource == "verify":
 		f.verify(d)
-		f.show(w, d)
-	case r.Method == http.MethodGet && what == "keys":
-		f.list(w, d)
+		f.writeDomain(w, d)
+	case r.Method == http.MethodGet && subresource == "keys":
+		f.listKeys(w, d)
 	case r.Method == http.MethodPut && isKey && (action == "activate" || action == "deactivate"):
 		i := slices.IndexFunc(d.keys, func(k *mailgunFakeKey) bool { return k.selector == selector })
 		if i < 0 {
-			f.refuse(w, http.StatusNotFound, "key not found")
+			f.writeError(w, http.StatusNotFound, "key not found")
 			return
 		}
-		if action == "activate" && !d.keys[i].valid && !f.silent {
-			f.refuse(w, http.StatusBadRequest, "DNS records must be valid")
+		if action == "activate" && !d.keys[i].valid && !f.ignoresInvalidActivation {
+			f.writeError(w, http.StatusBadRequest, "DNS records must be valid")
 			return
 		}
 		d.keys[i].active = action == "activate" && d.keys[i].valid
@@ -179,10 +179,10 @@ func (f *mailgunFake) answer(w http.ResponseWriter, r *http.Request) {
 }
 
 // page lists domains. It is no entry in calls, because the connector asks all the time.
-func (f *mailgunFake) page(w http.ResponseWriter, r *http.Request) {
+func (f *mailgunFake) listDomains(w http.ResponseWriter, r *http.Request) {
 	var names []string
-	for at := range f.domains {
-		if name, ok := strings.CutPrefix(at, r.URL.Host+" "); ok {
+	for key := range f.domains {
+		if name, ok := strings.CutPrefix(key, r.URL.Host+" "); ok {
 			names = append(names, name)
 		}
 	}
@@ -206,27 +206,27 @@ func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 	if r.FormValue("force_dkim_authority") != "true" || r.FormValue("use_automatic_sender_security") != "false" {
 		f.Errorf("%s would be signed with other keys: %v", name, r.Form)
 	}
-	for at := range f.domains {
-		if strings.HasSuffix(at, " "+name) {
-			f.refuse(w, http.StatusBadRequest, "This domain name is already taken")
+	for key := range f.domains {
+		if strings.HasSuffix(key, " "+name) {
+			f.writeError(w, http.StatusBadRequest, "This domain name is already taken")
 			return
 		}
 	}
 	if len(f.domains) >= f.quota {
-		f.refuse(w, http.StatusForbidden, "domain limit reached")
+		f.writeError(w, http.StatusForbidden, "domain limit reached")
 		return
 	}
 	if selector == "" || strings.Contains(selector, ".") {
-		f.refuse(w, http.StatusBadRequest, "dkim_selector is no atom")
+		f.writeError(w, http.StatusBadRequest, "dkim_selector is no atom")
 		return
 	}
 	d := &mailgunFakeDomain{name: name, keys: []*mailgunFakeKey{{selector: selector, key: parsedKey(f.T, "mailgun", name), active: true}}}
 	f.domains[r.URL.Host+" "+name] = d
-	f.show(w, d)
+	f.writeDomain(w, d)
 }
 
 // signing counts the keys with which a receiver would find a signature.
-func (d *mailgunFakeDomain) signing() (n int) {
+func (d *mailgunFakeDomain) numSigningKeys() (n int) {
 	for _, k := range d.keys {
 		if k.active && k.valid {
 			n++
@@ -236,7 +236,7 @@ func (d *mailgunFakeDomain) signing() (n int) {
 }
 
 // take imports a key.
-func (d *mailgunFakeDomain) take(selector, text string) error {
+func (d *mailgunFakeDomain) importKey(selector, text string) error {
 	block, rest := pem.Decode([]byte(text))
 	if block == nil || block.Type != "RSA PRIVATE KEY" || len(rest) > 0 {
 		return errors.New("want a PEM with an RSA key in PKCS #1")
@@ -256,9 +256,9 @@ func (d *mailgunFakeDomain) take(selector, text string) error {
 	return nil
 }
 
-func (f *mailgunFake) finds(d *mailgunFakeDomain, k *mailgunFakeKey) bool {
+func (f *mailgunFake) isRecordPublished(d *mailgunFakeDomain, k *mailgunFakeKey) bool {
 	texts, err := f.dns.lookupTXT(k.selector + "._domainkey." + d.name)
-	return err == nil && strings.HasSuffix(texts[0], "p="+publicOf(k.key))
+	return err == nil && strings.HasSuffix(texts[0], "p="+publicKeyText(k.key))
 }
 
 const mailgunSPF = "v=spf1 include:mailgun.org ~all"
@@ -266,14 +266,14 @@ const mailgunSPF = "v=spf1 include:mailgun.org ~all"
 func (f *mailgunFake) verify(d *mailgunFakeDomain) {
 	d.active = false
 	for _, k := range d.keys {
-		k.valid = f.finds(d, k)
+		k.valid = f.isRecordPublished(d, k)
 		d.active = d.active || k.active && k.valid
 	}
 	texts, err := f.dns.lookupTXT(d.name)
 	d.active = d.active && err == nil && texts[0] == mailgunSPF
 }
 
-func (f *mailgunFake) show(w http.ResponseWriter, d *mailgunFakeDomain) {
+func (f *mailgunFake) writeDomain(w http.ResponseWriter, d *mailgunFakeDomain) {
 	state, valid := "unverified", "unknown"
 	if d.active {
 		state, valid = "active", "valid"
@@ -284,7 +284,7 @@ func (f *mailgunFake) show(w http.ResponseWriter, d *mailgunFakeDomain) {
 	})
 }
 
-func (f *mailgunFake) list(w http.ResponseWriter, d *mailgunFakeDomain) {
+func (f *mailgunFake) listKeys(w http.ResponseWriter, d *mailgunFakeDomain) {
 	items := []any{}
 	for _, k := range d.keys {
 		valid := "unknown"
@@ -292,7 +292,7 @@ func (f *mailgunFake) list(w http.ResponseWriter, d *mailgunFakeDomain) {
 			valid = "valid"
 		}
 		items = append(items, map[string]any{"signing_domain": d.name, "selector": k.selector, "dns_record": map[string]any{
-			"is_active": k.active, "valid": valid, "record_type": "TXT", "name": k.selector + "._domainkey." + d.name, "value": "k=rsa; p=" + publicOf(k.key),
+			"is_active": k.active, "valid": valid, "record_type": "TXT", "name": k.selector + "._domainkey." + d.name, "value": "k=rsa; p=" + publicKeyText(k.key),
 		}})
 	}
 	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
@@ -303,7 +303,7 @@ func (f *mailgunFake) send(domain string) string {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var good []string
+	var selectors []string
 	d := f.domains[mailgunEU+" "+domain]
 	if d == nil {
 		return ""
@@ -321,7 +321,7 @@ func (f *mailgunFake) send(domain string) string {
 		if err != nil || len(results) != 1 || results[0].Err != nil {
 			f.Errorf("receivers refuse the signature of %s with %s: %v, %+v", domain, k.selector, err, results)
 		}
-		good = append(good, k.selector)
+		selectors = append(selectors, k.selector)
 	}
-	return strings.Join(good, " ")
+	return strings.Join(selectors, " ")
 }

@@ -16,76 +16,76 @@ import (
 )
 
 // newMailgun is a platform whose customers send through Mailgun in the EU. All have the SPF record that Mailgun wants.
-func newMailgun(t *testing.T) (*platform, *mailgunFake) {
-	p := newPlatform(t)
-	return p, p.changeToMailgun()
+func newMailgunEnv(t *testing.T) (*testEnv, *mailgunFake) {
+	env := newTestEnv(t)
+	return env, env.switchToMailgun()
 }
 
 // changeToMailgun has the connectors that start from now on use Mailgun.
-func (p *platform) changeToMailgun() *mailgunFake {
-	f := newMailgunFake(p.T, p.dns)
-	p.vendor = &mailgun{"https://" + mailgunEU, f.readKey, &http.Client{Transport: f}}
-	p.send, p.bounce = f.send, ""
-	p.dns.set(p.dns.txt, customer, mailgunSPF)
+func (env *testEnv) switchToMailgun() *mailgunFake {
+	f := newMailgunFake(env.T, env.dns)
+	env.vendor = &mailgun{"https://" + mailgunEU, f.readKey, &http.Client{Transport: f}}
+	env.send, env.bouncePrefix = f.send, ""
+	env.dns.set(env.dns.txt, testDomain, mailgunSPF)
 	return f
 }
 
-func (f *mailgunFake) wantNoCall(prefix string) {
+func (f *mailgunFake) checkNoCall(prefix string) {
 	f.Helper()
-	f.with(func() {
+	f.withLock(func() {
 		if slices.ContainsFunc(f.calls, func(c string) bool { return strings.HasPrefix(c, prefix) }) {
 			f.Errorf("the connector called %s: %v", prefix, f.calls)
 		}
 	})
 }
 
-func TestDomainFromNothingToReadyAtMailgun(t *testing.T) {
+func TestNewDomainBecomesReadyAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _ := newMailgun(t)
-		delete(p.dns.txt, customer)
-		defer p.connector("one", stateDir(t, "mailgun"))()
-		p.rotate(customer, "k1", false, true)
-		sleep(time.Minute)
-		p.wantSigned(customer, "")
-		p.wantInUse("one", customer, "k1")
-		if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, "with the key k1 yet") {
+		env, _ := newMailgunEnv(t)
+		delete(env.dns.txt, testDomain)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
+		env.rotateKey(testDomain, "k1", false, true)
+		advanceTime(time.Minute)
+		env.checkSigned(testDomain, "")
+		env.checkKeysInUse("one", testDomain, "k1")
+		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "with the key k1 yet") {
 			t.Errorf("without the key's record: %+v", d)
 		}
-		p.dns.set(p.dns.cname, "k1._domainkey."+customer, "k1."+customer+".p-dns.test")
-		sleep(5 * time.Minute)
-		p.wantSigned(customer, "k1")
-		if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, "unverified") || !strings.Contains(d.Reason, mailgunSPF) {
+		env.dns.set(env.dns.cname, "k1._domainkey."+testDomain, "k1."+testDomain+".p-dns.test")
+		advanceTime(5 * time.Minute)
+		env.checkSigned(testDomain, "k1")
+		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "unverified") || !strings.Contains(d.Reason, mailgunSPF) {
 			t.Errorf("without the SPF record that Mailgun wants: %+v", d)
 		}
-		p.dns.set(p.dns.txt, customer, mailgunSPF)
-		sleep(time.Hour)
-		if d := p.state(customer); !d.ready() || d.Reason != "" {
+		env.dns.set(env.dns.txt, testDomain, mailgunSPF)
+		advanceTime(time.Hour)
+		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
 			t.Errorf("with everything there: %+v", d)
 		}
 	})
 }
 
 // At Mailgun, the old key signs until the next one can. A domain gets more keys here than it can have at once.
-func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
+func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, f := newMailgun(t)
-		defer p.connector("one", stateDir(t, "mailgun"))()
-		p.rotate(customer, "k0", false, false)
-		sleep(time.Hour)
-		f.with(func() {
-			f.before = func() {
-				if f.domains[mailgunEU+" "+customer].signing() == 0 {
+		env, f := newMailgunEnv(t)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
+		env.rotateKey(testDomain, "k0", false, false)
+		advanceTime(time.Hour)
+		f.withLock(func() {
+			f.beforeCall = func() {
+				if f.domains[mailgunEU+" "+testDomain].numSigningKeys() == 0 {
 					t.Error("there was a moment without a key that signs")
 				}
 			}
 		})
 		for i := range 9 {
-			last := fmt.Sprint("k", i+1)
-			p.rotate(customer, last, i%4 == 3, false)
-			sleep(time.Minute)
-			p.wantSigned(customer, last)
-			p.wantInUse("one", customer, last)
-			if d := p.state(customer); !d.ready() {
+			selector := fmt.Sprint("k", i+1)
+			env.rotateKey(testDomain, selector, i%4 == 3, false)
+			advanceTime(time.Minute)
+			env.checkSigned(testDomain, selector)
+			env.checkKeysInUse("one", testDomain, selector)
+			if d := env.record(testDomain); !d.isReady() {
 				t.Errorf("a minute after rotation %d: %+v", i, d)
 			}
 		}
@@ -93,16 +93,16 @@ func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
 }
 
 // Customers with CNAMEs have two selectors, and each gets a new key at every second rotation.
-func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
+func TestMailgunSelectorReuseDeletesOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, f := newMailgun(t)
-		defer p.connector("one", stateDir(t, "mailgun"))()
+		env, f := newMailgunEnv(t)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
 		for _, key := range []string{"k1", "k2", "k1#2"} {
-			p.rotate(customer, key, false, false)
-			sleep(time.Hour)
+			env.rotateKey(testDomain, key, false, false)
+			advanceTime(time.Hour)
 		}
-		p.wantSigned(customer, "k1")
-		f.with(func() {
+		env.checkSigned(testDomain, "k1")
+		f.withLock(func() {
 			if !slices.Contains(f.calls, "DELETE k1") {
 				t.Errorf("the older key was not deleted: %v", f.calls)
 			}
@@ -111,109 +111,109 @@ func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
 }
 
 // A connector ended between two calls, so two keys sign, and there is no room for the next one.
-func TestTwoActiveKeysAtMailgunMakeRoomForTheNext(t *testing.T) {
+func TestMailgunRotatesWithTwoActiveKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, f := newMailgun(t)
-		dir := stateDir(t, "mailgun")
-		stop := p.connector("one", dir)
+		env, f := newMailgunEnv(t)
+		dir := newStateDir(t, "mailgun")
+		stop := env.startConnector("one", dir)
 		for _, key := range []string{"k1", "k2"} {
-			p.rotate(customer, key, false, false)
-			sleep(time.Hour)
+			env.rotateKey(testDomain, key, false, false)
+			advanceTime(time.Hour)
 		}
 		stop()
-		f.with(func() {
-			for _, k := range f.domains[mailgunEU+" "+customer].keys {
+		f.withLock(func() {
+			for _, k := range f.domains[mailgunEU+" "+testDomain].keys {
 				k.active = true
 			}
 		})
-		p.rotate(customer, "k3", false, false)
-		defer p.connector("one", dir)()
-		sleep(time.Minute)
-		p.wantSigned(customer, "k3")
+		env.rotateKey(testDomain, "k3", false, false)
+		defer env.startConnector("one", dir)()
+		advanceTime(time.Minute)
+		env.checkSigned(testDomain, "k3")
 	})
 }
 
-func TestNextKeyWithoutRecordAtMailgun(t *testing.T) {
+func TestMailgunKeepsOldKeyUntilRecordAppears(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, stolen := range []bool{false, true} {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p, f := newMailgun(t)
-				f.silent = stolen // the documentation does not say which it is
-				defer p.connector("one", stateDir(t, "mailgun"))()
-				p.rotate(customer, "k1", false, false)
-				sleep(time.Hour)
-				p.rotate(customer, "k2", stolen, true) // Mailgun does not find its record
-				sleep(confirmTime + 2*lastCheck)
-				p.wantSigned(customer, "k1")
+				env, f := newMailgunEnv(t)
+				f.ignoresInvalidActivation = stolen // the documentation does not say which it is
+				defer env.startConnector("one", newStateDir(t, "mailgun"))()
+				env.rotateKey(testDomain, "k1", false, false)
+				advanceTime(time.Hour)
+				env.rotateKey(testDomain, "k2", stolen, true) // Mailgun does not find its record
+				advanceTime(verificationTimeout + 2*maxCheckInterval)
+				env.checkSigned(testDomain, "k1")
 				if stolen {
-					p.wantInUse("one", customer, "k1", "k2")
+					env.checkKeysInUse("one", testDomain, "k1", "k2")
 				}
-				p.dns.set(p.dns.cname, "k2._domainkey."+customer, "k2."+customer+".p-dns.test")
-				sleep(refusedTime + readyCheck)
-				p.wantSigned(customer, "k2")
-				p.wantInUse("one", customer, "k2")
-				f.with(func() { f.calls = nil })
-				sleep(3 * readyCheck)
-				p.wantSigned(customer, "k2")
-				f.wantNoCall("POST")
-				f.wantNoCall("PUT")
+				env.dns.set(env.dns.cname, "k2._domainkey."+testDomain, "k2."+testDomain+".p-dns.test")
+				advanceTime(failedKeyCooldown + maxReadyInterval)
+				env.checkSigned(testDomain, "k2")
+				env.checkKeysInUse("one", testDomain, "k2")
+				f.withLock(func() { f.calls = nil })
+				advanceTime(3 * maxReadyInterval)
+				env.checkSigned(testDomain, "k2")
+				f.checkNoCall("POST")
+				f.checkNoCall("PUT")
 			})
 		})
 	}
 }
 
-func TestDomainThatSomebodyElseMadeAtMailgunStaysAsItIs(t *testing.T) {
+func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 	for _, region := range []string{mailgunEU, "api.mailgun.net"} {
 		t.Run(region, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p, f := newMailgun(t)
-				f.domains[region+" "+customer] = &mailgunFakeDomain{name: customer, keys: []*mailgunFakeKey{{selector: "smtp", key: parsedKey(t, customer, "smtp"), active: true}}}
-				defer p.connector("one", stateDir(t, "mailgun"))()
-				p.rotate(customer, "k1", false, false)
-				sleep(24 * time.Hour)
+				env, f := newMailgunEnv(t)
+				f.domains[region+" "+testDomain] = &mailgunFakeDomain{name: testDomain, keys: []*mailgunFakeKey{{selector: "smtp", key: parsedKey(t, testDomain, "smtp"), active: true}}}
+				defer env.startConnector("one", newStateDir(t, "mailgun"))()
+				env.rotateKey(testDomain, "k1", false, false)
+				advanceTime(24 * time.Hour)
 				want := "somebody else"
 				if region != mailgunEU {
 					want = "already taken"
 				}
-				if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, want) {
+				if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, want) {
 					t.Errorf("%+v", d)
 				}
-				for _, change := range []string{"POST", "PUT", "DELETE"} {
-					f.wantNoCall(change)
+				for _, method := range []string{"POST", "PUT", "DELETE"} {
+					f.checkNoCall(method)
 				}
-				p.wantInUse("one", customer)
+				env.checkKeysInUse("one", testDomain)
 			})
 		})
 	}
 }
 
 func TestConnectorKilledAtAnyRequestToMailgun(t *testing.T) {
-	killedAtAnyCall(t, 44, func(t *testing.T) (*platform, func(func()), *func(), *int) {
-		p, f := newMailgun(t)
-		return p, f.with, &f.before, &f.lost
+	testCrashAtEachCall(t, 44, func(t *testing.T) (*testEnv, func(func()), *func(), *int) {
+		env, f := newMailgunEnv(t)
+		return env, f.withLock, &f.beforeCall, &f.lossMode
 	})
 }
 
-func TestTwoConnectorsAtMailgunDoNotFight(t *testing.T) {
+func TestTwoConnectorsConvergeAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, f := newMailgun(t)
-		defer p.connector("one", stateDir(t, "mailgun"))()
-		defer p.connector("two", stateDir(t, "mailgun"))()
+		env, f := newMailgunEnv(t)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
+		defer env.startConnector("two", newStateDir(t, "mailgun"))()
 		for i := range 6 {
-			last := fmt.Sprint("k", i)
-			p.rotate(customer, last, i == 3, false)
-			sleep(3 * time.Hour)
-			p.wantSigned(customer, last)
-			p.wantInUse("one", customer, last)
-			p.wantInUse("two", customer, last)
+			selector := fmt.Sprint("k", i)
+			env.rotateKey(testDomain, selector, i == 3, false)
+			advanceTime(3 * time.Hour)
+			env.checkSigned(testDomain, selector)
+			env.checkKeysInUse("one", testDomain, selector)
+			env.checkKeysInUse("two", testDomain, selector)
 		}
-		f.with(func() { f.calls = nil })
-		sleep(2 * readyCheck)
-		for _, change := range []string{"POST", "PUT", "DELETE"} {
-			f.wantNoCall(change)
+		f.withLock(func() { f.calls = nil })
+		advanceTime(2 * maxReadyInterval)
+		for _, method := range []string{"POST", "PUT", "DELETE"} {
+			f.checkNoCall(method)
 		}
 	})
 }
@@ -221,52 +221,52 @@ func TestTwoConnectorsAtMailgunDoNotFight(t *testing.T) {
 // A platform that moves from SES to Mailgun has each domain ready at both for a while.
 func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("ses", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		f := p.changeToMailgun()
-		defer p.connector("mailgun", stateDir(t, "mailgun"))()
+		env := newTestEnv(t)
+		defer env.startConnector("ses", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		f := env.switchToMailgun()
+		defer env.startConnector("mailgun", newStateDir(t, "mailgun"))()
 		for i := range 3 {
-			sleep(time.Hour)
+			advanceTime(time.Hour)
 			want := fmt.Sprint("k", i+1)
-			if at, to := p.ses.send(customer), f.send(customer); at != want || to != want {
-				t.Errorf("SES signs with %q, and Mailgun with %q, want %s", at, to, want)
+			if atSES, atMailgun := env.ses.send(testDomain), f.send(testDomain); atSES != want || atMailgun != want {
+				t.Errorf("SES signs with %q, and Mailgun with %q, want %s", atSES, atMailgun, want)
 			}
-			p.wantInUse("ses", customer, want)
-			p.wantInUse("mailgun", customer, want)
-			p.rotate(customer, fmt.Sprint("k", i+2), i == 1, false)
+			env.checkKeysInUse("ses", testDomain, want)
+			env.checkKeysInUse("mailgun", testDomain, want)
+			env.rotateKey(testDomain, fmt.Sprint("k", i+2), i == 1, false)
 		}
 	})
 }
 
-func TestMailgunAwayAndQuotas(t *testing.T) {
+func TestMailgunOutageAndDomainLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, f := newMailgun(t)
+		env, f := newMailgunEnv(t)
 		f.quota = 1
-		defer p.connector("one", stateDir(t, "mailgun"))()
-		p.rotate(customer, "k1", false, false)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		for _, status := range []int{http.StatusBadGateway, http.StatusTooManyRequests, http.StatusUnauthorized} {
-			f.with(func() { f.status = status })
-			sleep(time.Hour)
-			p.wantSigned(customer, "")
+			f.withLock(func() { f.status = status })
+			advanceTime(time.Hour)
+			env.checkSigned(testDomain, "")
 		}
-		f.with(func() { f.status = 0 })
-		sleep(10 * time.Minute)
-		p.wantSigned(customer, "k1")
-		p.rotate("second.example", "k1", false, false)
-		sleep(time.Hour)
-		if d := p.state("second.example"); d.ready() || !strings.Contains(d.Reason, "limit reached") {
+		f.withLock(func() { f.status = 0 })
+		advanceTime(10 * time.Minute)
+		env.checkSigned(testDomain, "k1")
+		env.rotateKey("second.example", "k1", false, false)
+		advanceTime(time.Hour)
+		if d := env.record("second.example"); d.isReady() || !strings.Contains(d.Reason, "limit reached") {
 			t.Errorf("one domain more than the account may have: %+v", d)
 		}
-		p.wantInUse("one", "second.example")
-		f.with(func() { f.quota = 2 })
-		sleep(2 * refusedCheck)
-		p.wantSigned("second.example", "k1")
+		env.checkKeysInUse("one", "second.example")
+		f.withLock(func() { f.quota = 2 })
+		advanceTime(2 * rejectedRetryInterval)
+		env.checkSigned("second.example", "k1")
 	})
 }
 
-func TestOutputForMailgun(t *testing.T) {
+func TestMailgunAccountConfig(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "mailgun.key")
 	if err := os.WriteFile(key, []byte("key-1\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -277,23 +277,23 @@ func TestOutputForMailgun(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := v.(*mailgun)
-		if key, err := m.key(); m.base != base || key != "key-1" || err != nil {
-			t.Errorf("%s: %s, %q, %v", region, m.base, key, err)
+		if key, err := m.apiKey(); m.baseURL != base || key != "key-1" || err != nil {
+			t.Errorf("%s: %s, %q, %v", region, m.baseURL, key, err)
 		}
 	}
-	for want, o := range map[string]accountConfig{
+	for want, cfg := range map[string]accountConfig{
 		"us or eu":         {Region: "eu-central-1", AccountKeyFile: key},
 		"bounce_host":      {Region: "eu", AccountKeyFile: key, BounceHost: true},
 		"account_key_file": {Region: "eu"},
 	} {
-		if _, err := openMailgun(&o); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v, want something about %s", o, err, want)
+		if _, err := openMailgun(&cfg); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v, want something about %s", cfg, err, want)
 		}
 	}
 }
 
 // authd-connector check may run as root before the connector's first start. The connector could not open a directory that it made then.
-func TestCheckAsksMailgunAndMakesNoDirectory(t *testing.T) {
+func TestCheckQueriesMailgunWithoutCreatingState(t *testing.T) {
 	status := http.StatusNotFound
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(status)
@@ -305,16 +305,16 @@ func TestCheckAsksMailgunAndMakesNoDirectory(t *testing.T) {
 	if err := os.WriteFile(key, []byte("key-1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "connector", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
-	var said strings.Builder
-	if err := errors.Join(append(o.tryVendor(t.Context(), &said), o.showVendor(&said, nil))...); err != nil || !strings.Contains(said.String(), "0 of 0 domains") {
-		t.Errorf("%v, %q", err, said.String())
+	cfg := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "connector", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
+	var out strings.Builder
+	if err := errors.Join(append(cfg.probeVendor(t.Context(), &out), cfg.printDomainStatus(&out, nil))...); err != nil || !strings.Contains(out.String(), "0 of 0 domains") {
+		t.Errorf("%v, %q", err, out.String())
 	}
-	if _, err := os.Stat(filepath.Dir(o.Dir)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Dir(cfg.Dir)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the check made a directory: %v", err)
 	}
 	status = http.StatusUnauthorized
-	if err := errors.Join(o.tryVendor(t.Context(), &said)...); err == nil || !strings.Contains(err.Error(), "401 Unauthorized /v4/domains/authd-connector-check.invalid") {
+	if err := errors.Join(cfg.probeVendor(t.Context(), &out)...); err == nil || !strings.Contains(err.Error(), "401 Unauthorized /v4/domains/authd-connector-check.invalid") {
 		t.Errorf("with a wrong API key: %v", err)
 	}
 }

@@ -34,9 +34,9 @@ type commandLine struct {
 // Grammar returns the parser of the command line, so that tests can validate documented commands.
 func NewCommandParser() *kong.Kong { return newParser(new(commandLine)) }
 
-func newParser(line *commandLine, options ...kong.Option) *kong.Kong {
+func newParser(flags *commandLine, options ...kong.Option) *kong.Kong {
 	options = append(options, kong.Name("authd-connector"), kong.Description(description), kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
-	return kong.Must(line, options...)
+	return kong.Must(flags, options...)
 }
 
 // Main runs authd-connector with the given arguments and returns its exit status: 0 on success,
@@ -44,9 +44,9 @@ func newParser(line *commandLine, options ...kong.Option) *kong.Kong {
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	// The output quotes vendors, whose text must not control the terminal.
 	stdout, stderr = cmdenv.SanitizingWriter{W: stdout}, cmdenv.SanitizingWriter{W: stderr}
-	var line commandLine
+	var flags commandLine
 	printedHelp := false
-	parsed, err := newParser(&line, kong.Writers(stdout, stderr), kong.Exit(func(int) { printedHelp = true })).Parse(args)
+	parsed, err := newParser(&flags, kong.Writers(stdout, stderr), kong.Exit(func(int) { printedHelp = true })).Parse(args)
 	if printedHelp {
 		return 0
 	}
@@ -59,9 +59,9 @@ func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	case "version":
 		_, err = fmt.Fprintln(stdout, "authd-connector", buildinfo.String())
 	case "check":
-		err = check(ctx, line.Config, logger, stdout, stderr)
+		err = checkConfig(ctx, flags.Config, logger, stdout, stderr)
 	default:
-		err = run(ctx, line.Config, logger)
+		err = run(ctx, flags.Config, logger)
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "authd-connector:", err)
@@ -76,9 +76,9 @@ func run(ctx context.Context, path string, logger *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	var queues []*vendorQueue
+	var queues []*reconciler
 	for _, a := range c.Accounts {
-		client, err := c.client(&a)
+		client, err := c.clientConfig(&a)
 		if err != nil {
 			return fmt.Errorf("%s: account %s: %w", path, a.Name, err)
 		}
@@ -87,7 +87,7 @@ func run(ctx context.Context, path string, logger *slog.Logger) error {
 			return fmt.Errorf("%s: nodes: %w", path, err)
 		}
 		defer nodes.Close()
-		q, err := openVendorQueue(a, c.StateKeyFile, nodes, logger)
+		q, err := openReconciler(a, c.StateKeyFile, nodes, logger)
 		if err != nil {
 			return fmt.Errorf("%s: account %s: %w", path, a.Name, err)
 		}
@@ -97,9 +97,11 @@ func run(ctx context.Context, path string, logger *slog.Logger) error {
 	for _, q := range queues {
 		wg.Go(func() {
 			q.run(ctx)
-			q.tellStopped(context.WithoutCancel(ctx))
+			q.reportStopped(context.WithoutCancel(ctx))
 		})
-		wg.Go(func() { q.nodes.FollowChanges(ctx, "", q.logger, q.take, func(context.Context) error { return nil }) })
+		wg.Go(func() {
+			q.nodes.FollowChanges(ctx, "", q.logger, q.applyChanges, func(context.Context) error { return nil })
+		})
 	}
 	wg.Wait()
 	return nil

@@ -39,7 +39,7 @@ func writeFiles(t *testing.T, files map[string]string) string {
 
 func TestCommandLine(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing.toml")
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		args   []string
 		status int
 		want   string
@@ -52,8 +52,8 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"--config", missing}, 1, missing},
 		{[]string{"check", "--config", missing}, 1, missing},
 	} {
-		if status, out := runMain(t, c.args...); status != c.status || !strings.Contains(out, c.want) {
-			t.Errorf("Main(%q) = %d, %q, want %d and output containing %q", c.args, status, out, c.status, c.want)
+		if status, out := runMain(t, tt.args...); status != tt.status || !strings.Contains(out, tt.want) {
+			t.Errorf("Main(%q) = %d, %q, want %d and output containing %q", tt.args, status, out, tt.status, tt.want)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestInvalidConfig(t *testing.T) {
 	ses := func(name, dir, more string) string {
 		return fmt.Sprintf("[[account]]\nvendor = 'ses'\nname = %q\ndir = %q\naccount_key_file = 'k'\n%s\n", name, dir, more)
 	}
-	for _, c := range []struct{ text, want string }{
+	for _, tt := range []struct{ text, want string }{
 		{"", "nodes: missing"},
 		{"nodes = ['http://192.0.2.11:8301']", "write https://"},
 		{head, "want an [[account]] section"},
@@ -84,9 +84,9 @@ func TestInvalidConfig(t *testing.T) {
 		{head + ses("a", "a", "region = 'x'\nbounce_host = true") + ses("b", "b", "region = 'y'\nbounce_host = true"), "x and y have it"},
 		{head + ses("a", "a", ""), "account a: token_file: missing"},
 	} {
-		path := writeFiles(t, map[string]string{"connector.toml": c.text})
-		if status, out := runMain(t, "--config", path); status != 1 || !strings.Contains(out, c.want) {
-			t.Errorf("Main with config %q = %d, %q, want 1 and output containing %q", c.text, status, out, c.want)
+		path := writeFiles(t, map[string]string{"connector.toml": tt.text})
+		if status, out := runMain(t, "--config", path); status != 1 || !strings.Contains(out, tt.want) {
+			t.Errorf("Main with config %q = %d, %q, want 1 and output containing %q", tt.text, status, out, tt.want)
 		}
 	}
 }
@@ -141,7 +141,7 @@ func TestExampleConfigs(t *testing.T) {
 }
 
 func TestVendorsMatchMailvendor(t *testing.T) {
-	if got, want := slices.Sorted(maps.Keys(vendors)), mailvendor.Names(); !slices.Equal(got, want) {
+	if got, want := slices.Sorted(maps.Keys(vendorSpecs)), mailvendor.Names(); !slices.Equal(got, want) {
 		t.Errorf("connectors exist for %q, want %q", got, want)
 	}
 }

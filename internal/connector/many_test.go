@@ -13,7 +13,7 @@ import (
 
 // manyDomains is how many domains these tests have. The figures in docs/vendors.md are those of
 // AUTHD_VENDOR_DOMAINS=10000.
-func manyDomains(t *testing.T) int {
+func scaleDomainCount(t *testing.T) int {
 	if text := os.Getenv("AUTHD_VENDOR_DOMAINS"); text != "" {
 		n, err := strconv.Atoi(text)
 		if err != nil {
@@ -31,98 +31,98 @@ func nthDomain(i int) string { return fmt.Sprintf("c%05d.example", i) }
 
 // All keys change at once, and SES takes one call a second. With AUTHD_VENDOR_REAL_TIME, a real clock runs: simulated time could
 // hide a race, or a pace that only seems right.
-func TestManyNewKeysAtSES(t *testing.T) {
-	bubble, pause := synctest.Test, time.Hour
+func TestBulkRotationAtSES(t *testing.T) {
+	run, pause := synctest.Test, time.Hour
 	if os.Getenv("AUTHD_VENDOR_REAL_TIME") != "" {
-		bubble, pause = func(t *testing.T, f func(*testing.T)) { f(t) }, 0
+		run, pause = func(t *testing.T, f func(*testing.T)) { f(t) }, 0
 	}
 	for name, stolen := range map[string]bool{"planned": false, "stolen": true} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T) { manyNewKeysAtSES(t, pause, stolen) })
+			run(t, func(t *testing.T) { testBulkRotationAtSES(t, pause, stolen) })
 		})
 	}
 }
 
 // manyNewKeysAtSES waits for a pause after the domains have their first keys.
-func manyNewKeysAtSES(t *testing.T, pause time.Duration, stolen bool) {
-	domains := manyDomains(t)
-	p := newPlatform(t)
-	p.bounce, p.ses.takes = "", 100*time.Millisecond
-	defer p.connector("one", stateDir(t, "ses"))()
+func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
+	domains := scaleDomainCount(t)
+	env := newTestEnv(t)
+	env.bouncePrefix, env.ses.callLatency = "", 100*time.Millisecond
+	defer env.startConnector("one", newStateDir(t, "ses"))()
 	for i := range domains {
-		p.rotate(nthDomain(i), "k1", false, false)
+		env.rotateKey(nthDomain(i), "k1", false, false)
 	}
-	sleep(time.Minute) // until authd has heard of the queue
-	p.wantQueueEnds("one")
-	sleep(pause)
-	p.ses.with(func() { p.ses.calls = nil })
-	waited := p.watchWaits("one")
-	began := time.Now()
+	advanceTime(time.Minute) // until authd has heard of the queue
+	env.waitForEmptyBacklog("one")
+	advanceTime(pause)
+	env.ses.withLock(func() { env.ses.calls = nil })
+	longestWait := env.trackLongestWait("one")
+	start := time.Now()
 	for i := range domains {
-		p.rotate(nthDomain(i), "k2", stolen, false)
+		env.rotateKey(nthDomain(i), "k2", stolen, false)
 	}
-	sleep(time.Minute)
-	announced := p.wantQueueEnds("one").Sub(began)
-	took := time.Since(began)
-	tenth := took / 10
+	advanceTime(time.Minute)
+	estimate := env.waitForEmptyBacklog("one").Sub(start)
+	elapsed := time.Since(start)
+	tolerance := elapsed / 10
 	if !stolen {
-		tenth += busyCheck // the last domain also has to wait for its check
+		tolerance += busyCheckDelay // the last domain also has to wait for its check
 	}
-	tenth = max(tenth, time.Minute) // wantQueueEnds checks once a minute
-	if (took - announced).Abs() > tenth {
-		t.Errorf("the end was announced after %s, and came after %s", announced, took)
+	tolerance = max(tolerance, time.Minute) // wantQueueEnds checks once a minute
+	if (elapsed - estimate).Abs() > tolerance {
+		t.Errorf("the end was announced after %s, and came after %s", estimate, elapsed)
 	}
 	for i := range domains {
-		p.wantKey(nthDomain(i), "k2")
-		p.wantInUse("one", nthDomain(i), "k2")
+		env.checkSESKey(nthDomain(i), "k2")
+		env.checkKeysInUse("one", nthDomain(i), "k2")
 	}
-	p.ses.with(func() {
-		if most := domains*2 + 150; len(p.ses.calls) > most {
-			t.Errorf("%d calls for %d domains, want %d at most", len(p.ses.calls), domains, most)
+	env.ses.withLock(func() {
+		if limit := domains*2 + 150; len(env.ses.calls) > limit {
+			t.Errorf("%d calls for %d domains, want %d at most", len(env.ses.calls), domains, limit)
 		}
-		t.Logf("%d domains: %d calls in %s; the longest wait was %s", domains, len(p.ses.calls), took, waited())
+		t.Logf("%d domains: %d calls in %s; the longest wait was %s", domains, len(env.ses.calls), elapsed, longestWait())
 	})
-	p.ses.wantPace()
+	env.ses.checkNotThrottled()
 }
 
 // wantQueueEnds waits until the connector says that nothing is to be done, and gives the end that it announced at the beginning.
-func (p *platform) wantQueueEnds(connector string) (announced time.Time) {
-	p.Helper()
-	const most = 24 * time.Hour
-	for began := time.Now(); time.Since(began) < most; sleep(time.Minute) {
-		p.mu.Lock()
-		now := p.queue[connector]
-		p.mu.Unlock()
-		if announced.IsZero() {
-			announced = now.DoneAt
+func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
+	env.Helper()
+	const timeout = 24 * time.Hour
+	for start := time.Now(); time.Since(start) < timeout; advanceTime(time.Minute) {
+		env.mu.Lock()
+		backlog := env.backlogs[connector]
+		env.mu.Unlock()
+		if estimate.IsZero() {
+			estimate = backlog.DoneAt
 		}
-		if now.Domains == 0 {
-			return announced
+		if backlog.Domains == 0 {
+			return estimate
 		}
 	}
-	p.Fatalf("the queue has no end: %+v", p.queue[connector])
-	return announced
+	env.Fatalf("the queue has no end: %+v", env.backlogs[connector])
+	return estimate
 }
 
 // watchWaits says how long a domain was not ready at most, as authd heard it.
-func (p *platform) watchWaits(connector string) func() time.Duration {
+func (env *testEnv) trackLongestWait(connector string) func() time.Duration {
 	since, longest := map[string]time.Time{}, time.Duration(0)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.told = func(from string, in api.DomainKeyUsage) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.onReport = func(from string, in api.DomainKeyUsage) {
 		if from != connector || in.Vendor == nil {
 			return
 		}
-		if began, waits := since[in.Domain]; in.Vendor.State == api.VendorReady && waits {
-			longest = max(longest, time.Since(began))
+		if start, isWaiting := since[in.Domain]; in.Vendor.State == api.VendorReady && isWaiting {
+			longest = max(longest, time.Since(start))
 			delete(since, in.Domain)
-		} else if in.Vendor.State != api.VendorReady && !waits {
+		} else if in.Vendor.State != api.VendorReady && !isWaiting {
 			since[in.Domain] = time.Now()
 		}
 	}
 	return func() time.Duration {
-		p.mu.Lock()
-		defer p.mu.Unlock()
+		env.mu.Lock()
+		defer env.mu.Unlock()
 		return longest
 	}
 }

@@ -14,25 +14,25 @@ import (
 
 // move is a platform whose customers move from SES to Mailgun while they send. It sends through a vendor only if all connectors
 // there say that the domain is ready.
-type move struct {
-	*platform
-	mailgun *mailgunFake
-	domains []string
-	share   int // of ten domains, how many prefer Mailgun
-	counts  map[string]int
-	held    map[string]bool // domains that were ready nowhere at some time
+type migration struct {
+	*testEnv
+	mailgun       *mailgunFake
+	domains       []string
+	mailgunTenths int // of ten domains, how many prefer Mailgun
+	counts        map[string]int
+	held          map[string]bool // domains that were ready nowhere at some time
 }
 
 // newMove has all domains ready at SES. Half of the customers have CNAMEs, and half delegated a subdomain. Those with CNAMEs
 // already have the SPF record that Mailgun wants, and a delegated subdomain has that of its pool.
-func newMove(t *testing.T) *move {
-	m := &move{platform: newPlatform(t), counts: map[string]int{}, held: map[string]bool{}}
-	m.bounce = ""
+func newMigration(t *testing.T) *migration {
+	m := &migration{testEnv: newTestEnv(t), counts: map[string]int{}, held: map[string]bool{}}
+	m.bouncePrefix = ""
 	customers := 40
 	if os.Getenv("AUTHD_VENDOR_DOMAINS") != "" {
-		customers = min(manyDomains(t), 1000)
+		customers = min(scaleDomainCount(t), 1000)
 	}
-	t.Cleanup(m.connector("ses", stateDir(t, "ses")))
+	t.Cleanup(m.startConnector("ses", newStateDir(t, "ses")))
 	for i := range customers {
 		name := nthDomain(i)
 		if i%2 == 0 {
@@ -40,33 +40,33 @@ func newMove(t *testing.T) *move {
 		}
 		m.domains = append(m.domains, name)
 		m.dns.set(m.dns.txt, name, mailgunSPF)
-		m.rotate(name, "k1", false, false)
+		m.rotateKey(name, "k1", false, false)
 	}
-	sleep(time.Duration(3*customers)*time.Second + 10*time.Minute)
-	m.mailgun = m.changeToMailgun()
+	advanceTime(time.Duration(3*customers)*time.Second + 10*time.Minute)
+	m.mailgun = m.switchToMailgun()
 	m.mailgun.quota = customers
 	return m
 }
 
 // ready says whether authd has heard that a domain can send through a vendor.
-func (m *move) ready(vendor, domain string) bool {
+func (m *migration) isReadyAt(vendor, domain string) bool {
 	m.mu.Lock()
-	all := slices.Collect(maps.Keys(m.heard))
+	connectors := slices.Collect(maps.Keys(m.reports))
 	m.mu.Unlock()
-	all = slices.DeleteFunc(all, func(connector string) bool { return !strings.HasPrefix(connector, vendor) })
-	return len(all) > 0 && !slices.ContainsFunc(all, func(connector string) bool { return !m.sends(connector, domain, false) })
+	connectors = slices.DeleteFunc(connectors, func(connector string) bool { return !strings.HasPrefix(connector, vendor) })
+	return len(connectors) > 0 && !slices.ContainsFunc(connectors, func(connector string) bool { return !m.canSendVia(connector, domain, false) })
 }
 
 // revoke does what authd does: a key's record goes when no connector says that it is in use.
-func (m *move) revoke() {
+func (m *migration) revokeUnusedKeys() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, domain := range m.domains {
-		all := m.keys[domain]
-		for _, old := range all[:len(all)-1] {
+		keys := m.keys[domain]
+		for _, old := range keys[:len(keys)-1] {
 			used := false
-			for _, heard := range m.heard {
-				used = used || slices.Contains(heard[domain].Selectors, old)
+			for _, reports := range m.reports {
+				used = used || slices.Contains(reports[domain].Selectors, old)
 			}
 			if !used {
 				m.dns.mu.Lock()
@@ -78,70 +78,70 @@ func (m *move) revoke() {
 }
 
 // send has each domain send a message now and then. The fakes complain if receivers refuse a signature.
-func (m *move) send(during time.Duration, each int) {
+func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 	m.Helper()
 	synctest.Wait() // until the connectors have heard of the rotation before
-	for minute := range int(during / time.Minute) {
+	for minute := range int(duration / time.Minute) {
 		if minute%10 == 0 {
-			m.revoke()
+			m.revokeUnusedKeys()
 		}
-		for i := minute % each; i < len(m.domains); i += each {
+		for i := minute % intervalMinutes; i < len(m.domains); i += intervalMinutes {
 			domain := m.domains[i]
-			signed, through := "", ""
-			switch atSES := !m.ses.down && m.ready("ses", domain); {
-			case m.ready("mailgun", domain) && (i%10 < m.share || !atSES):
-				signed, through = m.mailgun.send(domain), "mailgun"
+			signed, via := "", ""
+			switch atSES := !m.ses.down && m.isReadyAt("ses", domain); {
+			case m.isReadyAt("mailgun", domain) && (i%10 < m.mailgunTenths || !atSES):
+				signed, via = m.mailgun.send(domain), "mailgun"
 			case atSES:
-				signed, through = m.ses.send(domain), "ses"
+				signed, via = m.ses.send(domain), "ses"
 			default:
 				m.counts["held"]++
 				m.held[domain] = true
 				continue
 			}
-			if m.counts[through]++; signed == "" {
-				m.Errorf("%s has no signature for mail of %s, which is ready there", through, domain)
+			if m.counts[via]++; signed == "" {
+				m.Errorf("%s has no signature for mail of %s, which is ready there", via, domain)
 			}
 		}
-		sleep(time.Minute)
+		advanceTime(time.Minute)
 	}
 }
 
 // moved lets customers move in stages, with a planned rotation, an emergency, and a day without SES.
-func (m *move) moved(refused bool) {
+func (m *migration) runStages(rejectsSomeKeys bool) {
 	m.Helper()
-	m.send(3*time.Hour, 30)
-	m.share = 2
-	m.send(time.Hour, 30)
+	m.sendMail(3*time.Hour, 30)
+	m.mailgunTenths = 2
+	m.sendMail(time.Hour, 30)
 	for _, domain := range m.domains {
-		m.rotate(domain, "k2", false, false)
+		m.rotateKey(domain, "k2", false, false)
 	}
-	m.send(time.Hour, 2)
-	m.share = 10
-	m.send(time.Hour, 30)
+	m.sendMail(time.Hour, 2)
+	m.mailgunTenths = 10
+	m.sendMail(time.Hour, 30)
 	for domain := range m.held {
-		if !m.mailgun.refusesKey(domain, "k1") { // otherwise the domain is at SES alone until the next key
+		if !m.mailgun.rejectsKey(domain, "k1") { // otherwise the domain is at SES alone until the next key
 			m.Errorf("mail of %s waited, although one vendor was always ready: %v", domain, m.counts)
 		}
 	}
 	for _, domain := range m.domains {
-		m.rotate(domain, "k3", true, false)
+		m.rotateKey(domain, "k3", true, false)
 	}
-	m.send(10*time.Minute, 1)
-	m.send(3*time.Hour, 30)
-	m.ses.with(func() { m.ses.down = true })
+	m.sendMail(10*time.Minute, 1)
+	m.sendMail(3*time.Hour, 30)
+	m.ses.withLock(func() { m.ses.down = true })
 	before := maps.Clone(m.counts)
-	m.send(24*time.Hour, 60)
+	m.sendMail(24*time.Hour, 60)
 	m.Logf("%d customers: %v, and %v before SES was away for a day", len(m.domains), m.counts, before)
-	if m.counts["ses"] != before["ses"] || !refused && m.counts["held"] != before["held"] {
+	if m.counts["ses"] != before["ses"] || !rejectsSomeKeys && m.counts["held"] != before["held"] {
 		m.Errorf("without SES, not all mail went through Mailgun: %v, before %v", m.counts, before)
 	}
 }
 
 // losesLeaders has authd take no reports for 15 seconds, again and again: so long an election may take.
-func (m *move) losesLeaders() {
+func (m *migration) simulateElections() {
 	ctx, cancel := context.WithCancel(m.Context())
-	var killer sync.WaitGroup
-	killer.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for down := false; ctx.Err() == nil; down = !down {
 			m.mu.Lock()
 			m.down = down
@@ -158,42 +158,42 @@ func (m *move) losesLeaders() {
 	})
 	m.Cleanup(func() {
 		cancel()
-		killer.Wait()
+		wg.Wait()
 	})
 }
 
-func TestCustomersMoveFromSESToMailgun(t *testing.T) {
+func TestMigrationFromSESToMailgun(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
 	}
-	for name, trouble := range map[string]func(m *move, stop func()){
-		"plain":          func(*move, func()) {},
-		"leaders killed": func(m *move, _ func()) { m.losesLeaders() },
-		"connector killed": func(m *move, stop func()) {
-			m.send(5*time.Minute, 5)
+	for name, injectFault := range map[string]func(m *migration, stop func()){
+		"plain":          func(*migration, func()) {},
+		"leaders killed": func(m *migration, _ func()) { m.simulateElections() },
+		"connector killed": func(m *migration, stop func()) {
+			m.sendMail(5*time.Minute, 5)
 			stop()
-			m.Cleanup(m.connector("mailgun", stateDir(m, "mailgun"))) // without the files of the first
+			m.Cleanup(m.startConnector("mailgun", newStateDir(m, "mailgun"))) // without the files of the first
 		},
-		"two connectors": func(m *move, _ func()) {
-			m.Cleanup(m.connector("mailgun-2", stateDir(m, "mailgun-2")))
+		"two connectors": func(m *migration, _ func()) {
+			m.Cleanup(m.startConnector("mailgun-2", newStateDir(m, "mailgun-2")))
 		},
-		"vendor away": func(m *move, _ func()) {
-			m.send(time.Minute, 5)
-			m.mailgun.with(func() { m.mailgun.status = 502 })
-			m.send(time.Hour, 30)
-			m.mailgun.with(func() { m.mailgun.status = 0 })
+		"vendor away": func(m *migration, _ func()) {
+			m.sendMail(time.Minute, 5)
+			m.mailgun.withLock(func() { m.mailgun.status = 502 })
+			m.sendMail(time.Hour, 30)
+			m.mailgun.withLock(func() { m.mailgun.status = 0 })
 		},
-		"a tenth refused": func(m *move, _ func()) {
-			m.mailgun.with(func() { m.mailgun.refuses = 10 })
+		"a tenth refused": func(m *migration, _ func()) {
+			m.mailgun.withLock(func() { m.mailgun.rejectOneIn = 10 })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				m := newMove(t)
-				stop := m.connector("mailgun", stateDir(t, "mailgun"))
+				m := newMigration(t)
+				stop := m.startConnector("mailgun", newStateDir(t, "mailgun"))
 				t.Cleanup(stop)
-				trouble(m, stop)
-				m.moved(name == "a tenth refused")
+				injectFault(m, stop)
+				m.runStages(name == "a tenth refused")
 			})
 		})
 	}

@@ -7,54 +7,54 @@ import (
 	"authd/api"
 )
 
-func TestNextStepForADomainAtAVendor(t *testing.T) {
+func TestNextAction(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
-	given := func(public string, at time.Time) givenToVendor {
-		return givenToVendor{Selector: "k1", PublicKey: public, DeliveredAt: at, Accepted: true, Verified: true}
+	delivered := func(public string, at time.Time) deliveredKey {
+		return deliveredKey{Selector: "k1", PublicKey: public, DeliveredAt: at, Accepted: true, Verified: true}
 	}
-	fresh, late := given("new", ago(time.Minute)), given("new", ago(confirmTime+time.Minute))
+	fresh, overdue := delivered("new", ago(time.Minute)), delivered("new", ago(verificationTimeout+time.Minute))
 	unsent := fresh
 	unsent.Accepted = false
-	old := []givenToVendor{given("old", ago(48*time.Hour))}
-	mayGoOn := []string{api.KeyChecksum("old")}
-	ours := func(have atVendor) *atVendor {
-		have.ours = true
-		return &have
+	old := []deliveredKey{delivered("old", ago(48*time.Hour))}
+	stillValid := []string{api.KeyChecksum("old")}
+	managed := func(remote remoteDomain) *remoteDomain {
+		remote.createdByAuthd = true
+		return &remote
 	}
-	for _, c := range []struct {
-		what  string
-		d     vendorDomain
-		facts vendorFacts
-		want  vendorAction
+	for _, tt := range []struct {
+		name  string
+		d     domainRecord
+		input decisionInput
+		want  action
 	}{
-		{"the vendor does not have it", vendorDomain{}, vendorFacts{}, doCreate},
-		{"another connector may have made it", vendorDomain{}, vendorFacts{exists: true}, doRead},
-		{"it is ready, and was compared lately", vendorDomain{Managed: true, State: stateReady, Current: fresh, NextCheck: now.Add(time.Hour)}, vendorFacts{}, doNothing},
-		{"it is ready, and its next comparison is due", vendorDomain{Managed: true, State: stateReady, Current: fresh, NextCheck: ago(time.Second)}, vendorFacts{}, doRead},
-		{"the vendor looks for the record", vendorDomain{Managed: true, Current: fresh, NextCheck: ago(time.Second)}, vendorFacts{}, doRead},
-		{"there is a new key", vendorDomain{Managed: true, State: stateReady, Current: old[0], NextCheck: now.Add(time.Hour)}, vendorFacts{}, doInstall},
-		{"there is a new key, and nobody checked for days", vendorDomain{Managed: true, State: stateReady, Current: old[0], NextCheck: ago(readyCheck)}, vendorFacts{}, doRead},
-		{"nobody knows whether the vendor got the key", vendorDomain{Managed: true, Current: unsent}, vendorFacts{}, doRead},
+		{"the vendor does not have it", domainRecord{}, decisionInput{}, actionCreate},
+		{"another connector may have made it", domainRecord{}, decisionInput{mayExist: true}, actionRead},
+		{"it is ready, and was compared lately", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: now.Add(time.Hour)}, decisionInput{}, actionNone},
+		{"it is ready, and its next comparison is due", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
+		{"the vendor looks for the record", domainRecord{Managed: true, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
+		{"there is a new key", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: now.Add(time.Hour)}, decisionInput{}, actionInstall},
+		{"there is a new key, and nobody checked for days", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: ago(maxReadyInterval)}, decisionInput{}, actionRead},
+		{"nobody knows whether the vendor got the key", domainRecord{Managed: true, Current: unsent}, decisionInput{}, actionRead},
 
-		{"somebody else made it", vendorDomain{Managed: true, Current: fresh}, vendorFacts{have: &atVendor{signs: true}}, doRefuse},
-		{"somebody else made it, and the connector may take it over", vendorDomain{Managed: true, Current: fresh}, vendorFacts{have: &atVendor{signs: true}, adopt: true}, doFinish},
-		{"the vendor signs with its own key", vendorDomain{Managed: true, Current: fresh}, vendorFacts{have: ours(atVendor{own: true, signs: true})}, doInstall},
-		{"the vendor has another selector", vendorDomain{Managed: true, Current: fresh}, vendorFacts{have: ours(atVendor{selector: "k2", signs: true})}, doInstall},
-		{"the vendor did not get the key", vendorDomain{Managed: true, Current: unsent}, vendorFacts{have: ours(atVendor{signs: true})}, doInstall},
-		{"the vendor signs", vendorDomain{Managed: true, Current: late}, vendorFacts{have: ours(atVendor{selector: "k1", signs: true})}, doFinish},
-		{"somebody switched the signatures off there", vendorDomain{Managed: true, State: stateReady, Current: late, Previous: old}, vendorFacts{have: ours(atVendor{off: true}), replaced: mayGoOn}, doFail},
-		{"the record is not found yet", vendorDomain{Managed: true, Current: fresh, Previous: old}, vendorFacts{have: ours(atVendor{}), replaced: mayGoOn}, doWait},
-		{"the record is not found in time", vendorDomain{Managed: true, Current: late, Previous: old}, vendorFacts{have: ours(atVendor{}), replaced: mayGoOn}, doGiveBack},
-		{"the record is not found in time, and the old key is stolen", vendorDomain{Managed: true, Current: late, Previous: old}, vendorFacts{have: ours(atVendor{})}, doFail},
-		{"the vendor gave up, and there is an old key", vendorDomain{Managed: true, Current: fresh, Previous: old}, vendorFacts{have: ours(atVendor{failed: true}), replaced: mayGoOn}, doGiveBack},
-		{"the vendor gave up", vendorDomain{Managed: true, Current: fresh}, vendorFacts{have: ours(atVendor{failed: true})}, doRestart},
-		{"the vendor gave up again at once", vendorDomain{Managed: true, Current: fresh, RestartedAt: ago(time.Minute)}, vendorFacts{have: ours(atVendor{failed: true})}, doFail},
+		{"somebody else made it", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}}, actionRejectForeign},
+		{"somebody else made it, and the connector may take it over", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}, mayAdopt: true}, actionMarkReady},
+		{"the vendor signs with its own key", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{usesVendorKey: true, isSigning: true})}, actionInstall},
+		{"the vendor has another selector", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{selector: "k2", isSigning: true})}, actionInstall},
+		{"the vendor did not get the key", domainRecord{Managed: true, Current: unsent}, decisionInput{remote: managed(remoteDomain{isSigning: true})}, actionInstall},
+		{"the vendor signs", domainRecord{Managed: true, Current: overdue}, decisionInput{remote: managed(remoteDomain{selector: "k1", isSigning: true})}, actionMarkReady},
+		{"somebody switched the signatures off there", domainRecord{Managed: true, State: stateReady, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{dkimDisabled: true}), replaced: stillValid}, actionFail},
+		{"the record is not found yet", domainRecord{Managed: true, Current: fresh, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionWait},
+		{"the record is not found in time", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionRollBack},
+		{"the record is not found in time, and the old key is stolen", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{})}, actionFail},
+		{"the vendor gave up, and there is an old key", domainRecord{Managed: true, Current: fresh, Previous: old}, decisionInput{remote: managed(remoteDomain{gaveUp: true}), replaced: stillValid}, actionRollBack},
+		{"the vendor gave up", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{gaveUp: true})}, actionRestartVerification},
+		{"the vendor gave up again at once", domainRecord{Managed: true, Current: fresh, RestartedAt: ago(time.Minute)}, decisionInput{remote: managed(remoteDomain{gaveUp: true})}, actionFail},
 	} {
-		f := c.facts
-		f.domain, f.key, f.now = &c.d, api.SigningKey{Selector: "k1", PublicKey: "new"}, now
-		if got := f.next(); got != c.want {
-			t.Errorf("%s: %s, want %s", c.what, got, c.want)
+		in := tt.input
+		in.domain, in.key, in.now = &tt.d, api.SigningKey{Selector: "k1", PublicKey: "new"}, now
+		if got := in.nextAction(); got != tt.want {
+			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)
 		}
 	}
 }

@@ -20,23 +20,23 @@ import (
 //
 // The connector adds domains, and changes nothing else there. So it may also work for a domain that somebody added before.
 type postmark struct {
-	base   string
-	token  func() (string, error) // read for each call, so a new token needs no restart
-	client *http.Client
-	ids    map[string]int64 // Postmark's numbers of the domains; nil: not known
+	baseURL string
+	token   func() (string, error) // read for each call, so a new token needs no restart
+	client  *http.Client
+	ids     map[string]int64 // Postmark's numbers of the domains; nil: not known
 }
 
-var postmarkKind = vendorKind{open: openPostmark, pace: 200 * time.Millisecond, oldSigns: true}
+var postmarkSpec = vendorSpec{open: openPostmark, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
-func openPostmark(o *accountConfig) (vendor, error) {
-	for key, set := range map[string]bool{"region": o.Region != "", "bounce_host": o.BounceHost, "adopt": len(o.Adopt) > 0} {
+func openPostmark(cfg *accountConfig) (vendor, error) {
+	for key, set := range map[string]bool{"region": cfg.Region != "", "bounce_host": cfg.BounceHost, "adopt": len(cfg.Adopt) > 0} {
 		if set {
 			return nil, fmt.Errorf("%s: Postmark has no use for it: leave it out", key)
 		}
 	}
-	p := &postmark{base: "https://api.postmarkapp.com", token: func() (string, error) { return accountKey(o.AccountKeyFile) }, client: &http.Client{}}
-	if o.Endpoint != "" {
-		p.base = strings.TrimRight(o.Endpoint, "/")
+	p := &postmark{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return readAccountKey(cfg.AccountKeyFile) }, client: &http.Client{}}
+	if cfg.Endpoint != "" {
+		p.baseURL = strings.TrimRight(cfg.Endpoint, "/")
 	}
 	if _, err := p.token(); err != nil {
 		return nil, keyFileError(err)
@@ -45,47 +45,47 @@ func openPostmark(o *accountConfig) (vendor, error) {
 }
 
 // account finds out whether the token works. Postmark has no call that says how the account stands.
-func (p *postmark) account(ctx context.Context) error {
-	err := p.call(ctx, http.MethodGet, "/domains?count=1&offset=0", nil, nil)
-	if errors.Is(err, errRefused) {
-		return &accountError{api.AccountSuspended, strings.TrimPrefix(err.Error(), errRefused.Error()+": ")}
+func (p *postmark) checkAccount(ctx context.Context) error {
+	err := p.doRequest(ctx, http.MethodGet, "/domains?count=1&offset=0", nil, nil)
+	if errors.Is(err, errRejected) {
+		return &accountError{api.AccountSuspended, strings.TrimPrefix(err.Error(), errRejected.Error()+": ")}
 	}
 	return err
 }
 
-func (p *postmark) list(ctx context.Context, from string) (page []listedAtVendor, next string, err error) {
-	const most = 500 // that Postmark gives at once
-	var got struct {
+func (p *postmark) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+	const pageSize = 500 // that Postmark gives at once
+	var reply struct {
 		Domains []struct {
 			ID           int64
 			Name         string
 			DKIMVerified bool
 		}
 	}
-	skip, _ := strconv.Atoi(from) // it was made here
-	if err := p.call(ctx, http.MethodGet, fmt.Sprintf("/domains?count=%d&offset=%d", most, skip), nil, &got); err != nil {
+	skip, _ := strconv.Atoi(cursor) // it was made here
+	if err := p.doRequest(ctx, http.MethodGet, fmt.Sprintf("/domains?count=%d&offset=%d", pageSize, skip), nil, &reply); err != nil {
 		return nil, "", err
 	}
 	if p.ids == nil {
 		p.ids = map[string]int64{}
 	}
-	for _, d := range got.Domains {
+	for _, d := range reply.Domains {
 		name := strings.ToLower(d.Name)
 		p.ids[name] = d.ID
-		page = append(page, listedAtVendor{name, d.DKIMVerified})
+		page = append(page, listedDomain{name, d.DKIMVerified})
 	}
-	if len(page) == most {
-		next = strconv.Itoa(skip + most)
+	if len(page) == pageSize {
+		next = strconv.Itoa(skip + pageSize)
 	}
 	return page, next, nil
 }
 
 // path is that of a domain. The API finds domains by number alone.
-func (p *postmark) path(ctx context.Context, domain string) (string, error) {
+func (p *postmark) domainPath(ctx context.Context, domain string) (string, error) {
 	if p.ids == nil {
-		for from, first := "", true; first || from != ""; first = false {
+		for cursor, first := "", true; first || cursor != ""; first = false {
 			var err error
-			if _, from, err = p.list(ctx, from); err != nil {
+			if _, cursor, err = p.listDomains(ctx, cursor); err != nil {
 				p.ids = nil
 				return "", err
 			}
@@ -93,7 +93,7 @@ func (p *postmark) path(ctx context.Context, domain string) (string, error) {
 	}
 	id, ok := p.ids[domain]
 	if !ok {
-		return "", errUnknown
+		return "", errDomainNotFound
 	}
 	return fmt.Sprintf("/domains/%d", id), nil
 }
@@ -111,26 +111,26 @@ type postmarkDomain struct {
 	ReturnPathDomainVerified              bool
 }
 
-func (p *postmark) wants(ctx context.Context, domain string) (out wantedByVendor, err error) {
-	at, err := p.path(ctx, domain)
+func (p *postmark) requiredRecords(ctx context.Context, domain string) (out recordStatus, err error) {
+	path, err := p.domainPath(ctx, domain)
 	if err != nil {
 		return out, err
 	}
 	var d postmarkDomain
-	if err := p.call(ctx, http.MethodGet, at, nil, &d); errors.Is(err, errUnknown) || errors.Is(err, errRefused) { // perhaps somebody deleted it
+	if err := p.doRequest(ctx, http.MethodGet, path, nil, &d); errors.Is(err, errDomainNotFound) || errors.Is(err, errRejected) { // perhaps somebody deleted it
 		p.ids = nil
-		_, gone := p.path(ctx, domain)
-		return out, cmp.Or(gone, err)
+		_, lookupErr := p.domainPath(ctx, domain)
+		return out, cmp.Or(lookupErr, err)
 	} else if err != nil {
 		return out, err
 	}
-	return d.wants(domain), nil
+	return d.recordStatus(domain), nil
 }
 
-func (d *postmarkDomain) wants(domain string) (out wantedByVendor) {
-	add := func(host, kind, value string) {
+func (d *postmarkDomain) recordStatus(domain string) (out recordStatus) {
+	add := func(host, recordType, value string) {
 		if name, ok := strings.CutSuffix(strings.ToLower(host), "."+domain); ok {
-			out.records = append(out.records, api.VendorRecord{Name: name, Type: kind, Value: value})
+			out.records = append(out.records, api.VendorRecord{Name: name, Type: recordType, Value: value})
 		}
 	}
 	if d.DKIMTextValue != "" {
@@ -146,38 +146,38 @@ func (d *postmarkDomain) wants(domain string) (out wantedByVendor) {
 	case d.DKIMRevokedTextValue != "":
 		add(old, "TXT", d.DKIMRevokedTextValue)
 	}
-	if d.hasOurBounces(domain) {
+	if d.usesDefaultBounceHost(domain) {
 		add(d.ReturnPathDomain, "CNAME", strings.TrimSuffix(d.ReturnPathDomainCNAMEValue, ".")+".")
 		if !d.ReturnPathDomainVerified {
-			out.missing = d.ReturnPathDomain
+			out.unverified = d.ReturnPathDomain
 		}
 	}
 	if d.DKIMPendingHost != "" {
-		out.missing = d.DKIMPendingHost
+		out.unverified = d.DKIMPendingHost
 	}
-	out.signs = d.DKIMVerified && d.DKIMHost != ""
+	out.isSigning = d.DKIMVerified && d.DKIMHost != ""
 	return out
 }
 
 // postmarkBounces is the host for bounces that Postmark's documentation suggests.
-const postmarkBounces = "pm-bounces."
+const postmarkBouncePrefix = "pm-bounces."
 
 // hasOurBounces says whether bounces go to the host that the connector has set. Somebody else may have chosen another one.
-func (d *postmarkDomain) hasOurBounces(domain string) bool {
-	return strings.EqualFold(d.ReturnPathDomain, postmarkBounces+domain) && d.ReturnPathDomainCNAMEValue != ""
+func (d *postmarkDomain) usesDefaultBounceHost(domain string) bool {
+	return strings.EqualFold(d.ReturnPathDomain, postmarkBouncePrefix+domain) && d.ReturnPathDomainCNAMEValue != ""
 }
 
-func (p *postmark) add(ctx context.Context, domain string, delegated bool) error {
+func (p *postmark) addDomain(ctx context.Context, domain string, delegated bool) error {
 	var d postmarkDomain
 	body := map[string]string{"Name": domain}
 	if delegated {
-		body["ReturnPathDomain"] = postmarkBounces + domain
+		body["ReturnPathDomain"] = postmarkBouncePrefix + domain
 	}
-	err := p.call(ctx, http.MethodPost, "/domains", body, &d)
-	if errors.Is(err, errRefused) {
+	err := p.doRequest(ctx, http.MethodPost, "/domains", body, &d)
+	if errors.Is(err, errRejected) {
 		p.ids = nil // somebody may have added it since
-		if _, there := p.path(ctx, domain); there == nil {
-			return errExists
+		if _, lookupErr := p.domainPath(ctx, domain); lookupErr == nil {
+			return errDomainExists
 		}
 	}
 	if err == nil {
@@ -186,30 +186,30 @@ func (p *postmark) add(ctx context.Context, domain string, delegated bool) error
 	return err
 }
 
-func (p *postmark) check(ctx context.Context, domain string) (out wantedByVendor, err error) {
-	at, err := p.path(ctx, domain)
+func (p *postmark) verifyRecords(ctx context.Context, domain string) (out recordStatus, err error) {
+	path, err := p.domainPath(ctx, domain)
 	if err != nil {
 		return out, err
 	}
 	var d postmarkDomain
-	if err := p.call(ctx, http.MethodPut, at+"/verifyDkim", nil, &d); err != nil {
+	if err := p.doRequest(ctx, http.MethodPut, path+"/verifyDkim", nil, &d); err != nil {
 		return out, err
 	}
-	if d.hasOurBounces(domain) && !d.ReturnPathDomainVerified {
-		if err := p.call(ctx, http.MethodPut, at+"/verifyReturnPath", nil, &d); err != nil {
+	if d.usesDefaultBounceHost(domain) && !d.ReturnPathDomainVerified {
+		if err := p.doRequest(ctx, http.MethodPut, path+"/verifyReturnPath", nil, &d); err != nil {
 			return out, err
 		}
 	}
-	return d.wants(domain), nil
+	return d.recordStatus(domain), nil
 }
 
 // call makes one request, and reads the reply into out, unless out is nil.
-func (p *postmark) call(ctx context.Context, method, path string, in, out any) error {
+func (p *postmark) doRequest(ctx context.Context, method, path string, in, out any) error {
 	var body bytes.Buffer // it takes all that is written
 	if in != nil {
 		_ = json.NewEncoder(&body).Encode(in)
 	}
-	r, err := http.NewRequestWithContext(ctx, method, p.base+path, &body)
+	r, err := http.NewRequestWithContext(ctx, method, p.baseURL+path, &body)
 	if err != nil {
 		return err
 	}
@@ -224,5 +224,5 @@ func (p *postmark) call(ctx context.Context, method, path string, in, out any) e
 	if err != nil {
 		return err
 	}
-	return readReply("Postmark", reply, out)
+	return decodeReply("Postmark", reply, out)
 }

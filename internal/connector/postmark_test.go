@@ -20,47 +20,47 @@ import (
 
 // atPostmark is a platform whose customers delegated their domains, and which sends through Postmark. The stand-in for Postmark was written by
 // somebody who had not seen the connector.
-type atPostmark struct {
+type postmarkEnv struct {
 	*testing.T
-	at *vendortest.Postmark
+	fake *vendortest.Postmark
 
-	mu       sync.Mutex // guards what follows
-	dns      map[string]string
-	blind    bool  // Postmark finds no record
-	refuses  error // what authd says to new records; nil: it publishes them
-	strict   bool  // authd must not hear that a domain is ready while Postmark refuses its mail
-	heard    map[string]api.VendorStatus
-	account  api.VendorAccount
-	problems []string
+	mu                sync.Mutex // guards what follows
+	dns               map[string]string
+	dnsHidden         bool  // Postmark finds no record
+	publishErr        error // what authd says to new records; nil: it publishes them
+	checkReadyCanSend bool  // authd must not hear that a domain is ready while Postmark refuses its mail
+	reports           map[string]api.VendorStatus
+	account           api.VendorAccount
+	problems          []string
 }
 
-func startPostmark(t *testing.T) *atPostmark {
-	p := &atPostmark{T: t, dns: map[string]string{}, heard: map[string]api.VendorStatus{}}
-	p.open()
-	return p
+func newPostmarkEnv(t *testing.T) *postmarkEnv {
+	env := &postmarkEnv{T: t, dns: map[string]string{}, reports: map[string]api.VendorStatus{}}
+	env.resetAccount()
+	return env
 }
 
 // open opens an account without domains.
-func (p *atPostmark) open() {
-	ask := func(name string) ([]string, error) {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		value, ok := p.dns[name]
-		if _, below, _ := strings.Cut(name, "."); !ok {
-			value, ok = p.dns["*."+below]
+func (env *postmarkEnv) resetAccount() {
+	lookup := func(name string) ([]string, error) {
+		env.mu.Lock()
+		defer env.mu.Unlock()
+		value, ok := env.dns[name]
+		if _, parent, _ := strings.Cut(name, "."); !ok {
+			value, ok = env.dns["*."+parent]
 		}
-		if ok && !p.blind {
+		if ok && !env.dnsHidden {
 			return []string{strings.TrimSuffix(value, ".")}, nil
 		}
 		return nil, nil
 	}
-	p.at = vendortest.NewPostmark("token", ask, ask)
+	env.fake = vendortest.NewPostmark("token", lookup, lookup)
 }
 
 // inProcess calls a handler without a network.
-type inProcess struct{ http.Handler }
+type handlerTransport struct{ http.Handler }
 
-func (h inProcess) RoundTrip(r *http.Request) (reply *http.Response, err error) {
+func (h handlerTransport) RoundTrip(r *http.Request) (reply *http.Response, err error) {
 	defer func() {
 		if recover() != nil {
 			reply, err = nil, errors.New("EOF")
@@ -75,85 +75,85 @@ func (h inProcess) RoundTrip(r *http.Request) (reply *http.Response, err error) 
 }
 
 // connector starts one with what another left in a directory. stop ends it.
-func (p *atPostmark) connector(dir string, domains ...string) (stop func()) {
-	p.Helper()
+func (env *postmarkEnv) startConnector(dir string, domains ...string) (stop func()) {
+	env.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	disk, err := openVendorDisk(dir, "")
+	store, err := openDomainStore(dir, "")
 	if err != nil {
-		p.Fatal(err)
+		env.Fatal(err)
 	}
-	disk.disk.SyncWrites = false
-	v := &postmark{base: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: inProcess{p.at}}}
-	q, err := newVendorQueue(vendorConfig{name: "postmark", format: "postmark", disk: disk, vendor: v, logger: logger, report: p.hears, publish: p.publishes}, postmarkKind)
+	store.dir.SyncWrites = false
+	v := &postmark{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: handlerTransport{env.fake}}}
+	r, err := newReconciler(reconcilerConfig{name: "postmark", vendorName: "postmark", store: store, vendor: v, logger: logger, reportUsage: env.handleReport, publish: env.handlePublish}, postmarkSpec)
 	if err != nil {
-		p.Fatal(err)
+		env.Fatal(err)
 	}
 	list := api.SigningChanges{First: true, Complete: true}
 	for _, d := range domains {
 		item := api.FromDomainKeys{From: d, Domain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Checksum: "x"}}}
-		p.mu.Lock()
-		if at, ok := p.heard[d]; ok {
-			item.VendorKeys = []api.VendorKeys{{Name: "postmark", VendorStatus: at}}
+		env.mu.Lock()
+		if status, ok := env.reports[d]; ok {
+			item.VendorKeys = []api.VendorKeys{{Name: "postmark", VendorStatus: status}}
 		}
-		p.mu.Unlock()
+		env.mu.Unlock()
 		list.Items = append(list.Items, item)
 	}
-	if err := q.take(p.Context(), list); err != nil {
-		p.Fatal(err)
+	if err := r.applyChanges(env.Context(), list); err != nil {
+		env.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(p.Context())
-	var running sync.WaitGroup
-	running.Go(func() { q.run(ctx) })
+	ctx, cancel := context.WithCancel(env.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { r.run(ctx) })
 	return func() {
 		cancel()
-		running.Wait()
+		wg.Wait()
 	}
 }
 
-func (p *atPostmark) hears(_ context.Context, in api.KeyUsageReport) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (env *postmarkEnv) handleReport(_ context.Context, in api.KeyUsageReport) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	for _, d := range in.Items {
-		if _, err := p.at.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); p.strict && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
-			p.Errorf("authd heard that %s is ready, and %v", d.Domain, err)
+		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.checkReadyCanSend && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
+			env.Errorf("authd heard that %s is ready, and %v", d.Domain, err)
 		}
 		if d.Vendor == nil {
-			delete(p.heard, d.Domain)
+			delete(env.reports, d.Domain)
 		} else {
-			p.heard[d.Domain] = *d.Vendor
+			env.reports[d.Domain] = *d.Vendor
 		}
 	}
-	if p.account = *in.Account; len(p.problems) == 0 || p.problems[len(p.problems)-1] != p.account.Problem {
-		p.problems = append(p.problems, p.account.Problem)
+	if env.account = *in.Account; len(env.problems) == 0 || env.problems[len(env.problems)-1] != env.account.Problem {
+		env.problems = append(env.problems, env.account.Problem)
 	}
 	return nil
 }
 
-func (p *atPostmark) publishes(_ context.Context, domain string, in api.VendorRecords, _ ...api.Option) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.refuses != nil {
-		return p.refuses
+func (env *postmarkEnv) handlePublish(_ context.Context, domain string, in api.VendorRecords, _ ...api.Option) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if env.publishErr != nil {
+		return env.publishErr
 	}
 	if strings.HasPrefix(domain, "cname") { // one answer for all selectors: that of the first key
-		p.dns["*._domainkey."+domain] = in.Items[0].Value
+		env.dns["*._domainkey."+domain] = in.Items[0].Value
 		return nil
 	}
 	for _, r := range in.Items {
 		if r.Value == "" {
-			delete(p.dns, r.Name+"."+domain)
+			delete(env.dns, r.Name+"."+domain)
 		} else {
-			p.dns[r.Name+"."+domain] = r.Value
+			env.dns[r.Name+"."+domain] = r.Value
 		}
 	}
 	return nil
 }
 
 // keys are the selectors of a domain in DNS.
-func (p *atPostmark) keys(domain string) (list []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for name := range p.dns {
+func (env *postmarkEnv) publishedSelectors(domain string) (list []string) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	for name := range env.dns {
 		if selector, ok := strings.CutSuffix(name, "._domainkey."+domain); ok {
 			list = append(list, selector)
 		}
@@ -162,83 +162,83 @@ func (p *atPostmark) keys(domain string) (list []string) {
 	return list
 }
 
-func (p *atPostmark) want(domain, state, reason string) {
-	p.Helper()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if got := p.heard[domain]; got.State != state || !strings.Contains(got.Reason, reason) {
-		p.Errorf("authd heard of %s: %+v, want %s with %q", domain, got, state, reason)
+func (env *postmarkEnv) checkReportedState(domain, state, reason string) {
+	env.Helper()
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if got := env.reports[domain]; got.State != state || !strings.Contains(got.Reason, reason) {
+		env.Errorf("authd heard of %s: %+v, want %s with %q", domain, got, state, reason)
 	}
 }
 
-func (p *atPostmark) wantProblems(all ...string) {
-	p.Helper()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !slices.Equal(p.problems, all) {
-		p.Errorf("authd heard these problems of the account: %q, want %q", p.problems, all)
+func (env *postmarkEnv) checkAccountProblems(want ...string) {
+	env.Helper()
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if !slices.Equal(env.problems, want) {
+		env.Errorf("authd heard these problems of the account: %q, want %q", env.problems, want)
 	}
 }
 
 // sends has Postmark send a message, whose key must be in DNS.
-func (p *atPostmark) sends(domain string) {
-	p.Helper()
-	out, err := p.at.Send(domain, []byte("From: shop@"+domain+"\r\nSubject: hello\r\n\r\nHello\r\n"))
+func (env *postmarkEnv) checkSigns(domain string) {
+	env.Helper()
+	out, err := env.fake.Send(domain, []byte("From: shop@"+domain+"\r\nSubject: hello\r\n\r\nHello\r\n"))
 	if err != nil {
-		p.Errorf("Postmark refuses mail of %s: %v", domain, err)
+		env.Errorf("Postmark refuses mail of %s: %v", domain, err)
 		return
 	}
-	if !slices.ContainsFunc(p.keys(domain), func(selector string) bool { return strings.Contains(string(out), "s="+selector) }) {
-		p.Errorf("Postmark signs mail of %s with a key that is not in DNS (%v): %s", domain, p.keys(domain), out)
+	if !slices.ContainsFunc(env.publishedSelectors(domain), func(selector string) bool { return strings.Contains(string(out), "s="+selector) }) {
+		env.Errorf("Postmark signs mail of %s with a key that is not in DNS (%v): %s", domain, env.publishedSelectors(domain), out)
 	}
 }
 
-func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
+func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		p := startPostmark(t)
-		dir := stateDir(t, "postmark")
-		stop := p.connector(dir, customer, "cname.example")
-		sleep(10 * time.Minute)
-		p.want(customer, api.VendorReady, "")
-		p.want("cname.example", api.VendorReady, "")
-		p.sends(customer)
-		if p.dns["pm-bounces."+customer] != "pm.mtasv.net." {
-			t.Errorf("DNS has %v", p.dns)
+		env := newPostmarkEnv(t)
+		dir := newStateDir(t, "postmark")
+		stop := env.startConnector(dir, testDomain, "cname.example")
+		advanceTime(10 * time.Minute)
+		env.checkReportedState(testDomain, api.VendorReady, "")
+		env.checkReportedState("cname.example", api.VendorReady, "")
+		env.checkSigns(testDomain)
+		if env.dns["pm-bounces."+testDomain] != "pm.mtasv.net." {
+			t.Errorf("DNS has %v", env.dns)
 		}
 
 		// Somebody has Postmark make another key. The old one stays until Postmark does not need it any more.
-		p.at.RotateKey(customer)
-		p.sends(customer)
-		sleep(readyCheck)
-		p.sends(customer)
-		if n := len(p.keys(customer)); n != 2 {
-			t.Errorf("the keys in DNS are %v", p.keys(customer))
+		env.fake.RotateKey(testDomain)
+		env.checkSigns(testDomain)
+		advanceTime(maxReadyInterval)
+		env.checkSigns(testDomain)
+		if n := len(env.publishedSelectors(testDomain)); n != 2 {
+			t.Errorf("the keys in DNS are %v", env.publishedSelectors(testDomain))
 		}
-		sleep(p.at.RevokedKeyRetention + readyCheck)
-		p.sends(customer)
-		if n := len(p.keys(customer)); n != 1 {
-			t.Errorf("at the end, the keys in DNS are %v", p.keys(customer))
+		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
+		env.checkSigns(testDomain)
+		if n := len(env.publishedSelectors(testDomain)); n != 1 {
+			t.Errorf("at the end, the keys in DNS are %v", env.publishedSelectors(testDomain))
 		}
 
 		// With CNAMEs, DNS has one key for all selectors. Postmark never sees the new one, and signs with the old one.
-		old := p.dns["*._domainkey.cname.example"]
-		p.at.RotateKey("cname.example")
-		sleep(p.at.RevokedKeyRetention + readyCheck)
-		p.want("cname.example", api.VendorReady, "")
-		if _, err := p.at.Send("cname.example", []byte("From: shop@cname.example\r\n\r\n")); err != nil || p.dns["*._domainkey.cname.example"] != old || len(p.dns) != 3 {
-			t.Errorf("%v, and DNS has %v", err, p.dns)
+		old := env.dns["*._domainkey.cname.example"]
+		env.fake.RotateKey("cname.example")
+		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
+		env.checkReportedState("cname.example", api.VendorReady, "")
+		if _, err := env.fake.Send("cname.example", []byte("From: shop@cname.example\r\n\r\n")); err != nil || env.dns["*._domainkey.cname.example"] != old || len(env.dns) != 3 {
+			t.Errorf("%v, and DNS has %v", err, env.dns)
 		}
 
 		// A connector with an empty disk changes nothing.
 		stop()
-		before := len(p.at.Calls())
-		defer p.connector(stateDir(t, "new"), customer)()
-		sleep(2 * readyCheck)
-		p.want(customer, api.VendorReady, "")
-		for _, c := range p.at.Calls()[before:] {
+		before := len(env.fake.Calls())
+		defer env.startConnector(newStateDir(t, "new"), testDomain)()
+		advanceTime(2 * maxReadyInterval)
+		env.checkReportedState(testDomain, api.VendorReady, "")
+		for _, c := range env.fake.Calls()[before:] {
 			if c.Method != http.MethodGet {
 				t.Errorf("with an empty disk: %s %s", c.Method, c.Path)
 			}
@@ -247,80 +247,80 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 }
 
 // A platform left Postmark, had authd forget it, and deleted its domains there. Now it comes back, and the connector still has its files.
-func TestAPlatformComesBackToPostmark(t *testing.T) {
+func TestReturnToPostmarkRechecksDomains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := startPostmark(t)
-		dir := stateDir(t, "postmark")
-		stop := p.connector(dir, customer)
-		sleep(time.Minute)
-		p.want(customer, api.VendorReady, "")
+		env := newPostmarkEnv(t)
+		dir := newStateDir(t, "postmark")
+		stop := env.startConnector(dir, testDomain)
+		advanceTime(time.Minute)
+		env.checkReportedState(testDomain, api.VendorReady, "")
 		stop()
-		clear(p.heard)
-		clear(p.dns)
-		p.open()
-		p.strict = true
-		defer p.connector(dir, customer)()
-		sleep(10 * time.Minute)
-		p.want(customer, api.VendorReady, "")
-		p.sends(customer)
+		clear(env.reports)
+		clear(env.dns)
+		env.resetAccount()
+		env.checkReadyCanSend = true
+		defer env.startConnector(dir, testDomain)()
+		advanceTime(10 * time.Minute)
+		env.checkReportedState(testDomain, api.VendorReady, "")
+		env.checkSigns(testDomain)
 	})
 }
 
 // Staff deleted a domain at Postmark, because its key was stolen. authd publishes the next key only when caches have forgotten that one.
-func TestDomainIsNotReadyWhileItsNextKeyAtPostmarkWaits(t *testing.T) {
+func TestPostmarkDomainNotReadyWhilePublishRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domain = "cname.example"
-		p := startPostmark(t)
-		dir := stateDir(t, "postmark")
-		stop := p.connector(dir, domain)
-		sleep(time.Minute)
-		p.want(domain, api.VendorReady, "")
+		env := newPostmarkEnv(t)
+		dir := newStateDir(t, "postmark")
+		stop := env.startConnector(dir, domain)
+		advanceTime(time.Minute)
+		env.checkReportedState(domain, api.VendorReady, "")
 		stop()
-		p.open()
-		clear(p.dns)
-		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
-		defer p.connector(dir, domain)()
-		sleep(soonestReady + 65*time.Minute)
-		p.want(domain, api.VendorFailed, "the slot is not free yet")
-		p.mu.Lock()
-		p.refuses = nil
-		p.mu.Unlock()
-		sleep(refusedCheck)
-		p.want(domain, api.VendorReady, "")
+		env.resetAccount()
+		clear(env.dns)
+		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
+		defer env.startConnector(dir, domain)()
+		advanceTime(minReadyInterval + 65*time.Minute)
+		env.checkReportedState(domain, api.VendorFailed, "the slot is not free yet")
+		env.mu.Lock()
+		env.publishErr = nil
+		env.mu.Unlock()
+		advanceTime(rejectedRetryInterval)
+		env.checkReportedState(domain, api.VendorReady, "")
 	})
 }
 
 // A customer leaves Postmark before it has found the key's record. authd forgets the vendor, and removes the key only if it knows of it.
-func TestKeysThatPostmarkNeverFoundAreKnown(t *testing.T) {
+func TestUnverifiedPostmarkKeysStillReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := startPostmark(t)
-		p.blind = true
-		dir := stateDir(t, "postmark")
-		stop := p.connector(dir, customer)
-		sleep(time.Hour)
-		p.want(customer, api.VendorWaiting, "has not found")
+		env := newPostmarkEnv(t)
+		env.dnsHidden = true
+		dir := newStateDir(t, "postmark")
+		stop := env.startConnector(dir, testDomain)
+		advanceTime(time.Hour)
+		env.checkReportedState(testDomain, api.VendorWaiting, "has not found")
 		stop()
-		defer p.connector(dir)()
-		sleep(time.Hour)
-		if p.want(customer, api.VendorWaiting, "still in DNS"); len(p.keys(customer)) == 0 {
+		defer env.startConnector(dir)()
+		advanceTime(time.Hour)
+		if env.checkReportedState(testDomain, api.VendorWaiting, "still in DNS"); len(env.publishedSelectors(testDomain)) == 0 {
 			t.Error("DNS has no key of Postmark")
 		}
 	})
 }
 
 // Staff added domains at Postmark by hand, with or without a host for bounces.
-func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
+func TestExistingPostmarkDomainsAreReused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := startPostmark(t)
-		p.at.AddDomain("mail.one.example", "")
-		p.at.AddDomain("mail.two.example", "bounces.mail.two.example")
-		defer p.connector(stateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
-		sleep(10 * time.Minute)
+		env := newPostmarkEnv(t)
+		env.fake.AddDomain("mail.one.example", "")
+		env.fake.AddDomain("mail.two.example", "bounces.mail.two.example")
+		defer env.startConnector(newStateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
+		advanceTime(10 * time.Minute)
 		for _, domain := range []string{"mail.one.example", "mail.two.example"} {
-			p.want(domain, api.VendorReady, "")
-			p.sends(domain)
+			env.checkReportedState(domain, api.VendorReady, "")
+			env.checkSigns(domain)
 		}
-		for _, c := range p.at.Calls() {
+		for _, c := range env.fake.Calls() {
 			if c.Method == http.MethodPost || c.Method == http.MethodPut && !strings.HasSuffix(strings.ToLower(c.Path), "verifydkim") {
 				t.Errorf("%s %s", c.Method, c.Path)
 			}
@@ -330,11 +330,11 @@ func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
 
 // Whatever is wrong with Postmark, authd hears one problem of the account and none of its customers, domains that are ready stay ready, and all goes
 // on by itself afterwards.
-func TestPostmarkInTrouble(t *testing.T) {
+func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, trouble := range map[string]struct {
+	for name, tt := range map[string]struct {
 		vendortest.Faults
 		problems []string
 	}{
@@ -347,29 +347,29 @@ func TestPostmarkInTrouble(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := startPostmark(t)
+				env := newPostmarkEnv(t)
 				var domains []string
 				for i := range 20 {
 					domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 				}
-				dir := stateDir(t, "postmark")
-				p.connector(dir, domains[:10]...)()
-				stop := p.connector(dir, domains[:10]...)
-				sleep(10 * time.Minute)
+				dir := newStateDir(t, "postmark")
+				env.startConnector(dir, domains[:10]...)()
+				stop := env.startConnector(dir, domains[:10]...)
+				advanceTime(10 * time.Minute)
 				stop()
-				p.problems = p.problems[len(p.problems)-1:]
-				p.at.SetFaults(trouble.Faults)
-				defer p.connector(dir, domains...)()
-				sleep(2 * time.Hour)
+				env.problems = env.problems[len(env.problems)-1:]
+				env.fake.SetFaults(tt.Faults)
+				defer env.startConnector(dir, domains...)()
+				advanceTime(2 * time.Hour)
 				for _, domain := range domains[:10] {
-					p.want(domain, api.VendorReady, "")
+					env.checkReportedState(domain, api.VendorReady, "")
 				}
-				p.at.SetFaults(vendortest.Faults{})
-				sleep(2 * time.Hour)
-				p.wantProblems(trouble.problems...)
+				env.fake.SetFaults(vendortest.Faults{})
+				advanceTime(2 * time.Hour)
+				env.checkAccountProblems(tt.problems...)
 				for _, domain := range domains {
-					p.want(domain, api.VendorReady, "")
-					p.sends(domain)
+					env.checkReportedState(domain, api.VendorReady, "")
+					env.checkSigns(domain)
 				}
 			})
 		})
@@ -377,27 +377,27 @@ func TestPostmarkInTrouble(t *testing.T) {
 }
 
 // New keys wait for staff. That is a problem of the account, and it ends by itself when staff allow them.
-func TestPostmarksKeysWaitForStaff(t *testing.T) {
+func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := startPostmark(t)
-		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmCountRequired}
+		env := newPostmarkEnv(t)
+		env.publishErr = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmCountRequired}
 		var domains []string
 		for i := range 60 {
 			domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 		}
-		defer p.connector(stateDir(t, "postmark"), domains...)()
-		sleep(time.Hour)
-		p.wantProblems("", api.AccountTooManyKeys)
-		if n := len(p.at.Calls()); n > 200 {
+		defer env.startConnector(newStateDir(t, "postmark"), domains...)()
+		advanceTime(time.Hour)
+		env.checkAccountProblems("", api.AccountTooManyKeys)
+		if n := len(env.fake.Calls()); n > 200 {
 			t.Errorf("%d calls to Postmark in an hour in which nothing could be done", n)
 		}
-		p.mu.Lock()
-		p.refuses = nil
-		p.mu.Unlock()
-		sleep(time.Hour)
-		p.wantProblems("", api.AccountTooManyKeys, "")
+		env.mu.Lock()
+		env.publishErr = nil
+		env.mu.Unlock()
+		advanceTime(time.Hour)
+		env.checkAccountProblems("", api.AccountTooManyKeys, "")
 		for _, domain := range domains {
-			p.want(domain, api.VendorReady, "")
+			env.checkReportedState(domain, api.VendorReady, "")
 		}
 	})
 }

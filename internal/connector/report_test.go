@@ -12,46 +12,46 @@ import (
 )
 
 // wantStory says what authd heard of a domain one after the other, since the last call.
-func (p *platform) wantStory(connector, domain string, want ...string) {
-	p.Helper()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	at := connector + " " + domain
-	if got := p.story[at]; !slices.Equal(got, want) {
-		p.Errorf("authd heard of %s: %q, want %q", domain, got, want)
+func (env *testEnv) checkTransitions(connector, domain string, want ...string) {
+	env.Helper()
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	key := connector + " " + domain
+	if got := env.transitions[key]; !slices.Equal(got, want) {
+		env.Errorf("authd heard of %s: %q, want %q", domain, got, want)
 	}
-	delete(p.story, at)
+	delete(env.transitions, key)
 }
 
-const waitsForRecord, waitsForTurn = "waiting: " + notFound, "waiting: " + notThere
+const statusAwaitingRecord, statusNotCreated = "waiting: " + reasonRecordNotFound, "waiting: " + reasonNotCreated
 
 // Each change is an event, so there are no more than somebody wants to read.
-func TestAuthdHearsHowADomainStands(t *testing.T) {
-	for name, rotated := range map[string][]string{"ses": {waitsForRecord, "ready: "}, "mailgun": nil} {
+func TestReportedStatusTransitions(t *testing.T) {
+	for name, rotated := range map[string][]string{"ses": {statusAwaitingRecord, "ready: "}, "mailgun": nil} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPlatform(t)
-				p.bounce = ""
+				env := newTestEnv(t)
+				env.bouncePrefix = ""
 				if name == "mailgun" {
-					p.changeToMailgun()
+					env.switchToMailgun()
 				}
-				dir := stateDir(t, name)
-				stop := p.connector("one", dir)
-				p.rotate(customer, "k1", false, false)
-				sleep(time.Hour)
-				p.wantStory("one", customer, waitsForTurn, waitsForRecord, "ready: ")
-				p.rotate(customer, "k2", false, false)
-				sleep(time.Hour)
-				p.wantStory("one", customer, rotated...)
-				p.rotate(customer, "k3", true, false)
-				sleep(time.Hour)
-				p.wantStory("one", customer, "waiting: the vendor has a key that must not sign any more, and the next one is not there yet", waitsForRecord, "ready: ")
-				sleep(24 * time.Hour)
-				p.wantStory("one", customer)
+				dir := newStateDir(t, name)
+				stop := env.startConnector("one", dir)
+				env.rotateKey(testDomain, "k1", false, false)
+				advanceTime(time.Hour)
+				env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+				env.rotateKey(testDomain, "k2", false, false)
+				advanceTime(time.Hour)
+				env.checkTransitions("one", testDomain, rotated...)
+				env.rotateKey(testDomain, "k3", true, false)
+				advanceTime(time.Hour)
+				env.checkTransitions("one", testDomain, "waiting: the vendor has a key that must not sign any more, and the next one is not there yet", statusAwaitingRecord, "ready: ")
+				advanceTime(24 * time.Hour)
+				env.checkTransitions("one", testDomain)
 				stop()
-				defer p.connector("one", dir)()
-				sleep(time.Hour)
-				p.wantStory("one", customer) // another connector goes on with its files
+				defer env.startConnector("one", dir)()
+				advanceTime(time.Hour)
+				env.checkTransitions("one", testDomain) // another connector goes on with its files
 			})
 		})
 	}
@@ -60,38 +60,38 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 // An old key at Mailgun signs as long as Mailgun does not find the record of the next one.
 func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, _ := newMailgun(t)
-		defer p.connector("one", stateDir(t, "mailgun"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		p.wantStory("one", customer, waitsForTurn, waitsForRecord, "ready: ")
-		p.rotate(customer, "k2", false, true) // Mailgun does not find its record
+		env, _ := newMailgunEnv(t)
+		defer env.startConnector("one", newStateDir(t, "mailgun"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		env.checkTransitions("one", testDomain, statusNotCreated, statusAwaitingRecord, "ready: ")
+		env.rotateKey(testDomain, "k2", false, true) // Mailgun does not find its record
 		for range 30 {
-			sleep(time.Hour)
-			p.wantState("one", customer, api.VendorReady, "")
-			p.wantSigned(customer, "k1")
+			advanceTime(time.Hour)
+			env.checkReportedState("one", testDomain, api.VendorReady, "")
+			env.checkSigned(testDomain, "k1")
 		}
 	})
 }
 
-func TestAuthdHearsWhichDomainsCannotSend(t *testing.T) {
+func TestDomainsThatCannotSendAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.ses.quota = 1
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		p.rotate("second.example", "k1", false, false)
-		sleep(10 * time.Hour)
-		p.wantStory("one", "second.example", waitsForTurn)
-		p.wantAccount("one", "", api.AccountFull)
-		p.hear(api.FromDomainKeys{From: customer, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}}) // its tenant is suspended
-		sleep(time.Minute)
-		p.wantState("one", customer, api.VendorWaiting, "no key that signs")
-		p.wantInUse("one", customer, "k1") // SES still has it
-		p.hear(p.item(customer))
-		sleep(time.Minute)
-		p.wantState("one", customer, api.VendorReady, "")
+		env := newTestEnv(t)
+		env.ses.quota = 1
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		env.rotateKey("second.example", "k1", false, false)
+		advanceTime(10 * time.Hour)
+		env.checkTransitions("one", "second.example", statusNotCreated)
+		env.checkAccountProblems("one", "", api.AccountFull)
+		env.sendFeedItem(api.FromDomainKeys{From: testDomain, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}}) // its tenant is suspended
+		advanceTime(time.Minute)
+		env.checkReportedState("one", testDomain, api.VendorWaiting, "no key that signs")
+		env.checkKeysInUse("one", testDomain, "k1") // SES still has it
+		env.sendFeedItem(env.feedItem(testDomain))
+		advanceTime(time.Minute)
+		env.checkReportedState("one", testDomain, api.VendorReady, "")
 	})
 }
 
@@ -102,35 +102,35 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 300
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%04d.example", i) }
 		for i := range domains {
-			p.rotate(name(i), "k1", false, false)
+			env.rotateKey(name(i), "k1", false, false)
 		}
-		sleep(time.Hour)
-		p.mu.Lock()
-		p.down = true
-		p.mu.Unlock()
+		advanceTime(time.Hour)
+		env.mu.Lock()
+		env.down = true
+		env.mu.Unlock()
 		for i := range domains {
-			p.wantState("one", name(i), api.VendorReady, "")
-			p.rotate(name(i), "k2", true, false)
+			env.checkReportedState("one", name(i), api.VendorReady, "")
+			env.rotateKey(name(i), "k2", true, false)
 		}
-		sleep(time.Minute)
-		p.mu.Lock()
-		p.down = false
-		p.mu.Unlock()
-		sleep(2 * time.Minute)
+		advanceTime(time.Minute)
+		env.mu.Lock()
+		env.down = false
+		env.mu.Unlock()
+		advanceTime(2 * time.Minute)
 		for i := range domains {
-			p.wantState("one", name(i), api.VendorWaiting, "")
+			env.checkReportedState("one", name(i), api.VendorWaiting, "")
 		}
 	})
 }
 
-func TestReasonsFitIntoAReport(t *testing.T) {
-	d := &queued{listed: true}
+func TestReasonTruncatedAtRuneBoundary(t *testing.T) {
+	d := &domainEntry{listed: true}
 	d.Reason = strings.Repeat("a", 299) + "é"
-	if got := d.report().Vendor.Reason; len(got) != 299 {
+	if got := d.usageReport().Vendor.Reason; len(got) != 299 {
 		t.Errorf("%d bytes: %q", len(got), got)
 	}
 }

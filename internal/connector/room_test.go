@@ -9,39 +9,39 @@ import (
 )
 
 // Somebody has thousands of names below one domain. The account at the vendor must have room for other customers.
-func TestNamesOfOneDomainDoNotFillTheVendorsAccount(t *testing.T) {
+func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, dir := newPlatform(t), stateDir(t, "ses")
-		p.room = 40
-		p.ses.with(func() { p.ses.quota = p.room })
-		stop := p.connector("one", dir)
+		env, dir := newTestEnv(t), newStateDir(t, "ses")
+		env.maxDomains = 40
+		env.ses.withLock(func() { env.ses.quota = env.maxDomains })
+		stop := env.startConnector("one", dir)
 		greedy := func(i int) string { return fmt.Sprintf("n%d.greedy.example", i) }
 		for i := range 60 {
-			p.rotate(greedy(i), "k1", false, false)
+			env.rotateKey(greedy(i), "k1", false, false)
 		}
-		sleep(2 * time.Hour)
-		count := func() (all int) {
-			p.ses.with(func() { all = len(p.ses.identities) })
-			return all
+		advanceTime(2 * time.Hour)
+		count := func() (n int) {
+			env.ses.withLock(func() { n = len(env.ses.identities) })
+			return n
 		}
 		if got := count(); got != 20 {
 			t.Errorf("SES has %d of these names", got)
 		}
-		p.wantState("one", greedy(59), "failed", "has so many names below greedy.example")
+		env.checkReportedState("one", greedy(59), "failed", "has so many names below greedy.example")
 		stop()
-		defer p.connector("one", dir)()
-		p.rotate(greedy(60), "k1", false, false)
+		defer env.startConnector("one", dir)()
+		env.rotateKey(greedy(60), "k1", false, false)
 		for i := range 5 {
-			p.rotate(nthDomain(i), "k1", false, false)
+			env.rotateKey(nthDomain(i), "k1", false, false)
 		}
-		sleep(2 * time.Hour)
+		advanceTime(2 * time.Hour)
 		for i := range 5 {
-			p.wantKey(nthDomain(i), "k1")
+			env.checkSESKey(nthDomain(i), "k1")
 		}
 		if got := count(); got != 25 {
 			t.Errorf("SES has %d domains after others came", got)
 		}
-		for name := range p.ses.identities {
+		for name := range env.ses.identities {
 			if strings.HasPrefix(name, "n60.") {
 				t.Error("after a restart, the connector has forgotten how many names there are")
 			}

@@ -22,8 +22,8 @@ import (
 
 // ses is one account at Amazon SES, in one region.
 type ses struct {
-	client    *sesv2.Client
-	connector string // the name of the account
+	client        *sesv2.Client
+	connectorName string // the name of the account
 }
 
 // The tags of the identities that authd made. Identities are one list for the whole account. The last two tell another connector, or the
@@ -36,41 +36,41 @@ const (
 
 const (
 	// sesIdentities is how many identities an account can have in one region.
-	sesIdentities = 10_000
-	sesPage       = 1000
+	sesMaxIdentities = 10_000
+	sesPageSize      = 1000
 	// sesPace is how often an account can make a call.
-	sesPace = time.Second
+	sesCallInterval = time.Second
 )
 
-var sesKind = vendorKind{open: openSES, pace: sesPace, room: sesIdentities, noDots: true}
+var sesSpec = vendorSpec{open: openSES, callInterval: sesCallInterval, maxDomains: sesMaxIdentities, rejectsDottedSelectors: true}
 
-func openSES(o *accountConfig) (vendor, error) {
-	if o.Region == "" {
+func openSES(cfg *accountConfig) (vendor, error) {
+	if cfg.Region == "" {
 		return nil, errors.New("region: missing: want the region of your SES account, such as eu-central-1")
 	}
-	account, err := amazonKey(o.AccountKeyFile)
+	credentials, err := awsCredentialsFromFile(cfg.AccountKeyFile)
 	if err != nil {
 		return nil, err
 	}
-	config := sesv2.Options{Region: o.Region, Credentials: account, Retryer: aws.NopRetryer{}} // the queue repeats calls, because they count
-	if o.Endpoint != "" {
-		config.BaseEndpoint = &o.Endpoint
+	options := sesv2.Options{Region: cfg.Region, Credentials: credentials, Retryer: aws.NopRetryer{}} // the queue repeats calls, because they count
+	if cfg.Endpoint != "" {
+		options.BaseEndpoint = &cfg.Endpoint
 	}
-	return &ses{sesv2.New(config), o.Name}, nil
+	return &ses{sesv2.New(options), cfg.Name}, nil
 }
 
 // amazonKey reads an access key, again for each call. So a new key needs no restart.
-func amazonKey(path string) (aws.CredentialsProvider, error) {
+func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 	read := func(context.Context) (key aws.Credentials, err error) {
-		text, err := accountKey(path)
+		text, err := readAccountKey(path)
 		if err != nil {
 			return key, err
 		}
-		words := strings.Fields(text)
-		if len(words) != 2 {
+		fields := strings.Fields(text)
+		if len(fields) != 2 {
 			return key, &accountError{api.AccountKeyRejected, path + " must have an access key ID and its secret access key, and nothing else"}
 		}
-		return aws.Credentials{AccessKeyID: words[0], SecretAccessKey: words[1]}, nil
+		return aws.Credentials{AccessKeyID: fields[0], SecretAccessKey: fields[1]}, nil
 	}
 	if _, err := read(context.Background()); err != nil {
 		return nil, keyFileError(err)
@@ -79,7 +79,7 @@ func amazonKey(path string) (aws.CredentialsProvider, error) {
 }
 
 // accountKey reads what gives access to an account.
-func accountKey(path string) (string, error) {
+func readAccountKey(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
 		return "", &accountError{api.AccountKeyRejected, "the connector cannot read it: " + err.Error()}
@@ -90,133 +90,133 @@ func accountKey(path string) (string, error) {
 // keyFileError is what accountKey says when the connector starts: no vendor has refused anything yet.
 func keyFileError(err error) error {
 	if e, ok := errors.AsType[*accountError](err); ok {
-		return errors.New("account_key_file: " + e.text)
+		return errors.New("account_key_file: " + e.message)
 	}
 	return err
 }
 
-func (s *ses) account(ctx context.Context) error {
-	got, err := s.client.GetAccount(ctx, &sesv2.GetAccountInput{})
+func (s *ses) checkAccount(ctx context.Context) error {
+	reply, err := s.client.GetAccount(ctx, &sesv2.GetAccountInput{})
 	switch {
 	case err != nil:
-		return sesError(err)
-	case !got.SendingEnabled:
-		return &accountError{api.AccountSuspended, "SES says SendingEnabled: false, EnforcementStatus: " + aws.ToString(got.EnforcementStatus)}
-	case !got.ProductionAccessEnabled:
+		return classifySESError(err)
+	case !reply.SendingEnabled:
+		return &accountError{api.AccountSuspended, "SES says SendingEnabled: false, EnforcementStatus: " + aws.ToString(reply.EnforcementStatus)}
+	case !reply.ProductionAccessEnabled:
 		return &accountError{api.AccountSandbox, "SES says ProductionAccessEnabled: false"}
 	}
 	return nil
 }
 
-func (s *ses) list(ctx context.Context, from string) (page []listedAtVendor, next string, err error) {
-	in := &sesv2.ListEmailIdentitiesInput{PageSize: aws.Int32(sesPage)}
-	if from != "" {
-		in.NextToken = &from
+func (s *ses) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
+	in := &sesv2.ListEmailIdentitiesInput{PageSize: aws.Int32(sesPageSize)}
+	if cursor != "" {
+		in.NextToken = &cursor
 	}
-	got, err := s.client.ListEmailIdentities(ctx, in)
+	reply, err := s.client.ListEmailIdentities(ctx, in)
 	if err != nil {
-		return nil, "", sesError(err)
+		return nil, "", classifySESError(err)
 	}
-	for _, one := range got.EmailIdentities {
-		page = append(page, listedAtVendor{aws.ToString(one.IdentityName), one.SendingEnabled})
+	for _, identity := range reply.EmailIdentities {
+		page = append(page, listedDomain{aws.ToString(identity.IdentityName), identity.SendingEnabled})
 	}
-	return page, aws.ToString(got.NextToken), nil
+	return page, aws.ToString(reply.NextToken), nil
 }
 
-func (s *ses) read(ctx context.Context, domain string, _ api.SigningKey) (have atVendor, err error) {
-	got, err := s.client.GetEmailIdentity(ctx, &sesv2.GetEmailIdentityInput{EmailIdentity: &domain})
+func (s *ses) getDomain(ctx context.Context, domain string, _ api.SigningKey) (remote remoteDomain, err error) {
+	reply, err := s.client.GetEmailIdentity(ctx, &sesv2.GetEmailIdentityInput{EmailIdentity: &domain})
 	if err != nil {
-		return have, sesError(err)
+		return remote, classifySESError(err)
 	}
-	for _, t := range got.Tags {
+	for _, t := range reply.Tags {
 		switch value := aws.ToString(t.Value); aws.ToString(t.Key) {
 		case madeByTag:
-			have.ours = value == "authd"
+			remote.createdByAuthd = value == "authd"
 		case connectorTag:
-			have.connector = value
+			remote.createdBy = value
 		case firstKeyTag:
-			have.first = value
+			remote.firstKeyChecksum = value
 		}
 	}
-	if d := got.DkimAttributes; d != nil {
-		given := d.SigningAttributesOrigin == types.DkimSigningAttributesOriginExternal
-		if given && len(d.Tokens) == 1 {
-			have.selector = d.Tokens[0]
+	if d := reply.DkimAttributes; d != nil {
+		external := d.SigningAttributesOrigin == types.DkimSigningAttributesOriginExternal
+		if external && len(d.Tokens) == 1 {
+			remote.selector = d.Tokens[0]
 		}
-		have.own = !given
-		have.signs = d.Status == types.DkimStatusSuccess && d.SigningEnabled && got.VerifiedForSendingStatus
-		have.failed = d.Status == types.DkimStatusFailed
+		remote.usesVendorKey = !external
+		remote.isSigning = d.Status == types.DkimStatusSuccess && d.SigningEnabled && reply.VerifiedForSendingStatus
+		remote.gaveUp = d.Status == types.DkimStatusFailed
 		switch {
 		case d.Status == types.DkimStatusSuccess && !d.SigningEnabled:
-			have.off = true
-			have.reason = "somebody switched DKIM off at SES. To switch it on: aws sesv2 put-email-identity-dkim-attributes --signing-enabled --email-identity " + domain
-		case !have.signs && d.Status != types.DkimStatusPending:
-			have.reason = "SES says " + string(d.Status) + " of the key's record"
+			remote.dkimDisabled = true
+			remote.reason = "somebody switched DKIM off at SES. To switch it on: aws sesv2 put-email-identity-dkim-attributes --signing-enabled --email-identity " + domain
+		case !remote.isSigning && d.Status != types.DkimStatusPending:
+			remote.reason = "SES says " + string(d.Status) + " of the key's record"
 		}
 	}
-	if v := got.VerificationInfo; v != nil && v.ErrorType != "" && !have.signs {
-		have.reason = "SES says " + string(v.ErrorType) + " of the key's record"
+	if v := reply.VerificationInfo; v != nil && v.ErrorType != "" && !remote.isSigning {
+		remote.reason = "SES says " + string(v.ErrorType) + " of the key's record"
 	}
-	if m := got.MailFromAttributes; m != nil {
+	if m := reply.MailFromAttributes; m != nil {
 		if m.MailFromDomainStatus != types.MailFromDomainStatusFailed { // SES does not search any more, so it must be set again
-			have.bounce = aws.ToString(m.MailFromDomain)
+			remote.bounceHost = aws.ToString(m.MailFromDomain)
 		}
-		if have.signs && have.bounce != "" && m.MailFromDomainStatus != types.MailFromDomainStatusSuccess {
-			have.reason = "SES says " + string(m.MailFromDomainStatus) + " of the bounce host " + have.bounce
+		if remote.isSigning && remote.bounceHost != "" && m.MailFromDomainStatus != types.MailFromDomainStatusSuccess {
+			remote.reason = "SES says " + string(m.MailFromDomainStatus) + " of the bounce host " + remote.bounceHost
 		}
 	}
-	return have, nil
+	return remote, nil
 }
 
-func (s *ses) create(ctx context.Context, domain string, k api.SigningKey) error {
-	key, err := sesKey(k)
+func (s *ses) createDomain(ctx context.Context, domain string, k api.SigningKey) error {
+	key, err := sesSigningAttributes(k)
 	if err != nil {
 		return err
 	}
 	_, err = s.client.CreateEmailIdentity(ctx, &sesv2.CreateEmailIdentityInput{
 		EmailIdentity: &domain, DkimSigningAttributes: key,
 		Tags: []types.Tag{
-			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(connectorTag), Value: &s.connector},
+			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(connectorTag), Value: &s.connectorName},
 			{Key: aws.String(firstKeyTag), Value: aws.String(api.KeyChecksum(k.PublicKey))},
 		},
 	})
-	return sesError(err)
+	return classifySESError(err)
 }
 
-func (s *ses) install(ctx context.Context, domain string, k api.SigningKey) error {
-	key, err := sesKey(k)
+func (s *ses) installKey(ctx context.Context, domain string, k api.SigningKey) error {
+	key, err := sesSigningAttributes(k)
 	if err != nil {
 		return err
 	}
 	_, err = s.client.PutEmailIdentityDkimSigningAttributes(ctx, &sesv2.PutEmailIdentityDkimSigningAttributesInput{
 		EmailIdentity: &domain, SigningAttributes: key, SigningAttributesOrigin: types.DkimSigningAttributesOriginExternal,
 	})
-	return sesError(err)
+	return classifySESError(err)
 }
 
-func (s *ses) bounce(ctx context.Context, domain, host string) error {
+func (s *ses) setBounceHost(ctx context.Context, domain, host string) error {
 	_, err := s.client.PutEmailIdentityMailFromAttributes(ctx, &sesv2.PutEmailIdentityMailFromAttributesInput{
 		EmailIdentity: &domain, MailFromDomain: &host, BehaviorOnMxFailure: types.BehaviorOnMxFailureUseDefaultValue,
 	})
-	return sesError(err)
+	return classifySESError(err)
 }
 
 // sesKey is a key as SES takes it: one line of base64.
-func sesKey(k api.SigningKey) (*types.DkimSigningAttributes, error) {
-	const mostBits = 2048
-	if k.Bits > mostBits || strings.Contains(k.Selector, ".") {
-		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errRefused, mostBits, k.Selector, k.Bits)
+func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error) {
+	const maxBits = 2048
+	if k.Bits > maxBits || strings.Contains(k.Selector, ".") {
+		return nil, fmt.Errorf("%w: SES takes RSA keys of up to %d bits and selectors without a dot, and %s has %d bits", errRejected, maxBits, k.Selector, k.Bits)
 	}
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errRefused, k.Selector)
+		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errRejected, k.Selector)
 	}
 	text := base64.StdEncoding.EncodeToString(block.Bytes)
 	return &types.DkimSigningAttributes{DomainSigningSelector: &k.Selector, DomainSigningPrivateKey: &text}, nil
 }
 
 // amazonProblems are Amazon's names of errors that are about the whole account.
-var amazonProblems = map[string]string{
+var awsAccountProblems = map[string]string{
 	"ExpiredToken": api.AccountKeyRejected, "ExpiredTokenException": api.AccountKeyRejected, "UnrecognizedClientException": api.AccountKeyRejected,
 	"InvalidClientTokenId": api.AccountKeyRejected, "InvalidSignatureException": api.AccountKeyRejected, "SignatureDoesNotMatch": api.AccountKeyRejected,
 	"IncompleteSignature": api.AccountKeyRejected, "MissingAuthenticationToken": api.AccountKeyRejected, "MissingAuthenticationTokenException": api.AccountKeyRejected,
@@ -225,80 +225,80 @@ var amazonProblems = map[string]string{
 }
 
 // sesError says what an error means for the queue.
-func sesError(err error) error {
+func classifySESError(err error) error {
 	if err == nil {
 		return nil
 	}
-	if ours, ok := errors.AsType[*accountError](err); ok { // the access key cannot be read
-		return ours
+	if accountErr, ok := errors.AsType[*accountError](err); ok { // the access key cannot be read
+		return accountErr
 	}
-	code, message := cloudCode(err)
-	if problem := amazonProblems[code]; problem != "" {
+	code, message := awsErrorCode(err)
+	if problem := awsAccountProblems[code]; problem != "" {
 		return &accountError{problem, cmp.Or(message, code)}
 	}
 	switch code {
 	case "NotFoundException":
-		return errUnknown
+		return errDomainNotFound
 	case "AlreadyExistsException":
-		return errExists
+		return errDomainExists
 	case "BadRequestException":
-		return fmt.Errorf("%w: %s", errRefused, message)
+		return fmt.Errorf("%w: %s", errRejected, message)
 	case "TooManyRequestsException", "Throttling", "ThrottlingException":
-		return fmt.Errorf("%w: %w", errBusy, err)
+		return fmt.Errorf("%w: %w", errRateLimited, err)
 	}
 	if e, ok := errors.AsType[interface {
 		error
 		HTTPStatusCode() int
 	}](err); ok && (e.HTTPStatusCode() == http.StatusUnauthorized || e.HTTPStatusCode() == http.StatusForbidden) {
-		return &accountError{api.AccountKeyRejected, lastWords(err)}
+		return &accountError{api.AccountKeyRejected, rootCause(err)}
 	}
 	return err
 }
 
 // missing implements checker.
-func (s *ses) missing(ctx context.Context, o *accountConfig, to io.Writer) []error {
-	wrong := s.rights(ctx, o.BounceHost)
-	if err := paced(ctx, sesPace, func() error { return s.account(ctx) }); err != nil {
-		wrong = append(wrong, err)
+func (s *ses) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []error {
+	errs := s.checkPermissions(ctx, cfg.BounceHost)
+	if err := callWithRetry(ctx, sesCallInterval, func() error { return s.checkAccount(ctx) }); err != nil {
+		errs = append(errs, err)
 	}
-	count, err := s.identities(ctx)
+	count, err := s.countIdentities(ctx)
 	if err == nil {
-		_, err = fmt.Fprintf(to, "%s: %d of %d identities in %s are used\n", o.Name, count, sesIdentities, o.Region)
+		_, err = fmt.Fprintf(w, "%s: %d of %d identities in %s are used\n", cfg.Name, count, sesMaxIdentities, cfg.Region)
 	}
-	if count >= sesIdentities {
-		err = &accountError{api.AccountFull, fmt.Sprintf("SES allows %d identities in %s", sesIdentities, o.Region)}
+	if count >= sesMaxIdentities {
+		err = &accountError{api.AccountFull, fmt.Sprintf("SES allows %d identities in %s", sesMaxIdentities, cfg.Region)}
 	}
 	if err != nil {
-		wrong = append(wrong, err)
+		errs = append(errs, err)
 	}
-	return wrong
+	return errs
 }
 
 // rights makes all calls that change something, for a domain that does not exist and with a key that is none. So SES changes
 // nothing. It refuses the call for another reason if the access key lacks the right.
-func (s *ses) rights(ctx context.Context, bounces bool) (missing []error) {
+func (s *ses) checkPermissions(ctx context.Context, setsBounceHost bool) (errs []error) {
 	calls := []func() error{
-		func() error { return s.create(ctx, nobodys, noKey()) },
-		func() error { return s.install(ctx, nobodys, noKey()) },
+		func() error { return s.createDomain(ctx, probeDomain, invalidKey()) },
+		func() error { return s.installKey(ctx, probeDomain, invalidKey()) },
 	}
-	if bounces {
-		calls = append(calls, func() error { return s.bounce(ctx, nobodys, "bounce."+nobodys) })
+	if setsBounceHost {
+		calls = append(calls, func() error { return s.setBounceHost(ctx, probeDomain, "bounce."+probeDomain) })
 	}
 	for _, call := range calls {
-		if err := paced(ctx, sesPace, call); err != nil && !errors.Is(err, errUnknown) && !errors.Is(err, errRefused) {
-			missing = append(missing, err)
+		if err := callWithRetry(ctx, sesCallInterval, call); err != nil && !errors.Is(err, errDomainNotFound) && !errors.Is(err, errRejected) {
+			errs = append(errs, err)
 		}
 	}
-	return missing
+	return errs
 }
 
 // identities counts those of the account in this region, whoever made them.
-func (s *ses) identities(ctx context.Context) (count int, err error) {
+func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
 	next := ""
-	for range sesIdentities/sesPage + 1 {
-		var page []listedAtVendor
-		if err := paced(ctx, sesPace, func() (err error) {
-			page, next, err = s.list(ctx, next)
+	for range sesMaxIdentities/sesPageSize + 1 {
+		var page []listedDomain
+		if err := callWithRetry(ctx, sesCallInterval, func() (err error) {
+			page, next, err = s.listDomains(ctx, next)
 			return err
 		}); err != nil {
 			return 0, err
@@ -311,7 +311,7 @@ func (s *ses) identities(ctx context.Context) (count int, err error) {
 }
 
 // cloudCode returns the code and message of an AWS API error, or empty strings for other errors.
-func cloudCode(err error) (code, message string) {
+func awsErrorCode(err error) (code, message string) {
 	if e, ok := errors.AsType[interface {
 		error
 		ErrorCode() string

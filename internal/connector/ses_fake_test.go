@@ -23,27 +23,27 @@ import (
 )
 
 // records are what DNS answers.
-type records struct {
+type fakeDNS struct {
 	mu    sync.Mutex
 	cname map[string]string
 	txt   map[string]string
 	mx    map[string][]string
 }
 
-func newRecords() *records {
-	return &records{cname: map[string]string{}, txt: map[string]string{}, mx: map[string][]string{}}
+func newFakeDNS() *fakeDNS {
+	return &fakeDNS{cname: map[string]string{}, txt: map[string]string{}, mx: map[string][]string{}}
 }
 
-func (r *records) set(kind map[string]string, name, value string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	kind[name] = value
+func (d *fakeDNS) set(table map[string]string, name, value string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	table[name] = value
 }
 
 // follow resolves aliases.
-func (r *records) follow(name string) string {
+func (d *fakeDNS) followCNAMEs(name string) string {
 	for range 8 {
-		next, ok := r.cname[name]
+		next, ok := d.cname[name]
 		if !ok {
 			break
 		}
@@ -52,19 +52,19 @@ func (r *records) follow(name string) string {
 	return name
 }
 
-func (r *records) lookupTXT(name string) ([]string, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if text, ok := r.txt[r.follow(name)]; ok {
+func (d *fakeDNS) lookupTXT(name string) ([]string, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if text, ok := d.txt[d.followCNAMEs(name)]; ok {
 		return []string{text}, nil
 	}
 	return nil, errors.New("no such record: " + name)
 }
 
-func (r *records) lookupMX(name string) []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.mx[r.follow(name)]
+func (d *fakeDNS) lookupMX(name string) []string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.mx[d.followCNAMEs(name)]
 }
 
 // sesFake is an account at SES in one region. It keeps the documented rules: one call a second, also for calls that read; the
@@ -72,76 +72,76 @@ func (r *records) lookupMX(name string) []string {
 // exactly one MX.
 type sesFake struct {
 	*testing.T
-	dns *records
+	dns *fakeDNS
 
-	mu         sync.Mutex
-	region     string
-	identities map[string]*sesIdentity
-	last       time.Time // the last call that counted
-	calls      []string
-	limited    int           // calls that came too early
-	busy       bool          // other programs make all calls that the account allows
-	silent     bool          // replies do not name the selector
-	quota      int           // of identities
-	down       bool          // the vendor does not answer
-	refuses    string        // why it takes no other key for a domain that it has; empty: it takes them
-	lost       int           // 1: all calls are lost; 2: the next one works, and its reply is lost, as all calls after it
-	finds      time.Duration // how long it takes to look up a record
-	givesUp    bool          // at once, whatever the record is
-	takes      time.Duration // how long it takes to answer a call
-	expired    bool          // the access key
-	denied     []string      // rights that it lacks
-	sandbox    bool
-	suspended  bool
+	mu                 sync.Mutex
+	region             string
+	identities         map[string]*sesIdentity
+	lastCallAt         time.Time // the last call that counted
+	calls              []string
+	numThrottled       int           // calls that came too early
+	rateLimited        bool          // other programs make all calls that the account allows
+	hidesSelector      bool          // replies do not name the selector
+	quota              int           // of identities
+	down               bool          // the vendor does not answer
+	keyRejection       string        // why it takes no other key for a domain that it has; empty: it takes them
+	lossMode           int           // 1: all calls are lost; 2: the next one works, and its reply is lost, as all calls after it
+	lookupDelay        time.Duration // how long it takes to look up a record
+	givesUp            bool          // at once, whatever the record is
+	callLatency        time.Duration // how long it takes to answer a call
+	credentialsExpired bool          // the access key
+	deniedActions      []string      // rights that it lacks
+	sandbox            bool
+	suspended          bool
 	// before is called before each call about a domain takes effect. It may change the fake.
-	before func()
+	beforeCall func()
 }
 
 type sesIdentity struct {
-	selector  string
-	key       *rsa.PrivateKey
-	since     time.Time // when the key came
-	found     bool
-	lost      time.Time // when SES first missed the record that it had found
-	off       bool      // somebody switched DKIM off
-	easy      bool      // SES made the key, and the customer has its CNAMEs
-	tags      []map[string]string
-	mailFrom  string
-	mailSince time.Time
+	selector     string
+	key          *rsa.PrivateKey
+	keySetAt     time.Time // when the key came
+	found        bool
+	recordLostAt time.Time // when SES first missed the record that it had found
+	dkimDisabled bool      // somebody switched DKIM off
+	easyDKIM     bool      // SES made the key, and the customer has its CNAMEs
+	tags         []map[string]string
+	mailFrom     string
+	mailSince    time.Time
 }
 
-func newSES(t *testing.T, dns *records) *sesFake {
-	return &sesFake{T: t, dns: dns, identities: map[string]*sesIdentity{}, region: "eu-central-1", quota: 10_000, finds: 2 * time.Minute}
+func newSESFake(t *testing.T, dns *fakeDNS) *sesFake {
+	return &sesFake{T: t, dns: dns, identities: map[string]*sesIdentity{}, region: "eu-central-1", quota: 10_000, lookupDelay: 2 * time.Minute}
 }
 
 // with reads or changes the fake.
-func (f *sesFake) with(do func()) {
+func (f *sesFake) withLock(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	do()
+	fn()
 }
 
 // wantPace fails if a call came too early.
-func (f *sesFake) wantPace() {
+func (f *sesFake) checkNotThrottled() {
 	f.Helper()
-	f.with(func() {
-		if f.limited > 0 {
-			f.Errorf("%d calls came too early", f.limited)
+	f.withLock(func() {
+		if f.numThrottled > 0 {
+			f.Errorf("%d calls came too early", f.numThrottled)
 		}
 	})
 }
 
 func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
-	within := "/" + f.region + "/ses/aws4_request, SignedHeaders="
-	if a := r.Header.Get("Authorization"); !strings.HasPrefix(a, "AWS4-HMAC-SHA256 Credential=AKID/") || !strings.Contains(a, within) {
+	scope := "/" + f.region + "/ses/aws4_request, SignedHeaders="
+	if a := r.Header.Get("Authorization"); !strings.HasPrefix(a, "AWS4-HMAC-SHA256 Credential=AKID/") || !strings.Contains(a, scope) {
 		f.Errorf("a request is not signed for SES: %q", a)
 	}
 	path, ok := strings.CutPrefix(r.URL.EscapedPath(), "/v2/email/identities")
-	watches := r.URL.Path == "/v2/email/account" || r.URL.Path == "/v2/email/list-identities"
-	if !ok && !watches {
+	isPoll := r.URL.Path == "/v2/email/account" || r.URL.Path == "/v2/email/list-identities"
+	if !ok && !isPoll {
 		f.Errorf("SES has no path %s", r.URL)
 	}
-	domain, what, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
+	domain, subresource, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
 	domain, _ = url.PathUnescape(domain)
 	var in map[string]any
 	if r.Body != nil && r.Method != http.MethodGet {
@@ -149,39 +149,39 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 			f.Errorf("%s %s: %v", r.Method, r.URL, err)
 		}
 	}
-	call := strings.TrimSpace(r.Method + " " + what)
-	time.Sleep(f.takes)
+	call := strings.TrimSpace(r.Method + " " + subresource)
+	time.Sleep(f.callLatency)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.before != nil && !watches {
-		f.before()
+	if f.beforeCall != nil && !isPoll {
+		f.beforeCall()
 	}
-	if f.down || f.lost == 1 {
+	if f.down || f.lossMode == 1 {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
 	w.Header().Set("Content-Type", "application/json")
 	now := time.Now()
-	if now.Sub(f.last) < time.Second {
-		f.limited++
-		f.refuse(w, http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
+	if now.Sub(f.lastCallAt) < time.Second {
+		f.numThrottled++
+		f.writeError(w, http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
 		return w.Result(), nil
 	}
-	if f.busy {
-		f.refuse(w, http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
+	if f.rateLimited {
+		f.writeError(w, http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
 		return w.Result(), nil
 	}
-	f.last = now
-	right := rightFor(r, call)
-	if f.expired {
-		f.refuse(w, http.StatusForbidden, "ExpiredTokenException", "The security token included in the request is expired")
+	f.lastCallAt = now
+	permission := requiredPermission(r, call)
+	if f.credentialsExpired {
+		f.writeError(w, http.StatusForbidden, "ExpiredTokenException", "The security token included in the request is expired")
 		return w.Result(), nil
-	} else if slices.Contains(f.denied, right) {
-		f.refuse(w, http.StatusForbidden, "AccessDeniedException", "User is not authorized to perform: ses:"+right+" on resource: "+domain)
+	} else if slices.Contains(f.deniedActions, permission) {
+		f.writeError(w, http.StatusForbidden, "AccessDeniedException", "User is not authorized to perform: ses:"+permission+" on resource: "+domain)
 		return w.Result(), nil
 	}
-	if watches { // they are no entries in calls, because the connector makes them all the time
-		f.watched(w, r, in)
+	if isPoll { // they are no entries in calls, because the connector makes them all the time
+		f.servePoll(w, r, in)
 		return w.Result(), nil
 	}
 	f.calls = append(f.calls, call)
@@ -190,26 +190,26 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	case call == "POST":
 		f.create(w, in)
 	case id == nil:
-		f.refuse(w, http.StatusNotFound, "NotFoundException", "Email identity "+domain+" does not exist.")
+		f.writeError(w, http.StatusNotFound, "NotFoundException", "Email identity "+domain+" does not exist.")
 	case call == "GET":
-		f.show(w, id)
+		f.writeIdentity(w, id)
 	case call == "PUT dkim/signing":
 		if in["SigningAttributesOrigin"] != "EXTERNAL" {
 			f.Errorf("the origin of an own key is %v", in["SigningAttributesOrigin"])
 		}
-		if f.refuses != "" {
-			f.refuse(w, http.StatusBadRequest, "BadRequestException", f.refuses)
+		if f.keyRejection != "" {
+			f.writeError(w, http.StatusBadRequest, "BadRequestException", f.keyRejection)
 			break
 		}
-		if err := id.take(in["SigningAttributes"]); err != nil {
-			f.refuse(w, http.StatusBadRequest, "BadRequestException", err.Error())
+		if err := id.setKey(in["SigningAttributes"]); err != nil {
+			f.writeError(w, http.StatusBadRequest, "BadRequestException", err.Error())
 			break
 		}
 		_, _ = w.WriteString("{}")
 	case call == "PUT mail-from":
 		host, _ := in["MailFromDomain"].(string)
 		if !strings.HasSuffix(host, "."+domain) {
-			f.refuse(w, http.StatusBadRequest, "BadRequestException", "Provided MAIL-FROM domain is not subdomain of the domain of the identity")
+			f.writeError(w, http.StatusBadRequest, "BadRequestException", "Provided MAIL-FROM domain is not subdomain of the domain of the identity")
 			break
 		}
 		id.mailFrom, id.mailSince = host, now
@@ -217,15 +217,15 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	default:
 		f.Errorf("SES has no call %s", call)
 	}
-	if f.lost == 2 {
-		f.lost = 1
+	if f.lossMode == 2 {
+		f.lossMode = 1
 		return nil, errDown
 	}
 	return w.Result(), nil
 }
 
 // rightFor is the right that a call needs.
-func rightFor(r *http.Request, call string) string {
+func requiredPermission(r *http.Request, call string) string {
 	switch {
 	case r.URL.Path == "/v2/email/account":
 		return "GetAccount"
@@ -242,7 +242,7 @@ func rightFor(r *http.Request, call string) string {
 }
 
 // watched answers what the connector asks about the account and about all identities.
-func (f *sesFake) watched(w http.ResponseWriter, r *http.Request, in map[string]any) {
+func (f *sesFake) servePoll(w http.ResponseWriter, r *http.Request, in map[string]any) {
 	if r.Method == http.MethodGet {
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": !f.suspended, "EnforcementStatus": "HEALTHY"})
 		return
@@ -250,39 +250,39 @@ func (f *sesFake) watched(w http.ResponseWriter, r *http.Request, in map[string]
 	names := slices.Sorted(maps.Keys(f.identities))
 	token, _ := in["NextToken"].(string)
 	skip, _ := strconv.Atoi(token)
-	last := min(skip+sesPage, len(names))
+	end := min(skip+sesPageSize, len(names))
 	page := map[string]any{}
 	items := []any{}
-	for _, name := range names[skip:last] {
+	for _, name := range names[skip:end] {
 		status, _ := f.status(name, f.identities[name])
-		sends := status == "SUCCESS" || status == "TEMPORARY_FAILURE"
-		items = append(items, map[string]any{"IdentityName": name, "IdentityType": "DOMAIN", "SendingEnabled": sends})
+		canSend := status == "SUCCESS" || status == "TEMPORARY_FAILURE"
+		items = append(items, map[string]any{"IdentityName": name, "IdentityType": "DOMAIN", "SendingEnabled": canSend})
 	}
-	if page["EmailIdentities"] = items; last < len(names) {
-		page["NextToken"] = strconv.Itoa(last)
+	if page["EmailIdentities"] = items; end < len(names) {
+		page["NextToken"] = strconv.Itoa(end)
 	}
 	_ = json.NewEncoder(w).Encode(page)
 }
 
-func (f *sesFake) refuse(w http.ResponseWriter, status int, kind, why string) {
+func (f *sesFake) writeError(w http.ResponseWriter, status int, kind, reason string) {
 	w.Header().Set("X-Amzn-ErrorType", kind)
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(map[string]string{"message": why})
+	_ = json.NewEncoder(w).Encode(map[string]string{"message": reason})
 }
 
 func (f *sesFake) create(w http.ResponseWriter, in map[string]any) {
 	name, _ := in["EmailIdentity"].(string)
 	id := &sesIdentity{}
 	for _, t := range in["Tags"].([]any) {
-		one := t.(map[string]any)
-		id.tags = append(id.tags, map[string]string{"Key": one["Key"].(string), "Value": one["Value"].(string)})
+		item := t.(map[string]any)
+		id.tags = append(id.tags, map[string]string{"Key": item["Key"].(string), "Value": item["Value"].(string)})
 	}
 	if f.identities[name] != nil {
-		f.refuse(w, http.StatusBadRequest, "AlreadyExistsException", "Email identity "+name+" already exist.")
+		f.writeError(w, http.StatusBadRequest, "AlreadyExistsException", "Email identity "+name+" already exist.")
 	} else if len(f.identities) >= f.quota {
-		f.refuse(w, http.StatusBadRequest, "LimitExceededException", "too many identities")
-	} else if err := id.take(in["DkimSigningAttributes"]); err != nil {
-		f.refuse(w, http.StatusBadRequest, "BadRequestException", err.Error())
+		f.writeError(w, http.StatusBadRequest, "LimitExceededException", "too many identities")
+	} else if err := id.setKey(in["DkimSigningAttributes"]); err != nil {
+		f.writeError(w, http.StatusBadRequest, "BadRequestException", err.Error())
 	} else {
 		f.identities[name] = id
 		_, _ = w.Write([]byte("{}"))
@@ -290,7 +290,7 @@ func (f *sesFake) create(w http.ResponseWriter, in map[string]any) {
 }
 
 // take checks a key as the documentation describes it.
-func (i *sesIdentity) take(attributes any) error {
+func (i *sesIdentity) setKey(attributes any) error {
 	in, _ := attributes.(map[string]any)
 	if _, ok := in["DomainSigningAttributesOrigin"]; ok {
 		return errors.New("DomainSigningAttributesOrigin is not for own keys")
@@ -308,19 +308,19 @@ func (i *sesIdentity) take(attributes any) error {
 	if err != nil {
 		return err
 	}
-	own, ok := key.(*rsa.PrivateKey)
-	if !ok || own.N.BitLen() != 1024 && own.N.BitLen() != 2048 {
+	rsaKey, ok := key.(*rsa.PrivateKey)
+	if !ok || rsaKey.N.BitLen() != 1024 && rsaKey.N.BitLen() != 2048 {
 		return errors.New("want an RSA key of 1024 or 2048 bits")
 	}
-	i.selector, i.key, i.since, i.found, i.easy, i.lost = selector, own, time.Now(), false, false, time.Time{}
+	i.selector, i.key, i.keySetAt, i.found, i.easyDKIM, i.recordLostAt = selector, rsaKey, time.Now(), false, false, time.Time{}
 	return nil
 }
 
 // status is that of the DKIM record. SES looks for 72 hours. If a record vanishes that it had found, SES waits for it for five
 // days. After that, only a new key helps.
-func (f *sesFake) status(name string, id *sesIdentity) (status, why string) {
-	const searches, waits = 72 * time.Hour, 5 * 24 * time.Hour
-	if id.easy {
+func (f *sesFake) status(name string, id *sesIdentity) (status, reason string) {
+	const searchTimeout, lostRecordTimeout = 72 * time.Hour, 5 * 24 * time.Hour
+	if id.easyDKIM {
 		return "SUCCESS", ""
 	}
 	if f.givesUp {
@@ -329,55 +329,55 @@ func (f *sesFake) status(name string, id *sesIdentity) (status, why string) {
 	if id.found {
 		_, err := f.dns.lookupTXT(id.selector + "._domainkey." + name)
 		switch {
-		case !id.lost.IsZero() && time.Since(id.lost) > waits:
+		case !id.recordLostAt.IsZero() && time.Since(id.recordLostAt) > lostRecordTimeout:
 			return "FAILED", "HOST_NOT_FOUND"
 		case err == nil:
-			id.lost = time.Time{}
+			id.recordLostAt = time.Time{}
 			return "SUCCESS", ""
-		case id.lost.IsZero():
-			id.lost = time.Now()
+		case id.recordLostAt.IsZero():
+			id.recordLostAt = time.Now()
 		}
 		return "TEMPORARY_FAILURE", "HOST_NOT_FOUND"
 	}
-	age := time.Since(id.since)
-	if age < f.finds {
+	age := time.Since(id.keySetAt)
+	if age < f.lookupDelay {
 		return "PENDING", ""
 	}
 	texts, err := f.dns.lookupTXT(id.selector + "._domainkey." + name)
 	if err != nil {
-		why = "HOST_NOT_FOUND"
-	} else if _, p, _ := strings.Cut(texts[0], "p="); p != publicOf(id.key) {
-		why = "INVALID_VALUE"
+		reason = "HOST_NOT_FOUND"
+	} else if _, p, _ := strings.Cut(texts[0], "p="); p != publicKeyText(id.key) {
+		reason = "INVALID_VALUE"
 	} else {
 		id.found = true
 		return "SUCCESS", ""
 	}
-	if age > searches {
-		return "FAILED", why
+	if age > searchTimeout {
+		return "FAILED", reason
 	}
-	return "PENDING", why
+	return "PENDING", reason
 }
 
 func (f *sesFake) nameOf(id *sesIdentity) string {
-	for name, one := range f.identities {
-		if one == id {
+	for name, item := range f.identities {
+		if item == id {
 			return name
 		}
 	}
 	return ""
 }
 
-func (f *sesFake) show(w http.ResponseWriter, id *sesIdentity) {
-	status, why := f.status(f.nameOf(id), id)
-	dkim := map[string]any{"SigningAttributesOrigin": "EXTERNAL", "SigningEnabled": !id.off, "Status": status, "Tokens": []string{id.selector}}
-	if id.easy {
+func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
+	status, reason := f.status(f.nameOf(id), id)
+	dkim := map[string]any{"SigningAttributesOrigin": "EXTERNAL", "SigningEnabled": !id.dkimDisabled, "Status": status, "Tokens": []string{id.selector}}
+	if id.easyDKIM {
 		dkim["SigningAttributesOrigin"], dkim["Tokens"] = "AWS_SES", []string{"a", "b", "c"}
-	} else if f.silent {
+	} else if f.hidesSelector {
 		dkim["Tokens"] = []string{}
 	}
 	out := map[string]any{"IdentityType": "DOMAIN", "VerifiedForSendingStatus": status != "FAILED", "VerificationStatus": status, "DkimAttributes": dkim, "Tags": id.tags}
-	if why != "" {
-		out["VerificationInfo"] = map[string]any{"ErrorType": why}
+	if reason != "" {
+		out["VerificationInfo"] = map[string]any{"ErrorType": reason}
 	}
 	if id.mailFrom != "" {
 		state := "PENDING"
@@ -418,7 +418,7 @@ func (f *sesFake) send(domain string) (selector string) {
 }
 
 // publicOf is the p= of a key's record.
-func publicOf(k *rsa.PrivateKey) string {
+func publicKeyText(k *rsa.PrivateKey) string {
 	der, err := x509.MarshalPKIXPublicKey(&k.PublicKey)
 	if err != nil {
 		panic(err)

@@ -10,26 +10,26 @@ import (
 )
 
 // readyAtSES has many domains that SES signs for.
-func readyAtSES(t *testing.T, domains int) *platform {
-	p := newPlatform(t)
-	p.bounce = ""
-	t.Cleanup(p.connector("one", stateDir(t, "ses")))
+func newEnvWithReadyDomains(t *testing.T, domains int) *testEnv {
+	env := newTestEnv(t)
+	env.bouncePrefix = ""
+	t.Cleanup(env.startConnector("one", newStateDir(t, "ses")))
 	for i := range domains {
-		p.rotate(nthDomain(i), "k1", false, false)
+		env.rotateKey(nthDomain(i), "k1", false, false)
 	}
-	sleep(time.Duration(domains)*3*time.Second + time.Hour)
-	if n := p.notReady(domains); n != 0 {
+	advanceTime(time.Duration(domains)*3*time.Second + time.Hour)
+	if n := env.countNotReady(domains); n != 0 {
 		t.Fatalf("%d domains are not ready at the beginning", n)
 	}
-	return p
+	return env
 }
 
 // notReady is how many of the first domains authd takes for not ready.
-func (p *platform) notReady(domains int) (n int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (env *testEnv) countNotReady(domains int) (n int) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	for i := range domains {
-		if at := p.heard["one"][nthDomain(i)].Vendor; at == nil || at.State != api.VendorReady {
+		if status := env.reports["one"][nthDomain(i)].Vendor; status == nil || status.State != api.VendorReady {
 			n++
 		}
 	}
@@ -37,165 +37,165 @@ func (p *platform) notReady(domains int) (n int) {
 }
 
 // SES signs on with the old keys while nobody can call it.
-func TestFewDomainsWaitWhileSESDoesNotAnswer(t *testing.T) {
+func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 100
-		p := readyAtSES(t, domains)
-		p.ses.with(func() { p.ses.down = true })
+		env := newEnvWithReadyDomains(t, domains)
+		env.ses.withLock(func() { env.ses.down = true })
 		for i := range domains {
-			p.rotate(nthDomain(i), "k2", false, false)
+			env.rotateKey(nthDomain(i), "k2", false, false)
 		}
 		for range 48 {
-			sleep(time.Hour)
-			if n := p.notReady(domains); n > mostAnnounced {
-				t.Fatalf("%d domains are not ready, want %d at most", n, mostAnnounced)
+			advanceTime(time.Hour)
+			if n := env.countNotReady(domains); n > maxAnnounced {
+				t.Fatalf("%d domains are not ready, want %d at most", n, maxAnnounced)
 			}
 		}
-		p.ses.with(func() { p.ses.down = false })
-		sleep(time.Hour)
-		if n := p.notReady(domains); n != 0 {
+		env.ses.withLock(func() { env.ses.down = false })
+		advanceTime(time.Hour)
+		if n := env.countNotReady(domains); n != 0 {
 			t.Errorf("%d domains are not ready after SES came back", n)
 		}
 		for i := range domains {
-			p.wantSigned(nthDomain(i), "k2")
+			env.checkSigned(nthDomain(i), "k2")
 		}
 	})
 }
 
 // SES signs on with the old key if it refuses the next one.
-func TestDomainStaysReadyIfSESRefusesItsNextKey(t *testing.T) {
+func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 60
-		p := readyAtSES(t, domains)
-		p.ses.with(func() { p.ses.refuses = "no more keys today" })
+		env := newEnvWithReadyDomains(t, domains)
+		env.ses.withLock(func() { env.ses.keyRejection = "no more keys today" })
 		for i := range domains {
-			p.rotate(nthDomain(i), "k2", false, false)
+			env.rotateKey(nthDomain(i), "k2", false, false)
 		}
-		sleep(5 * time.Minute)
+		advanceTime(5 * time.Minute)
 		for range 300 {
-			sleep(time.Minute)
-			if n := p.notReady(domains); n > 1 {
+			advanceTime(time.Minute)
+			if n := env.countNotReady(domains); n > 1 {
 				t.Fatalf("%d domains are not ready, want one that tries", n)
 			}
 		}
 		for i := range domains {
-			p.wantSigned(nthDomain(i), "k1")
-			if d := p.state(nthDomain(i)); d.ready() && d.Reason != p.ses.refuses {
+			env.checkSigned(nthDomain(i), "k1")
+			if d := env.record(nthDomain(i)); d.isReady() && d.Reason != env.ses.keyRejection {
 				t.Errorf("nobody can read why %s keeps its old key: %+v", nthDomain(i), d)
 			}
 		}
-		p.ses.with(func() { p.ses.refuses = "" })
-		sleep(2 * refusedCheck)
-		if n := p.notReady(domains); n != 0 {
+		env.ses.withLock(func() { env.ses.keyRejection = "" })
+		advanceTime(2 * rejectedRetryInterval)
+		if n := env.countNotReady(domains); n != 0 {
 			t.Errorf("%d domains are not ready after SES took keys again", n)
 		}
 		for i := range domains {
-			p.wantSigned(nthDomain(i), "k2")
+			env.checkSigned(nthDomain(i), "k2")
 		}
 	})
 }
 
 // Who reads why a domain is not ready learns what is wrong, and not that its record is looked for.
-func TestCausesAtSESNameWhatIsWrong(t *testing.T) {
+func TestSESReasonsNameActualCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := readyAtSES(t, 1)
-		why := func(domain string) string {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			if at := p.heard["one"][domain].Vendor; at != nil {
-				return at.State + ": " + at.Reason
+		env := newEnvWithReadyDomains(t, 1)
+		reportedStatus := func(domain string) string {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			if status := env.reports["one"][domain].Vendor; status != nil {
+				return status.State + ": " + status.Reason
 			}
 			return ""
 		}
-		p.ses.with(func() { p.ses.identities[nthDomain(0)].off = true })
-		sleep(2 * readyCheck)
-		if got := why(nthDomain(0)); !strings.HasPrefix(got, api.VendorFailed+": somebody switched DKIM off") {
+		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = true })
+		advanceTime(2 * maxReadyInterval)
+		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, api.VendorFailed+": somebody switched DKIM off") {
 			t.Errorf("with DKIM switched off: %q", got)
 		}
-		p.ses.with(func() { p.ses.identities[nthDomain(0)].off = false })
-		sleep(readyCheck)
-		if got := why(nthDomain(0)); got != api.VendorReady+": " {
+		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = false })
+		advanceTime(maxReadyInterval)
+		if got := reportedStatus(nthDomain(0)); got != api.VendorReady+": " {
 			t.Errorf("after it was switched on again: %q", got)
 		}
-		p.ses.with(func() { p.ses.busy = true })
-		p.rotate(nthDomain(1), "k1", false, false)
-		sleep(time.Hour)
-		if got := why(nthDomain(1)); !strings.HasPrefix(got, api.VendorWaiting+": the vendor wants fewer calls") {
+		env.ses.withLock(func() { env.ses.rateLimited = true })
+		env.rotateKey(nthDomain(1), "k1", false, false)
+		advanceTime(time.Hour)
+		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, api.VendorWaiting+": the vendor wants fewer calls") {
 			t.Errorf("while other programs make all calls: %q", got)
 		}
-		p.ses.with(func() { p.ses.busy = false })
-		sleep(time.Hour)
-		if got := why(nthDomain(1)); got != api.VendorReady+": " {
+		env.ses.withLock(func() { env.ses.rateLimited = false })
+		advanceTime(time.Hour)
+		if got := reportedStatus(nthDomain(1)); got != api.VendorReady+": " {
 			t.Errorf("afterwards: %q", got)
 		}
 	})
 }
 
-func TestOneCustomerWithSESRecordsFindsThatSESRefuses(t *testing.T) {
+func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 5
-		p := newPlatform(t)
-		p.bounce, p.adopt, p.ses.refuses = "", map[string]bool{}, "no keys of your own"
+		env := newTestEnv(t)
+		env.bouncePrefix, env.adopt, env.ses.keyRejection = "", map[string]bool{}, "no keys of your own"
 		for i := range domains {
-			p.withSESRecords(nthDomain(i))
+			env.addEasyDKIMCustomer(nthDomain(i))
 		}
-		defer p.connector("one", stateDir(t, "ses"))()
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		waited := map[string]bool{}
-		p.mu.Lock()
-		p.told = func(_ string, in api.DomainKeyUsage) {
-			if in.Vendor != nil && in.Vendor.Reason == notFound {
+		env.mu.Lock()
+		env.onReport = func(_ string, in api.DomainKeyUsage) {
+			if in.Vendor != nil && in.Vendor.Reason == reasonRecordNotFound {
 				waited[in.Domain] = true
 			}
 		}
-		p.mu.Unlock()
+		env.mu.Unlock()
 		for i := range domains {
-			p.rotate(nthDomain(i), "k1", false, false)
+			env.rotateKey(nthDomain(i), "k1", false, false)
 		}
-		sleep(30 * time.Hour)
-		p.mu.Lock()
+		advanceTime(30 * time.Hour)
+		env.mu.Lock()
 		if len(waited) != 1 {
 			t.Errorf("authd heard that %v are not ready, want one", waited)
 		}
-		p.mu.Unlock()
-		p.ses.with(func() { p.ses.refuses = "" })
-		sleep(2 * refusedCheck)
+		env.mu.Unlock()
+		env.ses.withLock(func() { env.ses.keyRejection = "" })
+		advanceTime(2 * rejectedRetryInterval)
 		for i := range domains {
-			p.wantSigned(nthDomain(i), "k1")
-			p.wantState("one", nthDomain(i), api.VendorReady, "")
+			env.checkSigned(nthDomain(i), "k1")
+			env.checkReportedState("one", nthDomain(i), api.VendorReady, "")
 		}
 	})
 }
 
 // A node that is behind gives the stolen key, and does not know that it is stolen.
-func TestNodeThatIsBehindKeepsNoStolenKeyAtTheVendor(t *testing.T) {
+func TestLaggingNodeCannotRestoreStolenKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		behind := func(keys int) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.behind = keys
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		setLag := func(keys int) {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			env.lag = keys
 		}
-		p.rotate(customer, "k1", false, false)
-		sleep(time.Hour)
-		behind(1)
-		p.rotate(customer, "k2", true, false)
-		sleep(10 * time.Second)
-		behind(0)
-		sleep(30 * time.Second)
-		p.wantKey(customer, "k2")
-		behind(1)
-		sleep(time.Hour)
-		p.wantKey(customer, "k2")
-		behind(0)
-		sleep(time.Hour)
-		p.wantSigned(customer, "k2")
-		p.wantState("one", customer, api.VendorReady, "")
+		env.rotateKey(testDomain, "k1", false, false)
+		advanceTime(time.Hour)
+		setLag(1)
+		env.rotateKey(testDomain, "k2", true, false)
+		advanceTime(10 * time.Second)
+		setLag(0)
+		advanceTime(30 * time.Second)
+		env.checkSESKey(testDomain, "k2")
+		setLag(1)
+		advanceTime(time.Hour)
+		env.checkSESKey(testDomain, "k2")
+		setLag(0)
+		advanceTime(time.Hour)
+		env.checkSigned(testDomain, "k2")
+		env.checkReportedState("one", testDomain, api.VendorReady, "")
 	})
 }

@@ -8,28 +8,32 @@ import (
 )
 
 // Somebody has hundreds of names below one registered domain, and always wants something for all of them. Others don't wait for that.
-func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
+func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const names, patience = 150, 15 * time.Minute
-	below := func(i int) string { return fmt.Sprintf("n%03d.greedy.example", i) }
-	for what, one := range map[string]func(p *platform, round, i int){
-		"all keys were stolen":       func(p *platform, round, i int) { p.rotate(below(i), fmt.Sprintf("k%d", 1+round%2), true, false) },
-		"all keys are rotated":       func(p *platform, round, i int) { p.rotate(below(i), fmt.Sprintf("k%d", 1+round%2), false, false) },
-		"there are always new names": func(p *platform, round, i int) { p.rotate(below(names*round+i), "k1", false, false) },
+	const names, timeout = 150, 15 * time.Minute
+	greedyName := func(i int) string { return fmt.Sprintf("n%03d.greedy.example", i) }
+	for scenario, churn := range map[string]func(env *testEnv, round, i int){
+		"all keys were stolen": func(env *testEnv, round, i int) {
+			env.rotateKey(greedyName(i), fmt.Sprintf("k%d", 1+round%2), true, false)
+		},
+		"all keys are rotated": func(env *testEnv, round, i int) {
+			env.rotateKey(greedyName(i), fmt.Sprintf("k%d", 1+round%2), false, false)
+		},
+		"there are always new names": func(env *testEnv, round, i int) { env.rotateKey(greedyName(names*round+i), "k1", false, false) },
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(scenario, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPlatform(t)
-				p.bounce = ""
-				defer p.connector("one", stateDir(t, "ses"))()
+				env := newTestEnv(t)
+				env.bouncePrefix = ""
+				defer env.startConnector("one", newStateDir(t, "ses"))()
 				for i := range names {
-					p.rotate(below(i), "k1", false, false)
+					env.rotateKey(greedyName(i), "k1", false, false)
 				}
-				p.rotate("planned.example", "k1", false, false)
-				p.rotate("stolen.example", "k1", false, false)
-				sleep(20 * time.Minute)
+				env.rotateKey("planned.example", "k1", false, false)
+				env.rotateKey("stolen.example", "k1", false, false)
+				advanceTime(20 * time.Minute)
 
 				stop, stopped := make(chan struct{}), make(chan struct{})
 				go func() {
@@ -39,25 +43,25 @@ func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
 						case <-stop:
 							return
 						case <-time.After(time.Second):
-							one(p, n/names, n%names)
+							churn(env, n/names, n%names)
 						}
 					}
 				}()
-				sleep(time.Minute)
-				began, want := time.Now(), map[string]string{"new.example": "k1", "planned.example": "k2", "stolen.example": "k2"}
+				advanceTime(time.Minute)
+				start, want := time.Now(), map[string]string{"new.example": "k1", "planned.example": "k2", "stolen.example": "k2"}
 				for name, key := range want {
-					p.rotate(name, key, name == "stolen.example", false)
+					env.rotateKey(name, key, name == "stolen.example", false)
 				}
-				for len(want) > 0 && time.Since(began) < patience {
-					sleep(10 * time.Second)
+				for len(want) > 0 && time.Since(start) < timeout {
+					advanceTime(10 * time.Second)
 					for name, key := range want {
-						if d := p.state(name); d.Current.Selector == key && d.Current.Accepted && d.ready() {
+						if d := env.record(name); d.Current.Selector == key && d.Current.Accepted && d.isReady() {
 							delete(want, name)
 						}
 					}
 				}
 				for name := range want {
-					t.Errorf("%s still waits after %s", name, patience)
+					t.Errorf("%s still waits after %s", name, timeout)
 				}
 				close(stop)
 				<-stopped

@@ -11,116 +11,116 @@ import (
 )
 
 // take notes what a part of the feed says.
-func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if part.First {
-		q.listing = map[string]bool{}
+func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if page.First {
+		r.listing = map[string]bool{}
 	}
-	for _, item := range part.Items {
+	for _, item := range page.Items {
 		if item.Tenant != "" {
 			return keyclient.ErrTokenRequiresTenant
 		}
-		q.update(item)
+		r.applyFeedItem(item)
 	}
-	if q.listing != nil && part.Complete {
-		for name, d := range q.all {
-			if (d.listed || d.imported) && !q.listing[name] {
+	if r.listing != nil && page.Complete {
+		for name, d := range r.domains {
+			if (d.listed || d.imported) && !r.listing[name] {
 				d.listed, d.imported = false, false
-				q.changed[name] = true
+				r.changed[name] = true
 			}
 		}
-		q.listing, q.whole = nil, true
+		r.listing, r.listComplete = nil, true
 	}
 	select {
-	case q.news <- struct{}{}:
+	case r.wake <- struct{}{}:
 	default:
 	}
 	return nil
 }
 
 // update notes what authd says of a domain. A vendor signs only for the domain itself and for names below it.
-func (q *vendorQueue) update(item api.FromDomainKeys) {
-	d := q.all[item.From]
-	imported := item.Imported && q.keys != nil // a vendor with its own keys needs none of authd's
+func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
+	d := r.domains[item.From]
+	imported := item.Imported && r.keyVendor != nil // a vendor with its own keys needs none of authd's
 	if item.Domain != item.From || len(item.Selectors) == 0 && !imported {
 		if d != nil {
 			d.listed, d.imported = false, false
-			q.changed[item.From] = true
+			r.changed[item.From] = true
 		}
 		return
 	}
 	if d == nil {
-		d = &queued{vendorDomain: vendorDomain{Domain: item.From, RegisteredDomain: cmp.Or(item.RegisteredDomain, item.From)}}
-		q.count(d)
-		q.all[item.From] = d
-		d.remember(q.name, item.VendorKeys)
+		d = &domainEntry{domainRecord: domainRecord{Domain: item.From, RegisteredDomain: cmp.Or(item.RegisteredDomain, item.From)}}
+		r.recordArrival(d)
+		r.domains[item.From] = d
+		d.restoreFromReports(r.name, item.VendorKeys)
 	}
-	if q.listing != nil {
-		q.listing[item.From] = true
+	if r.listing != nil {
+		r.listing[item.From] = true
 	}
 	if d.imported = imported; imported {
-		d.listed, d.others = false, nil
-		q.changed[item.From] = true
+		d.listed, d.otherAccounts = false, nil
+		r.changed[item.From] = true
 		return
 	}
 	if d.Reason == importedReason(d.Domain) { // remember took over an earlier report
 		d.State, d.Reason = stateWaiting, ""
 	}
-	if q.whole && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
-		d.notReady()
+	if r.listComplete && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
+		d.markNotReady()
 		d.NextCheck = time.Time{}
 	}
-	if d.news == 0 && !slices.ContainsFunc(item.VendorKeys, func(at api.VendorKeys) bool { return at.Name == q.name }) {
-		d.comesBack()
+	if d.version == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.Name == r.name }) {
+		d.resetForRecheck()
 	}
-	d.listed, d.delegated, d.adopt, q.changed[item.From] = true, item.Delegated, q.adopt[item.From], true
-	d.news++
-	d.woken, d.named = true, keyclient.FeedFingerprint(item)
+	d.listed, d.delegated, d.adoptable, r.changed[item.From] = true, item.Delegated, r.adoptDomains[item.From], true
+	d.version++
+	d.needsAttention, d.feedFingerprint = true, keyclient.FeedFingerprint(item)
 	switch {
-	case q.records != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Checksum == d.Current.sum() }):
+	case r.recordVendor != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Checksum == d.Current.checksum() }):
 		d.need = needNothing
-	case d.Current.Selector == "" || d.Current.in(item.Replaced):
+	case d.Current.Selector == "" || d.Current.isIn(item.Replaced):
 		d.need = needKey
 	default:
-		d.need = needSafeKey
+		d.need = needEmergencyKey
 	}
 }
 
 // remember takes over what authd knows of a domain of which the connector has no file. If the connector lost its disk, authd has what the
 // connector said before. Otherwise, it has what other connectors said, and one of them may work for the same account.
-func (d *queued) remember(name string, all []api.VendorKeys) {
-	i := slices.IndexFunc(all, func(at api.VendorKeys) bool { return at.Name == name })
+func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) {
+	i := slices.IndexFunc(reports, func(report api.VendorKeys) bool { return report.Name == name })
 	if i < 0 {
-		d.others = all
+		d.otherAccounts = reports
 		return
 	}
-	at := all[i]
-	d.Reason, d.WaitingSince, d.WasReady = at.Reason, time.Now(), at.State == api.VendorReady
-	for _, k := range at.Keys {
+	report := reports[i]
+	d.Reason, d.WaitingSince, d.WasReady = report.Reason, time.Now(), report.State == api.VendorReady
+	for _, k := range report.Keys {
 		d.Managed = true
-		d.replace(givenToVendor{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(at.Keys) == 1, Verified: d.WasReady})
+		d.setCurrentKey(deliveredKey{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(report.Keys) == 1, Verified: d.WasReady})
 	}
-	d.State = map[string]vendorState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[at.State]
+	d.State = map[string]domainState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[report.State]
 }
 
 // comesBack notes that authd knows nothing of a domain at this vendor. If the connector has a file of it, the platform left the vendor, and had authd
 // forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the connector looks first.
-func (d *queued) comesBack() {
-	d.notReady()
+func (d *domainEntry) resetForRecheck() {
+	d.markNotReady()
 	d.NextCheck, d.Current.Verified, d.Published = time.Time{}, false, false
 }
 
 // crowd counts the domains that were new within a minute.
-type crowd struct {
+type arrivalCounter struct {
 	since time.Time
 	size  int
 }
 
 // next is the number of the next one.
-func (c *crowd) next(now time.Time) int {
+func (c *arrivalCounter) add(now time.Time) int {
 	if now.Sub(c.since) >= time.Minute {
-		*c = crowd{since: now}
+		*c = arrivalCounter{since: now}
 	}
 	c.size++
 	return c.size

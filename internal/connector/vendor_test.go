@@ -15,32 +15,32 @@ import (
 )
 
 // customer is a domain that sends through SES.
-const customer = "customer.example"
+const testDomain = "customer.example"
 
-func TestDomainFromNothingToReadyAtSES(t *testing.T) {
+func TestNewDomainBecomesReadyAtSES(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Minute)
-		p.wantSigned(customer, "")
-		p.wantInUse("one", customer, "k1")
-		if d := p.state(customer); d.ready() || d.Reason != notFound {
+		env.checkSigned(testDomain, "")
+		env.checkKeysInUse("one", testDomain, "k1")
+		if d := env.record(testDomain); d.isReady() || d.Reason != reasonRecordNotFound {
 			t.Errorf("while SES has not found the record: %+v", d)
 		}
 		time.Sleep(5 * time.Minute)
-		p.wantSigned(customer, "k1")
-		if d := p.state(customer); !d.ready() || !strings.Contains(d.Reason, "bounce."+customer) {
+		env.checkSigned(testDomain, "k1")
+		if d := env.record(testDomain); !d.isReady() || !strings.Contains(d.Reason, "bounce."+testDomain) {
 			t.Errorf("without an MX for the bounce host: %+v", d)
 		}
-		p.dns.mu.Lock()
-		p.dns.mx["bounce."+customer] = []string{"10 feedback-smtp.eu-central-1.amazonses.com"}
-		p.dns.mu.Unlock()
+		env.dns.mu.Lock()
+		env.dns.mx["bounce."+testDomain] = []string{"10 feedback-smtp.eu-central-1.amazonses.com"}
+		env.dns.mu.Unlock()
 		time.Sleep(time.Hour)
-		if d := p.state(customer); !d.ready() || d.Reason != "" {
+		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
 			t.Errorf("with everything there: %+v", d)
 		}
-		p.ses.wantPace()
+		env.ses.checkNotThrottled()
 	})
 }
 
@@ -48,209 +48,209 @@ func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 func TestVendorNeverGetsAnImportedKey(t *testing.T) {
 	for _, limited := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPlatform(t)
-			p.rotate(customer, "old", false, false)
-			p.imported = "old"
-			p.limited = limited
-			defer p.connector("one", stateDir(t, "ses"))()
-			sleep(time.Hour)
-			p.wantSigned(customer, "")
-			p.mu.Lock()
-			got := p.heard["one"][customer]
-			p.mu.Unlock()
-			if want := "authd rotate " + customer; !strings.HasPrefix(stateOf(got), api.VendorFailed) || !strings.Contains(stateOf(got), want) || len(got.Selectors) > 0 {
-				t.Errorf("limited %v: report = %q with keys %v, want failed, %q and no keys", limited, stateOf(got), got.Selectors, want)
+			env := newTestEnv(t)
+			env.rotateKey(testDomain, "old", false, false)
+			env.importedKey = "old"
+			env.tokenLimited = limited
+			defer env.startConnector("one", newStateDir(t, "ses"))()
+			advanceTime(time.Hour)
+			env.checkSigned(testDomain, "")
+			env.mu.Lock()
+			got := env.reports["one"][testDomain]
+			env.mu.Unlock()
+			if want := "authd rotate " + testDomain; !strings.HasPrefix(formatStatus(got), api.VendorFailed) || !strings.Contains(formatStatus(got), want) || len(got.Selectors) > 0 {
+				t.Errorf("limited %v: report = %q with keys %v, want failed, %q and no keys", limited, formatStatus(got), got.Selectors, want)
 			}
 
-			p.rotate(customer, "k1", false, false)
-			sleep(time.Hour)
-			p.wantSigned(customer, "k1")
-			if d := p.state(customer); !d.ready() {
+			env.rotateKey(testDomain, "k1", false, false)
+			advanceTime(time.Hour)
+			env.checkSigned(testDomain, "k1")
+			if d := env.record(testDomain); !d.isReady() {
 				t.Errorf("limited %v: after the first rotation, the domain is %+v, want ready", limited, d)
 			}
 		})
 	}
 }
 
-func TestKeyInUseAtSESIsToldUntilTheNextOneIsFound(t *testing.T) {
+func TestOldKeyReportedUntilNextIsVerified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
-		p.rotate(customer, "k2", false, false)
+		env.rotateKey(testDomain, "k2", false, false)
 		time.Sleep(time.Minute)
-		p.wantInUse("one", customer, "k1", "k2")
+		env.checkKeysInUse("one", testDomain, "k1", "k2")
 		time.Sleep(time.Hour)
-		p.wantSigned(customer, "k2")
-		p.wantInUse("one", customer, "k2")
+		env.checkSigned(testDomain, "k2")
+		env.checkKeysInUse("one", testDomain, "k2")
 	})
 }
 
-func TestOldKeyGoesBackToSESUnlessItWasStolen(t *testing.T) {
+func TestSESRollsBackUnlessKeyStolen(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, stolen := range []bool{false, true} {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPlatform(t)
-				defer p.connector("one", stateDir(t, "ses"))()
-				p.rotate(customer, "k1", false, false)
+				env := newTestEnv(t)
+				defer env.startConnector("one", newStateDir(t, "ses"))()
+				env.rotateKey(testDomain, "k1", false, false)
 				time.Sleep(time.Hour)
-				p.rotate(customer, "k2", stolen, true) // SES does not find its record
-				time.Sleep(confirmTime + 2*lastCheck)
+				env.rotateKey(testDomain, "k2", stolen, true) // SES does not find its record
+				time.Sleep(verificationTimeout + 2*maxCheckInterval)
 				if stolen {
-					p.wantSigned(customer, "")
-					p.wantInUse("one", customer, "k1", "k2")
+					env.checkSigned(testDomain, "")
+					env.checkKeysInUse("one", testDomain, "k1", "k2")
 				} else {
-					p.wantSigned(customer, "k1")
+					env.checkSigned(testDomain, "k1")
 				}
-				p.dns.mu.Lock()
-				p.dns.cname["k2._domainkey."+customer] = "k2." + customer + ".p-dns.test"
-				p.dns.mu.Unlock()
-				time.Sleep(refusedTime + readyCheck)
-				p.wantSigned(customer, "k2")
-				p.wantInUse("one", customer, "k2")
+				env.dns.mu.Lock()
+				env.dns.cname["k2._domainkey."+testDomain] = "k2." + testDomain + ".p-dns.test"
+				env.dns.mu.Unlock()
+				time.Sleep(failedKeyCooldown + maxReadyInterval)
+				env.checkSigned(testDomain, "k2")
+				env.checkKeysInUse("one", testDomain, "k2")
 			})
 		})
 	}
 }
 
-func TestStolenKeysAreReplacedBeforeAllElse(t *testing.T) {
+func TestStolenKeysAreReplacedFirst(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, next := range []string{"k2", "k1#2"} {
-		t.Run(next, func(t *testing.T) { stolenKeyIsReplacedFirst(t, next) })
+		t.Run(next, func(t *testing.T) { testStolenKeyReplacedFirst(t, next) })
 	}
 }
 
-func stolenKeyIsReplacedFirst(t *testing.T, next string) {
+func testStolenKeyReplacedFirst(t *testing.T, next string) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 100
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%03d.example", i) }
 		for i := range domains {
-			p.rotate(name(i), "k1", false, false)
+			env.rotateKey(name(i), "k1", false, false)
 		}
-		p.rotate(customer, "k1", false, false)
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(2 * time.Hour)
 		for i := range domains {
-			p.rotate(name(i), "k2", false, false)
+			env.rotateKey(name(i), "k2", false, false)
 		}
 		time.Sleep(10 * time.Second)
-		p.rotate(customer, next, true, false)
+		env.rotateKey(testDomain, next, true, false)
 		time.Sleep(10 * time.Second)
-		p.wantKey(customer, next)
+		env.checkSESKey(testDomain, next)
 		time.Sleep(2 * time.Hour)
 		for i := range domains {
-			p.wantSigned(name(i), "k2")
+			env.checkSigned(name(i), "k2")
 		}
-		p.ses.wantPace()
+		env.ses.checkNotThrottled()
 	})
 }
 
-func TestManyNamesBelowOneDomainDoNotHoldUpOthers(t *testing.T) {
+func TestManySubdomainsDoNotDelayOtherDomains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		for i := range 500 {
-			p.rotate(fmt.Sprintf("a%03d.free.example", i), "k1", false, false)
+			env.rotateKey(fmt.Sprintf("a%03d.free.example", i), "k1", false, false)
 		}
-		p.rotate(customer, "k1", false, false)
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Minute)
-		p.wantKey(customer, "k1")
+		env.checkSESKey(testDomain, "k1")
 	})
 }
 
 // The slots of customers with CNAMEs are used again, so an equal selector does not mean an equal key.
-func TestConnectorWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
+func TestConnectorWithoutStateDetectsReusedSelector(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		stop := p.connector("one", stateDir(t, "ses"))
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		stop := env.startConnector("one", newStateDir(t, "ses"))
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
 		stop()
-		p.rotate(customer, "k1#2", true, false)
-		defer p.connector("one", stateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1#2", true, false)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
 		time.Sleep(time.Hour)
-		p.wantKey(customer, "k1#2")
-		p.wantSigned(customer, "k1")
+		env.checkSESKey(testDomain, "k1#2")
+		env.checkSigned(testDomain, "k1")
 	})
 }
 
-func TestStolenKeyStaysAwayWhenItsSlotHasAnother(t *testing.T) {
+func TestStolenKeyNotRestoredAfterSelectorReuse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
-		p.rotate(customer, "k1#2", true, false)
+		env.rotateKey(testDomain, "k1#2", true, false)
 		time.Sleep(time.Minute)
-		p.rotate(customer, "k2", false, true) // SES has not found k1#2 yet, and does not find this one
+		env.rotateKey(testDomain, "k2", false, true) // SES has not found k1#2 yet, and does not find this one
 		time.Sleep(time.Minute)
-		stolen := parsedKey(t, customer, "k1")
-		p.ses.with(func() {
-			p.ses.before = func() {
-				if p.ses.identities[customer].key.Equal(stolen) {
+		stolen := parsedKey(t, testDomain, "k1")
+		env.ses.withLock(func() {
+			env.ses.beforeCall = func() {
+				if env.ses.identities[testDomain].key.Equal(stolen) {
 					t.Error("SES got the stolen key again")
 				}
 			}
 		})
-		time.Sleep(confirmTime + 2*lastCheck)
-		p.wantKey(customer, "k2")
+		time.Sleep(verificationTimeout + 2*maxCheckInterval)
+		env.checkSESKey(testDomain, "k2")
 	})
 }
 
-func TestDomainThatSomebodyElseMadeAtSESStaysAsItIs(t *testing.T) {
+func TestForeignSESIdentityIsNotModified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.ses.identities[customer] = &sesIdentity{easy: true}
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		env.ses.identities[testDomain] = &sesIdentity{easyDKIM: true}
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(24 * time.Hour)
-		if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, "somebody else") {
+		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "somebody else") {
 			t.Errorf("%+v", d)
 		}
-		p.ses.with(func() {
-			if slices.ContainsFunc(p.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }) || !p.ses.identities[customer].easy {
-				t.Errorf("the connector changed it: %v", p.ses.calls)
+		env.ses.withLock(func() {
+			if slices.ContainsFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }) || !env.ses.identities[testDomain].easyDKIM {
+				t.Errorf("the connector changed it: %v", env.ses.calls)
 			}
 		})
-		p.wantInUse("one", customer)
+		env.checkKeysInUse("one", testDomain)
 	})
 }
 
-type httpClient struct{ to http.RoundTripper }
+type transportClient struct{ transport http.RoundTripper }
 
-func (c httpClient) Do(r *http.Request) (*http.Response, error) { return c.to.RoundTrip(r) }
+func (c transportClient) Do(r *http.Request) (*http.Response, error) { return c.transport.RoundTrip(r) }
 
 // Two connectors have the same account. Neither knows of the other.
-func TestTwoConnectorsDoNotFight(t *testing.T) {
+func TestTwoConnectorsConvergeAtSES(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		defer p.connector("two", stateDir(t, "ses"))()
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		defer env.startConnector("two", newStateDir(t, "ses"))()
 		for i := range 6 {
-			p.rotate(customer, fmt.Sprint("k", i), i == 3, false)
+			env.rotateKey(testDomain, fmt.Sprint("k", i), i == 3, false)
 			time.Sleep(3 * time.Hour)
-			p.wantSigned(customer, fmt.Sprint("k", i))
-			p.wantInUse("one", customer, fmt.Sprint("k", i))
-			p.wantInUse("two", customer, fmt.Sprint("k", i))
+			env.checkSigned(testDomain, fmt.Sprint("k", i))
+			env.checkKeysInUse("one", testDomain, fmt.Sprint("k", i))
+			env.checkKeysInUse("two", testDomain, fmt.Sprint("k", i))
 		}
-		p.ses.mu.Lock()
-		before := len(p.ses.calls)
-		p.ses.mu.Unlock()
-		time.Sleep(2 * readyCheck)
-		p.ses.mu.Lock()
-		defer p.ses.mu.Unlock()
-		if more := p.ses.calls[before:]; slices.ContainsFunc(more, func(c string) bool { return c == "PUT dkim/signing" }) {
-			t.Errorf("they still change the key while nothing changes: %v", more)
+		env.ses.mu.Lock()
+		before := len(env.ses.calls)
+		env.ses.mu.Unlock()
+		time.Sleep(2 * maxReadyInterval)
+		env.ses.mu.Lock()
+		defer env.ses.mu.Unlock()
+		if newCalls := env.ses.calls[before:]; slices.ContainsFunc(newCalls, func(c string) bool { return c == "PUT dkim/signing" }) {
+			t.Errorf("they still change the key while nothing changes: %v", newCalls)
 		}
 	})
 }
@@ -258,83 +258,83 @@ func TestTwoConnectorsDoNotFight(t *testing.T) {
 // A connector that was behind wrote an older key, and never came back. The other one mends it.
 func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
-		p.rotate(customer, "k2", false, false)
+		env.rotateKey(testDomain, "k2", false, false)
 		time.Sleep(time.Hour)
-		p.ses.mu.Lock()
-		id := p.ses.identities[customer]
-		id.selector, id.key, id.since, id.found = "k1", parsedKey(t, customer, "k1"), time.Now(), false
-		p.ses.mu.Unlock()
-		time.Sleep(readyCheck + time.Hour)
-		p.wantSigned(customer, "k2")
+		env.ses.mu.Lock()
+		id := env.ses.identities[testDomain]
+		id.selector, id.key, id.keySetAt, id.found = "k1", parsedKey(t, testDomain, "k1"), time.Now(), false
+		env.ses.mu.Unlock()
+		time.Sleep(maxReadyInterval + time.Hour)
+		env.checkSigned(testDomain, "k2")
 	})
 }
 
 // killedAtAnyCall ends the connector before or after each of its calls to a vendor, in turn, and another connector goes on with its
 // files. start also gives what has the vendor's fake lose calls.
-func killedAtAnyCall(t *testing.T, times int, start func(*testing.T) (p *platform, with func(func()), before *func(), lost *int)) {
-	for last := range times {
+func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env *testEnv, withLock func(func()), beforeCall *func(), lossMode *int)) {
+	for i := range numCases {
 		synctest.Test(t, func(t *testing.T) {
-			p, with, before, lost := start(t)
-			dir, calls := stateDir(t, "vendor"), 0
-			stop := p.connector("one", dir)
-			with(func() {
-				*before = func() {
-					if calls++; calls == last/2+1 {
-						*lost = last%2 + 1
+			env, withLock, beforeCall, lossMode := start(t)
+			dir, calls := newStateDir(t, "vendor"), 0
+			stop := env.startConnector("one", dir)
+			withLock(func() {
+				*beforeCall = func() {
+					if calls++; calls == i/2+1 {
+						*lossMode = i%2 + 1
 					}
 				}
 			})
-			p.rotate(customer, "k1", false, false)
+			env.rotateKey(testDomain, "k1", false, false)
 			time.Sleep(20 * time.Minute)
-			p.rotate(customer, "k2", last%3 == 0, false)
+			env.rotateKey(testDomain, "k2", i%3 == 0, false)
 			time.Sleep(3 * time.Second)
 			stop()
-			with(func() { *before, *lost = nil, 0 })
-			defer p.connector("one", dir)()
+			withLock(func() { *beforeCall, *lossMode = nil, 0 })
+			defer env.startConnector("one", dir)()
 			time.Sleep(3 * time.Hour)
-			p.wantSigned(customer, "k2")
-			p.wantInUse("one", customer, "k2")
+			env.checkSigned(testDomain, "k2")
+			env.checkKeysInUse("one", testDomain, "k2")
 		})
 	}
 }
 
 func TestConnectorKilledAtAnyCallToSES(t *testing.T) {
-	killedAtAnyCall(t, 12, func(t *testing.T) (*platform, func(func()), *func(), *int) {
-		p := newPlatform(t)
-		return p, p.ses.with, &p.ses.before, &p.ses.lost
+	testCrashAtEachCall(t, 12, func(t *testing.T) (*testEnv, func(func()), *func(), *int) {
+		env := newTestEnv(t)
+		return env, env.ses.withLock, &env.ses.beforeCall, &env.ses.lossMode
 	})
 }
 
-func TestSESAwayAndQuotas(t *testing.T) {
+func TestSESOutageAndIdentityLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPlatform(t)
-		p.ses.quota, p.ses.down = 1, true
-		defer p.connector("one", stateDir(t, "ses"))()
-		p.rotate(customer, "k1", false, false)
+		env := newTestEnv(t)
+		env.ses.quota, env.ses.down = 1, true
+		defer env.startConnector("one", newStateDir(t, "ses"))()
+		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(time.Hour)
-		p.ses.with(func() { p.ses.down = false })
+		env.ses.withLock(func() { env.ses.down = false })
 		time.Sleep(time.Hour)
-		p.wantSigned(customer, "k1")
-		p.rotate("second.example", "k1", false, false)
+		env.checkSigned(testDomain, "k1")
+		env.rotateKey("second.example", "k1", false, false)
 		time.Sleep(time.Hour)
-		if d := p.state("second.example"); d.ready() || d.State == stateFailed {
+		if d := env.record("second.example"); d.isReady() || d.State == stateFailed {
 			t.Errorf("one domain more than the account may have: %+v", d)
 		}
-		p.wantAccount("one", api.AccountUnreachable, "", api.AccountFull)
-		p.wantInUse("one", "second.example")
-		p.ses.with(func() { p.ses.quota = 2 })
+		env.checkAccountProblems("one", api.AccountUnreachable, "", api.AccountFull)
+		env.checkKeysInUse("one", "second.example")
+		env.ses.withLock(func() { env.ses.quota = 2 })
 		time.Sleep(10 * time.Minute)
-		p.wantSigned("second.example", "k1")
-		p.wantAccount("one", api.AccountFull, "")
+		env.checkSigned("second.example", "k1")
+		env.checkAccountProblems("one", api.AccountFull, "")
 	})
 }
 
 // stateDir is a path for a connector's files. It is in memory if the machine allows that: in simulated days, a connector syncs them thousands of times.
-func stateDir(t testing.TB, name string) string {
+func newStateDir(t testing.TB, name string) string {
 	dir, err := os.MkdirTemp("/dev/shm", "authd-test-")
 	if err != nil {
 		return filepath.Join(t.TempDir(), name)
