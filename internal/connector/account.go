@@ -9,34 +9,37 @@ import (
 	"authd/api"
 )
 
-// accountError is a problem of the whole account at a vendor. No customer can do anything about it.
+// An accountError is a problem with the whole account at a vendor. Customers cannot fix it.
 type accountError struct {
-	problem string // as api.VendorAccount has it
-	message string // the vendor's words
+	problem string // a problem code of api.VendorAccount
+	message string // the vendor's own error text
 }
 
-// accountProblems are the problems, the worst first.
+// accountProblemsBySeverity lists the account problems, the most severe first.
 var accountProblemsBySeverity = []string{api.AccountKeyRejected, api.AccountUnreachable, api.AccountSuspended, api.AccountMissingPermission, api.AccountFull, api.AccountTooManyKeys, api.AccountSandbox}
 
-// Error has the words that staff read at authd.
+// Error describes the problem and its remedy in the words that authd shows to staff.
 func (e *accountError) Error() string {
 	summary, remedy := api.DescribeAccountProblem(e.problem)
 	return "the vendor " + summary + ": " + strings.TrimRight(e.message, ". ") + ". " + remedy
 }
 
-// account is how the account at a vendor stands, whatever its domains do. Only the goroutine of the queue uses it.
+// An accountHealth tracks the problems that affect a whole vendor account. Only the reconciler's
+// goroutine uses it.
 type accountHealth struct {
-	statusKnown bool // the vendor answered once, or has been silent for silentTime
-	// closed is why the vendor takes no call at all; nil: it takes calls. Then the connector asks about the account alone.
+	statusKnown bool // the vendor has answered, or has been unreachable for outageGracePeriod
+	// outage is the reason why the vendor accepts no calls at all, or nil. During an outage, the
+	// connector only probes the account.
 	outage       *accountError
-	outageSince  time.Time     // since when it is closed
-	probeBackoff time.Duration // between two questions while the vendor is silent
-	// refused are the calls that the vendor refuses for all domains.
+	outageSince  time.Time
+	probeBackoff time.Duration // delay between probes while the vendor is unreachable
+	// blocked holds the kinds of call that the vendor rejects for all domains.
 	blocked   map[callKind]blockedCall
-	nextCheck time.Time // when to ask about the account again
+	nextCheck time.Time // when to probe the account again
 }
 
-// vendorCall is a method of vendor. An access key may have the right for one, and not for another.
+// A callKind identifies a vendor operation. Credentials may permit one kind of call but not
+// another.
 type callKind string
 
 const (
@@ -46,26 +49,29 @@ const (
 	callCreate    callKind = "create"
 	callInstall   callKind = "install"
 	callSetBounce callKind = "bounce"
-	callPublish   callKind = "publish" // authd publishes what a recordVendor wants
+	callPublish   callKind = "publish" // a call to authd that publishes a recordVendor's records
 )
 
 type blockedCall struct {
 	*accountError
-	retryAt time.Time // when one domain may try it again
+	retryAt time.Time // when one domain may try the call again
 }
 
 const (
-	// accountTime is how often the connector asks how the account stands, and troubledTime how often while it has a problem.
+	// accountCheckInterval is how often a healthy account is probed, and accountRetryInterval how
+	// often an account with a problem is.
 	accountCheckInterval, accountRetryInterval = 5 * time.Minute, time.Minute
-	// keyTime is how often the connector tries whether there is an access key that works.
+	// credentialRetryInterval is the delay after rejected credentials, and after a probe or listing
+	// that was rate limited.
 	credentialRetryInterval = 10 * time.Second
-	// silentTime is how long a vendor does not answer before authd hears of it. Short breaks are usual.
+	// outageGracePeriod is how long a vendor must be unreachable before that is reported to authd.
+	// Short interruptions are common.
 	outageGracePeriod = 30 * time.Second
-	// staleTime is for how long a refusal counts that nobody tried again.
+	// blockedCallTTL is how long a blocked call still counts as a problem after its retry was due.
 	blockedCallTTL = 10 * time.Minute
 )
 
-// noteCall notes what a call says of the account.
+// recordCall updates the account's health with the result of a call.
 func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 	problem, isAccountErr := errors.AsType[*accountError](err)
 	answered := isAccountErr || err == nil || errors.Is(err, errRejected) || errors.Is(err, errDomainNotFound) || errors.Is(err, errDomainExists) || errors.Is(err, errRateLimited)
@@ -86,7 +92,8 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 		return
 	}
 	a.outage = nil
-	if errors.Is(err, errRateLimited) { // that says nothing of the account
+	if errors.Is(err, errRateLimited) {
+		// Throttling reveals nothing about the account's status.
 		if call == callAccount {
 			a.nextCheck = now.Add(credentialRetryInterval)
 		}
@@ -96,7 +103,7 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 		delete(a.blocked, call)
 	} else {
 		if prev, ok := a.blocked[call]; ok && prev.problem == problem.problem {
-			problem = prev.accountError // the vendor names another domain each time
+			problem = prev.accountError // keep the first message, because each names a different domain
 		}
 		a.blocked[call] = blockedCall{problem, now.Add(accountRetryInterval)}
 	}
@@ -108,8 +115,10 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 	}
 }
 
-// bars says why the vendor refuses a call for all domains, unless it is time to try it again. A domain does not try whether the
-// vendor takes another key, because authd would say before that the domain is not ready soon: see askAccount.
+// checkBlocked returns the error with which the vendor rejects call for all domains, or nil if the
+// call is allowed or due for a retry. Domains never retry a blocked key installation, because each
+// attempt would first announce the domain as not ready. [reconciler.probeAccount] retries it
+// instead.
 func (a *accountHealth) checkBlocked(call callKind, now time.Time) error {
 	if r, ok := a.blocked[call]; ok && (call == callInstall || now.Before(r.retryAt)) {
 		return r.accountError
@@ -117,7 +126,7 @@ func (a *accountHealth) checkBlocked(call callKind, now time.Time) error {
 	return nil
 }
 
-// worst is the gravest problem of the account; nil: it has none.
+// worstProblem returns the account's most severe current problem, or nil if it has none.
 func (a *accountHealth) worstProblem(now time.Time) *accountError {
 	if a.outage != nil && (a.outage.problem != api.AccountUnreachable || now.Sub(a.outageSince) >= outageGracePeriod) {
 		return a.outage
@@ -132,7 +141,8 @@ func (a *accountHealth) worstProblem(now time.Time) *accountError {
 	return nil
 }
 
-// lastWords is the cause of an error, without what changes with each call.
+// rootCause returns the text of the innermost error in err, which omits details that change with
+// each call.
 func rootCause(err error) string {
 	if code, message := awsErrorCode(err); code != "" {
 		return strings.TrimSuffix(code+": "+message, ": ")
@@ -146,16 +156,16 @@ func rootCause(err error) string {
 	}
 }
 
-// askAccount asks the vendor how the account stands. If the vendor took no keys, the connector tries one that is none, for a domain that
-// nobody can have.
+// probeAccount checks the account's status. If key installation is blocked, it also tests that with
+// an invalid key for a reserved domain.
 func (q *reconciler) probeAccount(ctx context.Context) {
-	_ = q.callVendor(ctx, callAccount, q.vendor.checkAccount) // it is noted there
+	_ = q.callVendor(ctx, callAccount, q.vendor.checkAccount) // callVendor records the result
 	if _, isBlocked := q.account.blocked[callInstall]; isBlocked && q.account.outage == nil {
 		_ = q.callVendor(ctx, callInstall, func(ctx context.Context) error { return q.keyVendor.installKey(ctx, probeDomain, invalidKey()) })
 	}
 }
 
-// accountNow is what authd hears of the account.
+// accountReport returns the account's status as it is reported to authd.
 func (q *reconciler) accountReport() api.VendorAccount {
 	out := api.VendorAccount{Kind: q.vendorName}
 	if p := q.account.worstProblem(time.Now()); p != nil {
@@ -164,8 +174,9 @@ func (q *reconciler) accountReport() api.VendorAccount {
 	return out
 }
 
-// noteAccount logs a problem when it begins and when it ends. While the vendor takes no calls, it signs on with the keys that it
-// has. So what was announced does not happen, and these domains are ready.
+// handleAccountChange logs when an account problem begins or ends. During an outage the vendor
+// keeps signing with the keys that it has, so announced key switches are canceled and their domains
+// become ready again.
 func (q *reconciler) handleAccountChange(report api.VendorAccount) {
 	if report.Problem == q.loggedProblem {
 		return
@@ -187,21 +198,23 @@ func (q *reconciler) handleAccountChange(report api.VendorAccount) {
 	}
 }
 
-// watched is the vendor's list of domains, as the connector reads it again and again. So it notices within minutes if the vendor begins or
-// stops to send for a domain. To check each domain can take hours.
+// A domainListScan is the state of a recurring scan of the vendor's list of domains. The scan
+// notices within minutes when the vendor starts or stops sending for a domain, whereas checking
+// each domain can take hours.
 type domainListScan struct {
-	cursor      string          // the place of the next page; empty: a new list begins
+	cursor      string          // cursor of the next page, or "" to begin a new scan
 	startedAt   time.Time       // when the first page was read
-	pages       int             // that were read
-	canSend     map[string]bool // whether the vendor sends for a domain, for each that it has
-	prevCanSend map[string]bool // the same of the last whole list; nil: there is none
-	nextPageAt  time.Time       // when to read the next page
+	pages       int             // number of pages read so far
+	canSend     map[string]bool // for each domain seen so far, whether the vendor sends its mail
+	prevCanSend map[string]bool // canSend of the last complete scan, or nil
+	nextPageAt  time.Time
 }
 
-// watchTime is how often to read the list, for each page that it has. So this takes one call in thirty at most.
+// scanIntervalPerPage is the pause between scans for each page of the list, so that scans use at
+// most one call in thirty.
 const scanIntervalPerPage = 30 * time.Second
 
-// watch reads one page.
+// scanNextPage reads one page of the vendor's list of domains.
 func (q *reconciler) scanNextPage(ctx context.Context) {
 	scan, start := &q.scan, time.Now()
 	var page []listedDomain
@@ -232,14 +245,16 @@ func (q *reconciler) scanNextPage(ctx context.Context) {
 	}
 }
 
-// compareList finds the domains that stand differently than the connector knows. Their turn comes at once.
+// wakeChangedDomains schedules an immediate check of each domain whose state in the completed scan
+// differs from the recorded one.
 func (q *reconciler) wakeChangedDomains() {
 	scan := &q.scan
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for name, d := range q.domains {
 		canSend, exists := scan.canSend[name]
-		if len(d.otherAccounts) > 0 && !exists { // so it is new here, whatever other connectors say of their accounts
+		if len(d.otherAccounts) > 0 && !exists {
+			// The domain is new in this account, regardless of what other connectors reported.
 			d.otherAccounts, q.changed[name] = nil, true
 		}
 		stopped, started := d.isReady() && !canSend, !d.isReady() && canSend && scan.prevCanSend != nil && !scan.prevCanSend[name]
@@ -249,7 +264,7 @@ func (q *reconciler) wakeChangedDomains() {
 	}
 }
 
-// cut shortens a vendor's words to what authd keeps.
+// truncateReason shortens a vendor's message to the length that authd stores.
 func truncateReason(message string) string {
 	return strings.ToValidUTF8(message[:min(len(message), maxReasonBytes)], "")
 }

@@ -15,7 +15,8 @@ import (
 	"authd/api"
 )
 
-// wantAccount says which problems of the account authd heard of one after the other, since the last call; empty: none.
+// checkAccountProblems checks the sequence of account problems that a connector has reported,
+// starting with the last one of the previous check. An empty string means no problem.
 func (env *testEnv) checkAccountProblems(connector string, want ...string) {
 	env.Helper()
 	env.mu.Lock()
@@ -29,7 +30,8 @@ func (env *testEnv) checkAccountProblems(connector string, want ...string) {
 	}
 }
 
-// A problem of the account is none of its domains: the vendor signs on for those that it has, and no customer can do anything.
+// An account problem must not be blamed on its domains. The vendor keeps signing for those that it
+// has, and customers cannot fix it.
 func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -37,7 +39,7 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 	const next = "next.example"
 	for problem, tt := range map[string]struct {
 		inject, repair func(f *sesFake)
-		connectorWorks bool // the connector can do its work all the same
+		connectorWorks bool // the problem does not prevent the connector's calls
 	}{
 		api.AccountKeyRejected: {func(f *sesFake) { f.credentialsExpired = true }, func(f *sesFake) { f.credentialsExpired = false }, false},
 		api.AccountUnreachable: {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
@@ -95,20 +97,20 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 func TestRejectedMailgunAPIKeyIsAccountProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
-		f.withLock(func() { f.connectorKey = "key-0" }) // before the connector first asks
+		f.withLock(func() { f.connectorKey = "key-0" }) // before the connector's first call
 		defer env.startConnector("one", newStateDir(t, "mailgun"))()
 		env.rotateKey(testDomain, "k1", false, false)
 		advanceTime(time.Hour)
 		env.checkTransitions("one", testDomain, statusNotCreated)
 		env.checkAccountProblems("one", api.AccountKeyRejected)
-		f.withLock(func() { f.connectorKey = "key-1" }) // somebody wrote it into the file
+		f.withLock(func() { f.connectorKey = "key-1" }) // an operator corrects the key file
 		advanceTime(time.Minute)
 		env.checkSigned(testDomain, "k1")
 		env.checkAccountProblems("one", api.AccountKeyRejected, "")
 	})
 }
 
-// Each vendor reads its file again for each call.
+// The vendor clients reread their credentials for each call.
 func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "account.key")
 	write := func(text string) {
@@ -142,7 +144,8 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 	}
 }
 
-// SES gives up when a record was away for days. It searches again only if it gets a key.
+// SES gives up once a record has been missing for days, and searches again only after it receives a
+// key.
 func TestSESVerificationRestartedAfterRecordReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -164,7 +167,8 @@ func TestSESVerificationRestartedAfterRecordReturns(t *testing.T) {
 	})
 }
 
-// Before SES gives up, it sends mail unsigned while a record is away, and its list says nothing of that.
+// Until it gives up, SES sends mail unsigned while a record is missing, and its list of identities
+// does not show that.
 func TestRecordMissingAtSESIsReported(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -192,7 +196,7 @@ func TestRecordMissingAtSESIsReported(t *testing.T) {
 	})
 }
 
-// Each customer with a domain of their own comes before an import that began earlier.
+// A customer who adds a domain is served before a bulk import that began earlier.
 func TestNewCustomerOvertakesBulkImport(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
@@ -221,7 +225,8 @@ func TestNewCustomerOvertakesBulkImport(t *testing.T) {
 	})
 }
 
-// A rotation by hand makes several events, so the feed names the same key again and again.
+// A manual rotation emits several events, so the feed lists the same key repeatedly. That must not
+// shorten the announcement period.
 func TestPlannedKeySwitchAnnouncedInAdvance(t *testing.T) {
 	for name, stolen := range map[string]bool{"planned": false, "stolen": true} {
 		t.Run(name, func(t *testing.T) {

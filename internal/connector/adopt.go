@@ -8,9 +8,10 @@ import (
 	"authd/api"
 )
 
-// mayAdopt says whether authd's key can take the place of a key that the vendor made, for a domain that the operator lets the
-// connector take over. The vendor must have found the record of the first such domain. So what nobody could know before hits one
-// customer, and not all. Until then, the connector checks once a day whether the vendor signs.
+// mayAdopt reports whether authd's key may now replace the vendor's own key, for a domain that the
+// configuration lets the connector adopt. The first adopted domain is a canary: the others wait
+// until the vendor has found its record, so that an unforeseen failure affects only one customer.
+// While a domain waits, mayAdopt checks once a day whether the vendor signs for it.
 func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error) {
 	if time.Since(d.WaitingSince) >= maxReadyInterval {
 		var remote remoteDomain
@@ -18,7 +19,8 @@ func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error
 			remote, err = q.keyVendor.getDomain(ctx, d.Domain, api.SigningKey{})
 			return err
 		})
-		if errors.Is(err, errDomainNotFound) { // so authd makes it there
+		if errors.Is(err, errDomainNotFound) {
+			// There is nothing to adopt, so the connector creates the domain.
 			d.Managed = false
 			return true, nil
 		}
@@ -37,8 +39,9 @@ func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error
 	return true, nil
 }
 
-// triesAnother says whether the first domain that is taken over is still waiting for the vendor. If the vendor refused its key,
-// the others would most likely lose their signatures for nothing.
+// isOtherAdoptionPending reports whether no adoption has succeeded yet and another domain's attempt
+// is in progress or was rejected. If the vendor rejected that key, further attempts would most
+// likely interrupt signing for nothing.
 func (q *reconciler) isOtherAdoptionPending(domain string) (pending bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

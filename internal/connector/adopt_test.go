@@ -10,7 +10,8 @@ import (
 	"authd/api"
 )
 
-// withSESRecords is a customer who has SES's own CNAMEs, and whom the operator lets the connector take over.
+// addEasyDKIMCustomer adds a domain that signs with SES's own key through SES's CNAMEs, and allows
+// the connector to adopt it.
 func (env *testEnv) addEasyDKIMCustomer(domain string) {
 	const selector = "ses1"
 	env.dns.set(env.dns.cname, selector+"._domainkey."+domain, selector+"."+domain+".dkim.amazonses.com")
@@ -24,8 +25,8 @@ func (env *testEnv) addEasyDKIMCustomer(domain string) {
 	env.mu.Unlock()
 }
 
-// SES signs nothing while it looks for the record of authd's key. So the platform holds back the mail of a domain that is not
-// ready. One in ten customers never adds authd's records.
+// SES does not sign while it looks for the record of authd's key, so the platform holds the mail of
+// a domain that is not ready. One in ten customers never adds authd's records.
 func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
@@ -43,14 +44,15 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 		unsigned, sent, wouldBeUnsigned := 0, 0, 0
 		for step := range 6 * 60 * 6 {
 			minute, onMinute := step/6, step%6 == 0
-			if i := numInactive + minute; onMinute && minute%2 == 0 && i < domains { // customers act at their own pace
+			if i := numInactive + minute; onMinute && minute%2 == 0 && i < domains {
+				// Customers add their records over time.
 				env.rotateKey(nthDomain(i), "k1", false, false)
 				env.rotateKey(nthDomain(i+1), "k1", false, false)
 			}
 			for i := range domains {
 				isDue := onMinute && i%20 == minute%20
 				if minutesSinceSetup := numInactive + minute - i; !isDue && (minutesSinceSetup < 0 || minutesSinceSetup > 5) {
-					continue // who just added the records sends all the time
+					continue // only customers who just added their records send at every step
 				}
 				ready := env.canSendVia("one", nthDomain(i), true)
 				signed := env.send(nthDomain(i)) != ""
@@ -84,7 +86,8 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 	})
 }
 
-// Nobody knows whether SES finds authd's records behind CNAMEs. If it does not, one customer waits, and the others go on.
+// It is unknown whether SES finds authd's records behind CNAMEs. If it does not, only one customer
+// may be affected.
 func TestAdoptionStartsWithOneCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)

@@ -10,16 +10,18 @@ import (
 	"authd/internal/keyclient"
 )
 
-// bring makes a domain known to a vendor that signs with its own keys, has authd publish the records that the vendor wants, and then has the
-// vendor look for them. It begins with what the vendor says now. So it makes no difference whether the connector has lost its disk, or whether
-// somebody else added the domain or changed its key there.
+// syncVendorRecords reconciles a domain at a vendor that signs with its own keys. It creates the
+// domain if necessary, has authd publish the vendor's records, and then has the vendor verify them.
+// It always starts from the vendor's current state, so it does not matter if the connector has lost
+// its files, or if a user added the domain or changed its key at the vendor.
 func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, entry *domainEntry) error {
 	status, err := q.fetchRequiredRecords(ctx, d.Domain, entry.delegated)
 	if err != nil {
 		return err
 	}
 	d.Managed = true
-	if d.isReady() && !status.isSigning { // also if authd does not publish the records yet
+	if d.isReady() && !status.isSigning {
+		// Record this even if publishing fails below.
 		d.State, d.WaitingSince = stateWaiting, time.Now()
 	}
 	if err := q.publishRecords(ctx, d.Domain, &status); err != nil {
@@ -53,7 +55,8 @@ func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, ent
 	return nil
 }
 
-// wants asks which records the vendor wants for a domain, and adds the domain there if the vendor does not know it.
+// fetchRequiredRecords returns the records that the vendor needs for a domain. It creates the
+// domain first if the vendor does not have it.
 func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, delegated bool) (out recordStatus, err error) {
 	fetch := func(ctx context.Context) (err error) {
 		out, err = q.recordVendor.requiredRecords(ctx, domain)
@@ -70,8 +73,9 @@ func (q *reconciler) fetchRequiredRecords(ctx context.Context, domain string, de
 	return out, err
 }
 
-// publishFor has authd publish records. If the vendor will look for one, it returns when all nodes answer with them. If authd has too many new
-// keys to publish, they wait for staff, and that is a problem of the whole account.
+// publishRecords has authd publish the vendor's records. If the vendor has yet to verify one, it
+// waits until all nodes serve them. If authd demands confirmation by staff because too many keys
+// changed, that is treated as a problem of the whole account.
 func (q *reconciler) publishRecords(ctx context.Context, domain string, status *recordStatus) error {
 	var options []api.Option
 	if status.unverified != "" || !status.isSigning {

@@ -17,8 +17,8 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// check tests every account in the configuration file without changing anything. It writes what
-// works to stdout and what does not to stderr, and returns an error if it found a problem.
+// checkConfig tests every account in the configuration file without changing anything. It writes
+// successes to stdout and problems to stderr, and returns an error if it found a problem.
 func checkConfig(ctx context.Context, path string, logger *slog.Logger, stdout, stderr io.Writer) error {
 	c, err := loadConfig(path)
 	if err != nil {
@@ -76,7 +76,8 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 	return problems, a.printDomainStatus(w, domains)
 }
 
-// showVendor writes which of the domains that authd has are not ready at a mail vendor.
+// printDomainStatus writes how many of authd's domains are ready at the vendor, and why the others
+// are not.
 func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainKeys) error {
 	entries, err := (&domainStore{dir: keyclient.PrivateDir(a.Dir)}).load()
 	if err != nil {
@@ -87,7 +88,7 @@ func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainK
 			entry.listed = true
 		}
 	}
-	maps.DeleteFunc(entries, func(_ string, d *domainEntry) bool { return !d.listed }) // removed from authd
+	maps.DeleteFunc(entries, func(_ string, d *domainEntry) bool { return !d.listed }) // no longer in authd
 	var b strings.Builder
 	ready, shown := 0, 0
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
@@ -104,12 +105,13 @@ func (a *accountConfig) printDomainStatus(w io.Writer, domains []api.FromDomainK
 	return err
 }
 
-// checker is a vendor that can say more of an account before the connector works there.
+// An accountDiagnoser is a vendor that can test an account in more detail for the check command.
 type accountDiagnoser interface {
 	diagnose(ctx context.Context, a *accountConfig, w io.Writer) []error
 }
 
-// tryVendor finds out what is missing in a vendor's account before the connector works there. It asks for a domain that nobody can have.
+// probeVendor returns the problems that would keep the connector from using the account. The result
+// may contain nil errors. It changes nothing, because it uses only [probeDomain].
 func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
 	spec := vendorSpecs[a.Vendor]
 	v, err := spec.open(a)
@@ -138,7 +140,8 @@ func (a *accountConfig) probeVendor(ctx context.Context, w io.Writer) []error {
 	return nil
 }
 
-// untakenKeys lists the domains whose keys a vendor cannot take.
+// unsupportedKeyErrors returns an error for each domain whose keys the vendor cannot use, up to
+// [keyclient.MaxListedDomains].
 func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs []error) {
 	if mailvendor.HasOwnKeys(vendorName) {
 		return nil
@@ -147,7 +150,8 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 		reason := ""
 		for _, k := range d.Selectors {
 			switch {
-			case k.Domain != d.From: // another signature, such as the platform's
+			case k.Domain != d.From:
+				// This is an additional signature, such as the platform's.
 				continue
 			case k.Algorithm != "rsa":
 				reason = "the vendor takes RSA keys alone. A domain keeps its algorithm, so remove it, and add it to a pool with rsa2048"
@@ -156,7 +160,7 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 				reason = fmt.Sprintf("the vendor takes no selector with a dot, such as %s. To get another one: authd rotate %s", k.Selector, d.From)
 				continue
 			}
-			reason = "" // one key is enough
+			reason = "" // one usable key is enough
 			break
 		}
 		if d.Imported && d.Domain == d.From {
@@ -169,15 +173,16 @@ func unsupportedKeyErrors(vendorName string, domains []api.FromDomainKeys) (errs
 	return errs
 }
 
-// nobodys is a domain that nobody can have (RFC 6761 section 6.4).
+// probeDomain is a reserved name that no account can own (RFC 6761, section 6.4).
 const probeDomain = "authd-connector-check.invalid"
 
-// noKey is a key that no vendor takes.
+// invalidKey returns a key that every vendor rejects.
 func invalidKey() api.SigningKey {
 	return api.SigningKey{Selector: "-", Key: api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
 }
 
-// paced makes one call when the vendor may accept it. A connector that runs makes calls too.
+// callWithRetry waits for interval and then invokes call. It retries while the vendor throttles the
+// call, which happens if a running connector uses the same account.
 func callWithRetry(ctx context.Context, interval time.Duration, call func() error) error {
 	const maxAttempts, margin = 10, 50 * time.Millisecond
 	for range maxAttempts {

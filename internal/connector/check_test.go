@@ -17,15 +17,15 @@ import (
 	"authd/api"
 )
 
-// sesAccount is an account at SES before the connector works there.
+// A sesCheckFake simulates the parts of an SES account that the check command uses.
 type sesCheckFake struct {
 	*testing.T
-	deniedAction  string // a right that the access key lacks
+	deniedAction  string // a permission that the access key lacks
 	sandbox       bool
 	identities    int
 	lastCallAt    time.Time
 	numTooSoon    int
-	numToThrottle int // so many calls are refused first, because of other programs
+	numToThrottle int // calls to throttle first, as if other programs were calling
 	changed       []string
 }
 
@@ -77,7 +77,7 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestCheckDiagnosesSESAccount(t *testing.T) {
 	for name, tt := range map[string]struct {
 		account    sesCheckFake
-		want       []string // a part of each trouble
+		want       []string // a substring of each expected error
 		wantOutput string
 	}{
 		"all is well":      {sesCheckFake{identities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
@@ -122,7 +122,7 @@ func TestCheckReportsUnsupportedKeys(t *testing.T) {
 	for _, tt := range []struct {
 		vendorName string
 		feed       []api.FromDomainKeys
-		want       string // a part; empty: all is well
+		want       string // a substring of the error, or "" for no error
 	}{
 		{"ses", feed(plain), ""}, {"ses", feed(ed25519Key, plain), ""}, {"ses", feed(plain, ed25519Key), ""}, {"ses", feed(), ""}, {"mailgun", feed(dotted), ""},
 		{"ses", feed(dotted), "authd rotate customer.example"}, {"ses", feed(ed25519Key), "rsa2048"}, {"mailgun", feed(ed25519Key), "rsa2048"},

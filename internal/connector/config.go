@@ -14,7 +14,7 @@ import (
 	"authd/internal/tomlfile"
 )
 
-// config is the configuration file. deploy/connector.toml documents each key.
+// config is the contents of the configuration file. deploy/connector.toml documents each key.
 type config struct {
 	Nodes        []string        `toml:"nodes"`
 	CA           string          `toml:"ca"`
@@ -119,7 +119,7 @@ func (a *accountConfig) validate() error {
 	return nil
 }
 
-// client returns the configuration of the API client that speaks for an account.
+// clientConfig returns the API client configuration with which the connector acts for an account.
 func (c *config) clientConfig(a *accountConfig) (api.Config, error) {
 	client, err := keyclient.ClientConfig(c.Nodes, c.CA, a.TokenFile, "authd-connector")
 	client.SignerName = a.Name

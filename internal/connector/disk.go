@@ -14,77 +14,87 @@ import (
 	"authd/internal/keyclient"
 )
 
-// vendorDomain is what the connector knows of a domain at a vendor. Each has a file of its own.
+// A domainRecord is the connector's persistent knowledge of one domain at a vendor. Each is stored
+// in its own file.
 type domainRecord struct {
 	Domain string `json:"domain"`
-	// Registered is the registered domain that it is in, or itself.
+	// RegisteredDomain is the registered domain that contains Domain, or Domain itself.
 	RegisteredDomain string `json:"registered,omitempty"`
-	// Known says that the vendor has the domain, and that authd made it there.
+	// Managed is set if the domain exists at the vendor and the connector may change it.
 	Managed bool `json:"known,omitempty"`
-	// Published says that authd published the records that the vendor wanted, such as that of its own key.
+	// Published is set once authd has published the records that the vendor needs, such as that of
+	// the vendor's own key.
 	Published bool `json:"published,omitempty"`
-	// Given is the key that the vendor got last. It counts as in use before the call.
+	// Current is the key that was last sent to the vendor. It counts as in use from just before the
+	// call.
 	Current deliveredKey `json:"given,omitzero"`
-	// Old are keys from before, the latest last, until the vendor signs with Given.
+	// Previous holds the earlier keys, oldest first, until the vendor signs with Current.
 	Previous []deliveredKey `json:"old,omitempty"`
-	// Refused is the public key whose record the vendor did not find in time.
+	// FailedKey is the public key whose record the vendor did not find in time.
 	FailedKey   string      `json:"refused,omitempty"`
 	FailedKeyAt time.Time   `json:"refused_at,omitzero"`
 	State       domainState `json:"state,omitempty"`
-	// Declined says that the vendor refused the next key, whatever the state. Reason says why.
+	// KeyRejected is set if the vendor rejected the next key, regardless of State. Reason explains
+	// why.
 	KeyRejected bool `json:"declined,omitempty"`
-	// Since is when the domain began to wait for the vendor.
+	// WaitingSince is when the domain began to wait for the vendor.
 	WaitingSince time.Time `json:"since,omitzero"`
-	// WasReady says that the vendor signed for the domain once.
+	// WasReady is set if the vendor has ever signed for the domain.
 	WasReady bool `json:"was_ready,omitempty"`
-	// Again is when the vendor, which had given up, was asked to look for the key's record again. Zero: it found the record since.
+	// RestartedAt is when the connector last restarted a verification that the vendor had given up.
+	// It is zero if the vendor has found the record since.
 	RestartedAt time.Time `json:"again,omitzero"`
-	// Reason says why the domain is not ready, or what else is missing.
+	// Reason explains why the domain is not ready, or what else is missing.
 	Reason string `json:"reason,omitempty"`
-	// Next is when to check it again.
+	// NextCheck is when to check the domain again.
 	NextCheck time.Time `json:"next,omitzero"`
 }
 
-// vendorState is how a domain stands at a vendor.
+// A domainState is the status of a domain at a vendor.
 type domainState string
 
 const (
-	// stateWaiting: the vendor does not sign for the domain yet, or not with a key that it may use.
+	// stateWaiting means that the vendor does not yet sign for the domain with an acceptable key.
 	stateWaiting domainState = ""
-	// stateReady: the vendor signs with Given, or still with a key before it that is not stolen. Reason may say that a newer key
-	// was refused.
+	// stateReady means that the vendor signs with the current key, or with an earlier one that is
+	// not compromised. Reason may mention that a newer key was rejected.
 	stateReady domainState = "ready"
-	// stateAnnounced: the vendor still signs, but authd knows that it will not while it looks for the record of the next key. The
-	// vendor has not accepted that key yet.
+	// stateAnnounced means that the vendor still signs, but authd has been warned that signing will
+	// pause while the vendor looks for the next key's record. The vendor has not accepted that key
+	// yet.
 	stateAnnounced domainState = "announced"
-	// stateFailed: somebody has to do something, and Reason says what.
+	// stateFailed means that a person must act. Reason says how.
 	stateFailed domainState = "failed"
 )
 
 func (d *domainRecord) isReady() bool { return d.State == stateReady }
 
-// notReady notes that the vendor does not sign any more, or not with a key that it may use.
+// markNotReady records that the vendor no longer signs with an acceptable key.
 func (d *domainRecord) markNotReady() {
 	if d.isReady() {
 		d.State = stateWaiting
 	}
 }
 
-// givenToVendor is a key that a vendor has.
+// A deliveredKey is a key that was sent to a vendor.
 type deliveredKey struct {
-	Selector    string    `json:"selector"`
-	PublicKey   string    `json:"public"` // the p= of its record. Its api.KeySum, if the connector lost its disk, and has it from authd
+	Selector string `json:"selector"`
+	// PublicKey is the p= value of the key's record. If the connector lost its files and recovered
+	// the key from authd, it is the checksum of that value instead.
+	PublicKey   string    `json:"public"`
 	DeliveredAt time.Time `json:"at"`
-	Accepted    bool      `json:"sent,omitempty"` // the vendor accepted it; false: nobody knows
-	Verified    bool      `json:"good,omitempty"` // the vendor signed with it once
-	// Sealed is the private key, encrypted. Nodes give an old key for a few minutes only.
+	Accepted    bool      `json:"sent,omitempty"` // the vendor accepted the key; false means unknown
+	Verified    bool      `json:"good,omitempty"` // the vendor has signed with the key
+	// Sealed is the encrypted private key. It is kept for rollback, because nodes deliver a retired
+	// key for only a few minutes.
 	Sealed []byte `json:"sealed"`
 }
 
-// in says whether a list of authd's has this very key. Selectors are used again.
+// isIn reports whether k is among checksums. Comparing selectors would not do, because they are
+// reused.
 func (k *deliveredKey) isIn(checksums []string) bool { return slices.Contains(checksums, k.checksum()) }
 
-// is says whether this is authd's key with this p= in its record.
+// matches reports whether k is the key whose record has the p= value publicKey.
 func (k *deliveredKey) matches(publicKey string) bool {
 	return k.PublicKey != "" && k.checksum() == api.KeyChecksum(publicKey)
 }
@@ -97,7 +107,7 @@ func (k *deliveredKey) checksum() string {
 	return api.KeyChecksum(k.PublicKey)
 }
 
-// inUse are the keys that the vendor may sign with.
+// keyUsage returns the keys with which the vendor may be signing.
 func (d *domainRecord) keyUsage() api.DomainKeyUsage {
 	usage := api.DomainKeyUsage{Domain: d.Domain, Selectors: []string{}}
 	for _, k := range append(slices.Clone(d.Previous), d.Current) {
@@ -111,10 +121,10 @@ func (d *domainRecord) keyUsage() api.DomainKeyUsage {
 	return usage
 }
 
-// replace notes that the vendor gets another key.
+// setCurrentKey records that k is being sent to the vendor. The domain is no longer ready.
 func (d *domainRecord) setCurrentKey(k deliveredKey) {
 	if d.Current.Selector != "" && d.Current.checksum() != k.checksum() {
-		const maxPreviousKeys = 4 // more wait only if the vendor finds no record for years
+		const maxPreviousKeys = 4 // reached only if the vendor finds no record for years
 		d.Previous = append(d.Previous, d.Current)
 		d.Previous = slices.Clone(d.Previous[max(0, len(d.Previous)-maxPreviousKeys):])
 	}
@@ -122,7 +132,8 @@ func (d *domainRecord) setCurrentKey(k deliveredKey) {
 	d.markNotReady()
 }
 
-// goOn takes back what was announced: the vendor goes on signing with the key that it has, unless nobody knows which one that is.
+// cancelAnnouncement withdraws an announced key switch, and reports whether the domain is ready
+// again. It is, unless it is unknown which key the vendor has.
 func (d *domainRecord) cancelAnnouncement() (ready bool) {
 	if d.State = stateWaiting; d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
 		d.State = stateReady
@@ -130,7 +141,8 @@ func (d *domainRecord) cancelAnnouncement() (ready bool) {
 	return d.isReady()
 }
 
-// wayBack is the last key that worked and whose signatures receivers still accept; nil: there is none.
+// rollbackKey returns the latest previous key that worked and is still in replaced, the checksums
+// of the keys that receivers accept. It returns nil if there is none.
 func (d *domainRecord) rollbackKey(replaced []string) *deliveredKey {
 	for _, k := range slices.Backward(d.Previous) {
 		if k.Verified && k.isIn(replaced) {
@@ -140,13 +152,15 @@ func (d *domainRecord) rollbackKey(replaced []string) *deliveredKey {
 	return nil
 }
 
-// keepsOld says whether the vendor goes on with an old key because it did not find the record of the new one.
+// staysRolledBack reports whether the vendor should keep its old key, because it recently failed to
+// find the record of the new public key.
 func (d *domainRecord) staysRolledBack(replaced []string, key string) bool {
 	return d.FailedKey == key && time.Since(d.FailedKeyAt) < failedKeyCooldown && d.Current.isIn(replaced)
 }
 
-// plan says when to check the domain again. ready is the time until then for a domain that is ready. For others, busy is the shortest
-// time, so that other domains get their turn.
+// scheduleNextCheck sets d.NextCheck after a step that ended with err, and records a rejection. A
+// ready domain is checked after readyInterval. A waiting domain backs off, starting at no less than
+// minDelay so that other domains are served.
 func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {
 	switch {
 	case err != nil:
@@ -157,7 +171,8 @@ func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, rea
 		if !d.isReady() {
 			d.State = stateFailed
 		}
-	case d.NextCheck.After(now): // it is planned already
+	case d.NextCheck.After(now):
+		// A check is already scheduled.
 	case d.isReady() && d.Reason == "":
 		d.NextCheck = now.Add(readyInterval)
 	default:
@@ -165,7 +180,7 @@ func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, rea
 	}
 }
 
-// vendorDisk keeps what a vendor has.
+// A domainStore keeps the domain records of one account in a directory.
 type domainStore struct {
 	dir    *keyclient.Dir
 	sealer *keyclient.Sealer
@@ -175,7 +190,8 @@ const recordFileSuffix = ".json"
 
 func openDomainStore(dir, keyFile string) (*domainStore, error) {
 	var sealer *keyclient.Sealer
-	if keyFile != "" { // a recordVendor gets no keys
+	if keyFile != "" {
+		// A recordVendor receives no keys, so it needs no key file.
 		var err error
 		if sealer, err = keyclient.OpenSealer(keyFile); err != nil {
 			return nil, fmt.Errorf("opening state_key_file: %w", err)
@@ -186,7 +202,7 @@ func openDomainStore(dir, keyFile string) (*domainStore, error) {
 	return &domainStore{dir: d, sealer: sealer}, nil
 }
 
-// load reads all domains. It changes nothing on the disk, because authd-connector check may run as root.
+// load reads all domain records. It writes nothing, because authd-connector check may run as root.
 func (s *domainStore) load() (map[string]*domainEntry, error) {
 	if _, err := os.Stat(s.dir.Path); errors.Is(err, fs.ErrNotExist) {
 		return map[string]*domainEntry{}, nil
@@ -227,14 +243,15 @@ func (s *domainStore) save(d *domainRecord) error {
 	return s.dir.WriteFile(d.Domain+recordFileSuffix, text)
 }
 
-// given is a key that the vendor is about to get.
+// sealKey returns the record of a key that is about to be sent to the vendor, with its private key
+// encrypted.
 func (s *domainStore) sealKey(domain string, k api.SigningKey) deliveredKey {
 	return deliveredKey{
 		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), Sealed: s.sealer.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
 	}
 }
 
-// open gives a key that the vendor had.
+// unsealKey decrypts a key that was sent to the vendor earlier.
 func (s *domainStore) unsealKey(domain string, k deliveredKey) (api.SigningKey, error) {
 	text, err := s.sealer.Open(domain+" "+k.PublicKey, k.Sealed)
 	return api.SigningKey{Domain: domain, Selector: k.Selector, PublicKey: k.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err

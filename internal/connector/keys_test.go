@@ -12,9 +12,9 @@ import (
 
 var errDown = errors.New("connection refused")
 
-// testKeys are some private keys. To make one takes a few milliseconds.
+// testKeys returns a shared set of private keys, because generating one takes a few milliseconds.
 var testKeys = sync.OnceValue(func() (pems []string) {
-	const minRSABits = 1024 // bits that Go takes
+	const minRSABits = 1024 // the smallest size that Go accepts
 	for range 16 {
 		key, err := rsa.GenerateKey(rand.Reader, minRSABits)
 		if err != nil {
@@ -29,7 +29,7 @@ var testKeys = sync.OnceValue(func() (pems []string) {
 	return pems
 })
 
-// testKey is the private key of a selector.
+// testKey returns the PEM private key that tests use for a selector.
 func testKey(domain, selector string) string {
 	h := fnv.New32a()
 	h.Write([]byte(selector + "._domainkey." + domain))

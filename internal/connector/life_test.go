@@ -10,7 +10,8 @@ import (
 	"authd/api"
 )
 
-// An old key is in use until the last region has found the next one. One region that is away does not hold up the others.
+// An old key stays in use until the last region has found the next one. An unreachable region does
+// not delay the others.
 func TestRegionsRotateIndependently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -28,7 +29,7 @@ func TestRegionsRotateIndependently(t *testing.T) {
 		env.checkSigned(testDomain, "k2")
 		env.checkReportedState("frankfurt", testDomain, api.VendorReady, "")
 		env.checkKeysInUse("frankfurt", testDomain, "k2")
-		env.checkKeysInUse("virginia", testDomain, "k1") // nobody can give it the next key
+		env.checkKeysInUse("virginia", testDomain, "k1") // the new key cannot be delivered there
 		virginia.withLock(func() { virginia.down = false })
 		advanceTime(time.Hour)
 		if got := virginia.send(testDomain); got != "k2" {
@@ -39,7 +40,8 @@ func TestRegionsRotateIndependently(t *testing.T) {
 	})
 }
 
-// While a tenant is suspended, SES loses sight of the key's record, and gives up after five days.
+// While a tenant is suspended, SES no longer finds the key's record, and it gives up after five
+// days.
 func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -58,7 +60,7 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 				delete(env.dns.txt, "k1."+testDomain+".p-dns.test")
 				env.dns.mu.Unlock()
 				env.ses.withLock(func() { env.ses.calls = nil })
-				synctest.Wait() // until the connector has heard of it
+				synctest.Wait() // until the connector has processed the change
 				env.onReport = func(_ string, in api.DomainKeyUsage) {
 					if in.Vendor.State == api.VendorReady && env.send(testDomain) == "" {
 						t.Error("the domain is ready, and SES does not sign")
@@ -85,7 +87,8 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 	}
 }
 
-// The domain gets new keys when it comes back, also if another tenant has it then. Nobody may sign with the old ones.
+// A domain that is removed and added again gets new keys, and may belong to another tenant. The old
+// keys must never sign again.
 func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -108,7 +111,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 		env.checkSigned(testDomain, "k2")
 		env.checkKeysInUse("one", testDomain, "k2")
 
-		stop() // it changes its tenant while the connector is off
+		stop() // the domain changes tenant while the connector is stopped
 		env.rotateKey(testDomain, "k3", true, true)
 		env.ses.withLock(func() { env.ses.calls = nil })
 		defer env.startConnector("one", dir)()
@@ -116,7 +119,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 		env.checkSESKey(testDomain, "k3")
 		env.checkReportedState("one", testDomain, api.VendorWaiting, "")
 		advanceTime(2 * verificationTimeout)
-		env.checkSESKey(testDomain, "k3") // SES does not find its record, and the old key does not go back all the same
+		env.checkSESKey(testDomain, "k3") // no rollback, although SES does not find the record
 		env.checkReportedState("one", testDomain, api.VendorFailed, "HOST_NOT_FOUND")
 		env.ses.withLock(func() {
 			if i := slices.IndexFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }); i != 0 {
@@ -126,7 +129,8 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 	})
 }
 
-// SES signs nothing while it looks for a new key's record. The platform hears that half a minute before, even if authd took no reports at first.
+// SES does not sign while it looks for a new key's record. The platform must be warned 30 seconds
+// in advance, even if authd rejected reports at first.
 func TestLostAnnouncementIsRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)

@@ -11,7 +11,7 @@ import (
 	"authd/api"
 )
 
-// wantNoKeyGiven fails if the vendor got a key since a moment.
+// checkNoKeyDelivered fails the test if the recorded calls to SES include a write.
 func (env *testEnv) checkNoKeyDelivered(label string) {
 	env.Helper()
 	env.ses.withLock(func() {
@@ -21,13 +21,14 @@ func (env *testEnv) checkNoKeyDelivered(label string) {
 	})
 }
 
-// A connector that knows nothing works for an account where everything is right: its disk was lost, or it is a second one. SES would stop
-// signing if it got its keys again.
+// A connector without state starts on an account that is up to date, because it lost its files or
+// is a second connector. SES would stop signing if it received its keys again.
 func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, hidesSelector := range []bool{false, true} { // SES may not say the selector
+	for _, hidesSelector := range []bool{false, true} {
+		// SES may omit the selector from its replies.
 		for name, nextConnector := range map[string]string{"lost disk": "one", "second connector": "two"} {
 			t.Run(fmt.Sprint(name, ", silent ", hidesSelector), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
@@ -36,7 +37,8 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 					env.bouncePrefix, env.ses.hidesSelector = "", hidesSelector
 					stop := env.startConnector("one", newStateDir(t, "ses"))
 					for i := range domains {
-						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] { // selectors are used again
+						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] {
+							// The last key reuses a selector.
 							env.rotateKey(nthDomain(i), key, false, false)
 							advanceTime(10 * time.Minute)
 						}
@@ -71,7 +73,7 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 	}
 }
 
-// While the connector was off, keys changed: some as planned, and some because they were stolen.
+// Keys changed while the connector was stopped, some by planned rotation and some in an emergency.
 func TestConnectorWithoutStateInstallsOnlyChangedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -108,7 +110,7 @@ func TestConnectorWithoutStateInstallsOnlyChangedKeys(t *testing.T) {
 	})
 }
 
-// A platform moves to another region. SES has none of the domains there.
+// A platform moves to another region, in which SES has none of its domains.
 func TestNewRegionCreatesDomainsWithoutReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 50
@@ -137,7 +139,7 @@ func TestNewRegionCreatesDomainsWithoutReading(t *testing.T) {
 	})
 }
 
-// Other programs make most of the calls that SES allows.
+// Other programs use most of the calls that SES allows. That is not a problem of the account.
 func TestRateLimitLeavesAccountStatusUnchanged(t *testing.T) {
 	a := accountHealth{blocked: map[callKind]blockedCall{}}
 	now := time.Now()
@@ -152,7 +154,8 @@ func TestRateLimitLeavesAccountStatusUnchanged(t *testing.T) {
 	}
 }
 
-// SES gives up on a domain, and again as soon as it has the key anew. Another key would not help, so somebody has to find out why.
+// SES gives up on a domain, and does so again as soon as it gets the key again. Another key would
+// not help, so a person must investigate.
 func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)

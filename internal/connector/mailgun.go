@@ -19,25 +19,26 @@ import (
 	"authd/api"
 )
 
-// mailgun is one account at Mailgun, in one region. A domain there can have several keys, and the old one signs until
-// Mailgun has found the record of the new one.
+// mailgun is a client for one Mailgun account in one region. A domain there can have several keys,
+// and the old one signs until Mailgun has found the record of the new one.
 type mailgun struct {
 	baseURL string
-	apiKey  func() (string, error) // read for each call, so a new key needs no restart
+	apiKey  func() (string, error) // called for each request, so a new key needs no restart
 	client  *http.Client
 }
 
 const (
-	// mailgunMark is the selector of the key that Mailgun makes with a new domain. That key never signs: it says that authd
-	// made the domain.
+	// mailgunMarkerSelector is the selector of the key that Mailgun generates for a new domain.
+	// That key never signs. It marks the domain as created by authd.
 	mailgunMarkerSelector = "made-by-authd"
-	// mailgunKeys is how many keys a domain can have. Mailgun's Go client says five, and its older documents say three.
+	// mailgunMaxKeys is the number of keys that a domain may have. Mailgun's Go client says five,
+	// but its older documentation says three.
 	mailgunMaxKeys = 3
 )
 
 var mailgunSpec = vendorSpec{open: openMailgun, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
 
-// mailgunAPIs maps each region to the URL of its API.
+// mailgunBaseURLs maps each region to the URL of its API.
 var mailgunBaseURLs = map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"}
 
 func openMailgun(cfg *accountConfig) (vendor, error) {
@@ -61,7 +62,7 @@ func openMailgun(cfg *accountConfig) (vendor, error) {
 	return &mailgun{baseURL, key, &http.Client{}}, nil
 }
 
-// account finds out whether the API key works. Mailgun has no call that says how the account stands.
+// checkAccount tests the API key. Mailgun has no call that reports an account's status.
 func (m *mailgun) checkAccount(ctx context.Context) error {
 	err := m.doRequest(ctx, http.MethodGet, "/v4/domains?limit=1", nil, nil)
 	if errors.Is(err, errRejected) {
@@ -71,14 +72,14 @@ func (m *mailgun) checkAccount(ctx context.Context) error {
 }
 
 func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
-	const pageSize = 1000 // that Mailgun gives at once
+	const pageSize = 1000 // Mailgun's maximum
 	var reply struct {
 		Items []struct {
 			Name  string `json:"name"`
 			State string `json:"state"`
 		} `json:"items"`
 	}
-	skip, _ := strconv.Atoi(cursor) // it was made here
+	skip, _ := strconv.Atoi(cursor) // an earlier call produced the cursor
 	if err := m.doRequest(ctx, http.MethodGet, fmt.Sprintf("/v4/domains?limit=%d&skip=%d", pageSize, skip), nil, &reply); err != nil {
 		return nil, "", err
 	}
@@ -91,7 +92,7 @@ func (m *mailgun) listDomains(ctx context.Context, cursor string) (page []listed
 	return page, next, nil
 }
 
-// mailgunRecord is a record that Mailgun wants to see in DNS.
+// A mailgunRecord is a DNS record that Mailgun requires.
 type mailgunRecord struct {
 	Active bool   `json:"is_active"` // Mailgun signs with the key in this record
 	Name   string `json:"name"`
@@ -104,7 +105,7 @@ type mailgunKey struct {
 	Record   mailgunRecord `json:"dns_record"`
 }
 
-// is says whether Mailgun has this key, and not an older one with the same selector.
+// matches reports whether Mailgun's key is k, rather than an older key with the same selector.
 func (key mailgunKey) matches(k api.SigningKey) bool {
 	return key.Selector == k.Selector && (key.Record.Value == "" || strings.Contains(key.Record.Value, "p="+k.PublicKey))
 }
@@ -161,7 +162,8 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 			changed = true
 		}
 	}
-	if changed && d.Domain.State != "active" { // it looked for the record of the key that it made, which has none
+	if changed && d.Domain.State != "active" {
+		// The first verification included the marker key, which has no record.
 		if err := m.doRequest(ctx, http.MethodPut, path+"/verify", nil, &d); err != nil {
 			return remote, err
 		}
@@ -201,7 +203,7 @@ func (m *mailgun) installKey(ctx context.Context, domain string, k api.SigningKe
 		return err
 	}
 	if !slices.ContainsFunc(keys, func(key mailgunKey) bool { return key.matches(k) }) {
-		numActive := 0 // two, if a connector ended before it had deactivated the older key
+		numActive := 0 // two if a connector stopped before it deactivated the older key
 		for _, old := range keys {
 			if old.Record.Active && old.Selector != mailgunMarkerSelector {
 				numActive++
@@ -224,7 +226,7 @@ func (m *mailgun) installKey(ctx context.Context, domain string, k api.SigningKe
 			return err
 		}
 	}
-	_, _ = m.getDomain(ctx, domain, k) // the key signs at once if its record is there; otherwise the queue checks again
+	_, _ = m.getDomain(ctx, domain, k) // activates the key if its record exists; otherwise a later check does
 	return nil
 }
 
@@ -242,7 +244,7 @@ func (m *mailgun) listKeys(ctx context.Context, domain string) ([]mailgunKey, er
 
 func mailgunPath(domain string) string { return "/v4/domains/" + url.PathEscape(domain) }
 
-// mailgunPEM is a key as Mailgun takes it: PKCS #1.
+// mailgunPEM encodes a private key in PKCS #1, which Mailgun requires.
 func mailgunPEM(k api.SigningKey) (string, error) {
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
@@ -256,9 +258,9 @@ func mailgunPEM(k api.SigningKey) (string, error) {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)})), nil
 }
 
-// call makes one request, and reads the reply into out, unless out is nil.
+// doRequest sends one request, and decodes the reply into out unless out is nil.
 func (m *mailgun) doRequest(ctx context.Context, method, path string, form map[string]string, out any) error {
-	var body bytes.Buffer // it takes all that is written
+	var body bytes.Buffer // writes to it cannot fail
 	w := multipart.NewWriter(&body)
 	for name, value := range form {
 		_ = w.WriteField(name, value)

@@ -19,26 +19,27 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// mailgunFake is an account at Mailgun. It keeps the documented rules: a domain is in one region; it has at most three keys,
-// and none twice; a key signs only if it was activated, and that needs its record in DNS. Records are looked up only when
-// Mailgun is asked to. It is not documented which of two active keys signs, so send wants both to be good.
+// A mailgunFake simulates a Mailgun account. It follows the documented rules: a domain exists in
+// only one region; it has at most three keys, with distinct selectors; and a key signs only after
+// activation, which requires its record in DNS. Records are looked up only on request. It is not
+// documented which of two active keys signs, so send requires both to verify.
 type mailgunFake struct {
 	*testing.T
 	dns *fakeDNS
 
 	mu                       sync.Mutex
-	domains                  map[string]*mailgunFakeDomain // by host of the API and name
+	domains                  map[string]*mailgunFakeDomain // by API host and domain name
 	calls                    []string
-	quota                    int  // of domains
-	status                   int  // of all replies; 0: that of the call
-	lossMode                 int  // as at sesFake
-	rejectOneIn              int  // one in so many keys; 0: none
-	ignoresInvalidActivation bool // to activate a key without a record is no error, and changes nothing
+	quota                    int  // maximum number of domains
+	status                   int  // if nonzero, the status of every reply
+	lossMode                 int  // see sesFake.lossMode
+	rejectOneIn              int  // if nonzero, one in this many keys is rejected
+	ignoresInvalidActivation bool // activating a key without a record succeeds but has no effect
 	beforeCall               func()
-	connectorKey             string // that the connector has
+	connectorKey             string // the API key that the connector sends
 }
 
-// refusesKey says whether Mailgun never takes a key.
+// rejectsKey reports whether the fake always rejects this key.
 func (f *mailgunFake) rejectsKey(domain, selector string) bool {
 	return f.rejectOneIn > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.rejectOneIn) == 0
 }
@@ -61,14 +62,14 @@ func newMailgunFake(t *testing.T, dns *fakeDNS) *mailgunFake {
 	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, quota: 1000, connectorKey: "key-1"}
 }
 
-// with reads or changes the fake.
+// withLock runs fn with the fake locked, so that fn may read or modify it.
 func (f *mailgunFake) withLock(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fn()
 }
 
-// readKey stands in for the connector's API key file.
+// readKey replaces the connector's API key file.
 func (f *mailgunFake) readKey() (string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -178,7 +179,8 @@ func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// page lists domains. It is no entry in calls, because the connector asks all the time.
+// listDomains writes a page of domains. It is not recorded in calls, because the connector polls it
+// all the time.
 func (f *mailgunFake) listDomains(w http.ResponseWriter, r *http.Request) {
 	var names []string
 	for key := range f.domains {
@@ -200,7 +202,7 @@ func (f *mailgunFake) listDomains(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
 }
 
-// create makes a domain with a key of its own.
+// create adds a domain with a key that Mailgun generates.
 func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 	name, selector := r.FormValue("name"), r.FormValue("dkim_selector")
 	if r.FormValue("force_dkim_authority") != "true" || r.FormValue("use_automatic_sender_security") != "false" {
@@ -225,7 +227,7 @@ func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 	f.writeDomain(w, d)
 }
 
-// signing counts the keys with which a receiver would find a signature.
+// numSigningKeys returns the number of keys that are both active and valid.
 func (d *mailgunFakeDomain) numSigningKeys() (n int) {
 	for _, k := range d.keys {
 		if k.active && k.valid {
@@ -235,7 +237,7 @@ func (d *mailgunFakeDomain) numSigningKeys() (n int) {
 	return n
 }
 
-// take imports a key.
+// importKey validates a PEM private key and adds it to the domain.
 func (d *mailgunFakeDomain) importKey(selector, text string) error {
 	block, rest := pem.Decode([]byte(text))
 	if block == nil || block.Type != "RSA PRIVATE KEY" || len(rest) > 0 {
@@ -298,7 +300,8 @@ func (f *mailgunFake) listKeys(w http.ResponseWriter, d *mailgunFakeDomain) {
 	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
 }
 
-// send sends a message From: a domain, and says with which selectors a receiver verifies it; empty: it has no signature.
+// send signs a message from domain with each usable key, and checks that it verifies. It returns
+// the selectors separated by spaces, or "" if the message is unsigned.
 func (f *mailgunFake) send(domain string) string {
 	f.Helper()
 	f.mu.Lock()

@@ -15,13 +15,14 @@ import (
 	"time"
 )
 
-// newMailgun is a platform whose customers send through Mailgun in the EU. All have the SPF record that Mailgun wants.
+// newMailgunEnv returns an environment whose customers send through Mailgun's EU region. The test
+// customer has the SPF record that Mailgun requires.
 func newMailgunEnv(t *testing.T) (*testEnv, *mailgunFake) {
 	env := newTestEnv(t)
 	return env, env.switchToMailgun()
 }
 
-// changeToMailgun has the connectors that start from now on use Mailgun.
+// switchToMailgun makes connectors that start from now on use a new fake Mailgun account.
 func (env *testEnv) switchToMailgun() *mailgunFake {
 	f := newMailgunFake(env.T, env.dns)
 	env.vendor = &mailgun{"https://" + mailgunEU, f.readKey, &http.Client{Transport: f}}
@@ -65,7 +66,8 @@ func TestNewDomainBecomesReadyAtMailgun(t *testing.T) {
 	})
 }
 
-// At Mailgun, the old key signs until the next one can. A domain gets more keys here than it can have at once.
+// At Mailgun, the old key signs until the next one can. The test rotates through more keys than a
+// domain can hold at once.
 func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
@@ -92,7 +94,7 @@ func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 	})
 }
 
-// Customers with CNAMEs have two selectors, and each gets a new key at every second rotation.
+// Customers in CNAME mode have two selectors, so every second rotation reuses one.
 func TestMailgunSelectorReuseDeletesOldKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
@@ -110,7 +112,7 @@ func TestMailgunSelectorReuseDeletesOldKey(t *testing.T) {
 	})
 }
 
-// A connector ended between two calls, so two keys sign, and there is no room for the next one.
+// A connector stopped between two calls, so two keys are active and the domain is at its key limit.
 func TestMailgunRotatesWithTwoActiveKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, f := newMailgunEnv(t)
@@ -141,7 +143,7 @@ func TestMailgunKeepsOldKeyUntilRecordAppears(t *testing.T) {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				env, f := newMailgunEnv(t)
-				f.ignoresInvalidActivation = stolen // the documentation does not say which it is
+				f.ignoresInvalidActivation = stolen // cover both behaviors, because the real one is not documented
 				defer env.startConnector("one", newStateDir(t, "mailgun"))()
 				env.rotateKey(testDomain, "k1", false, false)
 				advanceTime(time.Hour)
@@ -218,7 +220,7 @@ func TestTwoConnectorsConvergeAtMailgun(t *testing.T) {
 	})
 }
 
-// A platform that moves from SES to Mailgun has each domain ready at both for a while.
+// While a platform moves from SES to Mailgun, each domain is ready at both.
 func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -292,7 +294,8 @@ func TestMailgunAccountConfig(t *testing.T) {
 	}
 }
 
-// authd-connector check may run as root before the connector's first start. The connector could not open a directory that it made then.
+// authd-connector check may run as root before the connector first starts. The connector could not
+// open a directory that the check created.
 func TestCheckQueriesMailgunWithoutCreatingState(t *testing.T) {
 	status := http.StatusNotFound
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

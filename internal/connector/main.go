@@ -31,7 +31,8 @@ type commandLine struct {
 	Version struct{} `cmd:"" help:"Print the release, the commit and its date."`
 }
 
-// Grammar returns the parser of the command line, so that tests can validate documented commands.
+// NewCommandParser returns the parser of the command line, so that tests can validate documented
+// commands.
 func NewCommandParser() *kong.Kong { return newParser(new(commandLine)) }
 
 func newParser(flags *commandLine, options ...kong.Option) *kong.Kong {
@@ -42,7 +43,7 @@ func newParser(flags *commandLine, options ...kong.Option) *kong.Kong {
 // Main runs authd-connector with the given arguments and returns its exit status: 0 on success,
 // 1 on failure, and 2 if the command line is invalid.
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	// The output quotes vendors, whose text must not control the terminal.
+	// The output quotes vendors' messages, which must not be able to control the terminal.
 	stdout, stderr = cmdenv.SanitizingWriter{W: stdout}, cmdenv.SanitizingWriter{W: stderr}
 	var flags commandLine
 	printedHelp := false

@@ -11,8 +11,8 @@ import (
 	"authd/api"
 )
 
-// manyDomains is how many domains these tests have. The figures in docs/vendors.md are those of
-// AUTHD_VENDOR_DOMAINS=10000.
+// scaleDomainCount returns the number of domains for the scale tests. The figures in
+// docs/vendors.md were measured with AUTHD_VENDOR_DOMAINS=10000.
 func scaleDomainCount(t *testing.T) int {
 	if text := os.Getenv("AUTHD_VENDOR_DOMAINS"); text != "" {
 		n, err := strconv.Atoi(text)
@@ -29,8 +29,8 @@ func scaleDomainCount(t *testing.T) int {
 
 func nthDomain(i int) string { return fmt.Sprintf("c%05d.example", i) }
 
-// All keys change at once, and SES takes one call a second. With AUTHD_VENDOR_REAL_TIME, a real clock runs: simulated time could
-// hide a race, or a pace that only seems right.
+// All keys change at once, and SES allows one call per second. Setting AUTHD_VENDOR_REAL_TIME uses
+// the real clock, because simulated time could hide a race or a wrong call rate.
 func TestBulkRotationAtSES(t *testing.T) {
 	run, pause := synctest.Test, time.Hour
 	if os.Getenv("AUTHD_VENDOR_REAL_TIME") != "" {
@@ -43,7 +43,7 @@ func TestBulkRotationAtSES(t *testing.T) {
 	}
 }
 
-// manyNewKeysAtSES waits for a pause after the domains have their first keys.
+// testBulkRotationAtSES installs the first keys, waits for pause, and then rotates all of them.
 func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	domains := scaleDomainCount(t)
 	env := newTestEnv(t)
@@ -52,7 +52,7 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	for i := range domains {
 		env.rotateKey(nthDomain(i), "k1", false, false)
 	}
-	advanceTime(time.Minute) // until authd has heard of the queue
+	advanceTime(time.Minute) // until the backlog has been reported
 	env.waitForEmptyBacklog("one")
 	advanceTime(pause)
 	env.ses.withLock(func() { env.ses.calls = nil })
@@ -66,9 +66,9 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	elapsed := time.Since(start)
 	tolerance := elapsed / 10
 	if !stolen {
-		tolerance += busyCheckDelay // the last domain also has to wait for its check
+		tolerance += busyCheckDelay // the last domain also waits for its check
 	}
-	tolerance = max(tolerance, time.Minute) // wantQueueEnds checks once a minute
+	tolerance = max(tolerance, time.Minute) // waitForEmptyBacklog polls once a minute
 	if (elapsed - estimate).Abs() > tolerance {
 		t.Errorf("the end was announced after %s, and came after %s", estimate, elapsed)
 	}
@@ -85,7 +85,8 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	env.ses.checkNotThrottled()
 }
 
-// wantQueueEnds waits until the connector says that nothing is to be done, and gives the end that it announced at the beginning.
+// waitForEmptyBacklog waits until the connector reports no remaining work, and returns its first
+// estimate of when that would be.
 func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 	env.Helper()
 	const timeout = 24 * time.Hour
@@ -104,7 +105,8 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 	return estimate
 }
 
-// watchWaits says how long a domain was not ready at most, as authd heard it.
+// trackLongestWait returns a function that reports the longest time for which a domain was reported
+// as not ready.
 func (env *testEnv) trackLongestWait(connector string) func() time.Duration {
 	since, longest := map[string]time.Time{}, time.Duration(0)
 	env.mu.Lock()

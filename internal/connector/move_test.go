@@ -12,19 +12,20 @@ import (
 	"time"
 )
 
-// move is a platform whose customers move from SES to Mailgun while they send. It sends through a vendor only if all connectors
-// there say that the domain is ready.
+// A migration simulates a platform whose customers move from SES to Mailgun while they send mail.
+// It sends through a vendor only if all of that vendor's connectors report the domain as ready.
 type migration struct {
 	*testEnv
 	mailgun       *mailgunFake
 	domains       []string
-	mailgunTenths int // of ten domains, how many prefer Mailgun
+	mailgunTenths int // how many in ten domains prefer Mailgun
 	counts        map[string]int
-	held          map[string]bool // domains that were ready nowhere at some time
+	held          map[string]bool // domains that at some point were ready at neither vendor
 }
 
-// newMove has all domains ready at SES. Half of the customers have CNAMEs, and half delegated a subdomain. Those with CNAMEs
-// already have the SPF record that Mailgun wants, and a delegated subdomain has that of its pool.
+// newMigration returns a migration in which all domains are ready at SES. Half of the customers use
+// CNAME mode and already have the SPF record that Mailgun requires. The others delegated a
+// subdomain, which has its pool's SPF record.
 func newMigration(t *testing.T) *migration {
 	m := &migration{testEnv: newTestEnv(t), counts: map[string]int{}, held: map[string]bool{}}
 	m.bouncePrefix = ""
@@ -48,7 +49,7 @@ func newMigration(t *testing.T) *migration {
 	return m
 }
 
-// ready says whether authd has heard that a domain can send through a vendor.
+// isReadyAt reports whether all connectors of a vendor have reported that the domain can send.
 func (m *migration) isReadyAt(vendor, domain string) bool {
 	m.mu.Lock()
 	connectors := slices.Collect(maps.Keys(m.reports))
@@ -57,7 +58,8 @@ func (m *migration) isReadyAt(vendor, domain string) bool {
 	return len(connectors) > 0 && !slices.ContainsFunc(connectors, func(connector string) bool { return !m.canSendVia(connector, domain, false) })
 }
 
-// revoke does what authd does: a key's record goes when no connector says that it is in use.
+// revokeUnusedKeys removes the record of each old key that no connector reports as in use, as authd
+// does.
 func (m *migration) revokeUnusedKeys() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -77,10 +79,11 @@ func (m *migration) revokeUnusedKeys() {
 	}
 }
 
-// send has each domain send a message now and then. The fakes complain if receivers refuse a signature.
+// sendMail makes each domain send a message every intervalMinutes for the given duration. The fakes
+// fail the test if a signature does not verify.
 func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 	m.Helper()
-	synctest.Wait() // until the connectors have heard of the rotation before
+	synctest.Wait() // until the connectors have processed the preceding rotation
 	for minute := range int(duration / time.Minute) {
 		if minute%10 == 0 {
 			m.revokeUnusedKeys()
@@ -106,7 +109,8 @@ func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 	}
 }
 
-// moved lets customers move in stages, with a planned rotation, an emergency, and a day without SES.
+// runStages moves the customers in stages that include a planned rotation, an emergency rotation,
+// and a day on which SES is down.
 func (m *migration) runStages(rejectsSomeKeys bool) {
 	m.Helper()
 	m.sendMail(3*time.Hour, 30)
@@ -119,7 +123,8 @@ func (m *migration) runStages(rejectsSomeKeys bool) {
 	m.mailgunTenths = 10
 	m.sendMail(time.Hour, 30)
 	for domain := range m.held {
-		if !m.mailgun.rejectsKey(domain, "k1") { // otherwise the domain is at SES alone until the next key
+		if !m.mailgun.rejectsKey(domain, "k1") {
+			// If Mailgun rejects k1, the domain depends on SES alone until its next key.
 			m.Errorf("mail of %s waited, although one vendor was always ready: %v", domain, m.counts)
 		}
 	}
@@ -137,7 +142,8 @@ func (m *migration) runStages(rejectsSomeKeys bool) {
 	}
 }
 
-// losesLeaders has authd take no reports for 15 seconds, again and again: so long an election may take.
+// simulateElections repeatedly makes authd unavailable for 15 seconds, which is how long a leader
+// election may take.
 func (m *migration) simulateElections() {
 	ctx, cancel := context.WithCancel(m.Context())
 	var wg sync.WaitGroup
@@ -172,7 +178,7 @@ func TestMigrationFromSESToMailgun(t *testing.T) {
 		"connector killed": func(m *migration, stop func()) {
 			m.sendMail(5*time.Minute, 5)
 			stop()
-			m.Cleanup(m.startConnector("mailgun", newStateDir(m, "mailgun"))) // without the files of the first
+			m.Cleanup(m.startConnector("mailgun", newStateDir(m, "mailgun"))) // with an empty state directory
 		},
 		"two connectors": func(m *migration, _ func()) {
 			m.Cleanup(m.startConnector("mailgun-2", newStateDir(m, "mailgun-2")))

@@ -6,7 +6,7 @@ import (
 	"authd/api"
 )
 
-// vendorAction is what to do next for a domain at a vendor.
+// An action is the next step for a domain at a vendor.
 type action string
 
 const (
@@ -22,25 +22,26 @@ const (
 	actionFail                action = "ask people for help"
 )
 
-// vendorFacts are what the connector knows of a domain when it decides what to do next.
+// A decisionInput is everything that the connector knows about a domain when it chooses the next
+// [action].
 type decisionInput struct {
 	domain   *domainRecord
-	key      api.SigningKey // that the vendor should have
-	replaced []string       // older keys whose signatures receivers still accept
-	mayExist bool           // the vendor may have the domain, although this connector did not make it there
-	mayAdopt bool           // the connector may change the domain whoever made it there
-	remote   *remoteDomain  // what the vendor says now; nil: the connector has not asked yet
+	key      api.SigningKey // the key that the vendor should have
+	replaced []string       // checksums of older keys that receivers still accept
+	mayExist bool           // the vendor may have the domain, although this connector did not create it
+	mayAdopt bool           // the connector may change the domain even if authd did not create it
+	remote   *remoteDomain  // the vendor's current state, or nil if it has not been read
 	now      time.Time
 }
 
-// next decides what to do next. It depends on nothing but the facts, and changes none.
+// nextAction chooses the next step for the domain. It has no side effects.
 func (in *decisionInput) nextAction() action {
 	d := in.domain
 	hasKey := d.Current.matches(in.key.PublicKey) && d.Current.Accepted
 	if in.remote != nil {
 		return in.nextActionAfterRead(hasKey)
 	}
-	checkedRecently := in.now.Sub(d.NextCheck) < maxReadyInterval // a day or two ago, the domain was still authd's
+	checkedRecently := in.now.Sub(d.NextCheck) < maxReadyInterval // the domain was still authd's a day or two ago
 	switch {
 	case !d.Managed && !in.mayExist:
 		return actionCreate
@@ -52,7 +53,7 @@ func (in *decisionInput) nextAction() action {
 	return actionRead
 }
 
-// compare is next after the vendor has said what it has.
+// nextActionAfterRead chooses the next step once the vendor's state has been read.
 func (in *decisionInput) nextActionAfterRead(hasKey bool) action {
 	d, remote := in.domain, in.remote
 	overdue := remote.gaveUp || in.now.Sub(d.Current.DeliveredAt) > verificationTimeout

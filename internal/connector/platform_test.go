@@ -21,41 +21,44 @@ import (
 	"authd/api"
 )
 
-// sleep lets time go by in a synctest bubble, and waits until everybody has done what was due. Without that, a test would sometimes look
-// while a connector is in the middle of a change.
+// advanceTime lets d pass in a synctest bubble, and then waits until all goroutines are blocked.
+// Otherwise a test would sometimes observe a connector in the middle of a change.
 func advanceTime(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// platform is authd and its DNS, as a connector sees them. Customers have CNAMEs.
+// A testEnv simulates authd, its DNS and a vendor for the connectors under test. All customers use
+// CNAME mode.
 type testEnv struct {
 	*testing.T
 	dns          *fakeDNS
 	ses          *sesFake
 	vendor       vendor
-	send         func(domain string) (selector string) // at the vendor
-	bouncePrefix string                                // of all customers, without their domain
-	adopt        map[string]bool                       // what the operator lets the connector take over
-	maxDomains   int                                   // for domains at the vendor; 0: as much as usual
+	send         func(domain string) (selector string) // sends a message through the vendor
+	bouncePrefix string                                // prefix of every customer's bounce host, or "" for none
+	adopt        map[string]bool                       // domains that the connector may adopt
+	maxDomains   int                                   // overrides the vendor's domain limit if nonzero
 	importedKey  string                                // the key that was imported, if any
 	tokenLimited bool                                  // the token may not use imported keys
 
-	mu              sync.Mutex
-	keys            map[string][]string // the present one last; "k1#2" is the second key with the selector k1
-	revoked         map[string]bool     // keys that an emergency ended, with their domain
+	mu sync.Mutex
+	// keys holds each domain's keys, the active one last. The name "k1#2" stands for the second key
+	// with the selector k1.
+	keys            map[string][]string
+	revoked         map[string]bool // keys ended by an emergency rotation, by key and domain
 	down            bool
-	dropReports     bool                                     // it takes no reports
-	lag             int                                      // how many new keys of a domain the node that gives keys does not have yet
-	reports         map[string]map[string]api.DomainKeyUsage // by connector and domain
+	dropReports     bool                                     // authd rejects reports but still delivers keys
+	lag             int                                      // number of newest keys that the node delivering keys lacks
+	reports         map[string]map[string]api.DomainKeyUsage // the latest report, by connector and domain
 	backlogs        map[string]api.VendorQueue               // by connector
 	stateHistory    map[string][]reportedState               // by connector and domain
-	transitions     map[string][]string                      // each state and reason that authd heard, by connector and domain
+	transitions     map[string][]string                      // each reported state and reason, by connector and domain
 	connectors      []*reconciler
-	onReport        func(connector string, in api.DomainKeyUsage) // called for each domain in a report, unless nil
-	accountProblems map[string][]string                           // the problems of the account that authd heard of one after the other, by connector; empty: none
-	lastReportAt    map[string]time.Time                          // the last report, by connector
-	reportGaps      map[string]time.Duration                      // the longest time without a report, if it is too long
+	onReport        func(connector string, in api.DomainKeyUsage) // if not nil, called for each domain in a report
+	accountProblems map[string][]string                           // sequence of reported problems, by connector; "" means healthy
+	lastReportAt    map[string]time.Time                          // by connector
+	reportGaps      map[string]time.Duration                      // the longest time between reports, if it was too long
 }
 
 func newTestEnv(t *testing.T) *testEnv {
@@ -69,7 +72,7 @@ func newTestEnv(t *testing.T) *testEnv {
 	}
 }
 
-// client is a connector's way to the account.
+// newVendorClient returns a connector's client for the fake account.
 func (f *sesFake) newVendorClient() vendor {
 	return &ses{client: f.newSDKClient(aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 		return aws.Credentials{AccessKeyID: "AKID", SecretAccessKey: "secret"}, nil
@@ -80,7 +83,8 @@ func (f *sesFake) newSDKClient(key aws.CredentialsProvider) *sesv2.Client {
 	return sesv2.New(sesv2.Options{Region: f.region, HTTPClient: transportClient{f}, Retryer: aws.NopRetryer{}, Credentials: key})
 }
 
-// rotate has a domain sign with another key, and tells the connectors. missing: its record is not there for SES.
+// rotateKey makes domain sign with a new key, and notifies the connectors. If omitCNAME is set, the
+// customer has no CNAME for the selector, so the vendor cannot find the key's record.
 func (env *testEnv) rotateKey(domain, key string, emergency, omitCNAME bool) {
 	selector, _, _ := strings.Cut(key, "#")
 	env.mu.Lock()
@@ -99,7 +103,7 @@ func (env *testEnv) rotateKey(domain, key string, emergency, omitCNAME bool) {
 	env.sendFeedItem(env.feedItem(domain))
 }
 
-// hear has all connectors hear something from the feed.
+// sendFeedItem delivers an item of the change feed to all connectors.
 func (env *testEnv) sendFeedItem(item api.FromDomainKeys) {
 	env.mu.Lock()
 	connectors := slices.Clone(env.connectors)
@@ -111,17 +115,17 @@ func (env *testEnv) sendFeedItem(item api.FromDomainKeys) {
 	}
 }
 
-// hearsAfter is how long it takes until the platform has heard from authd how a domain stands.
+// eventDeliveryDelay is how long the platform takes to learn of a domain's new status from authd.
 const eventDeliveryDelay = 20 * time.Second
 
-// heardState is how a domain stands at a vendor, and when authd heard it.
+// A reportedState is a domain's status at a vendor, and the time at which it was reported.
 type reportedState struct {
 	state string
 	at    time.Time
 }
 
-// sends says whether the platform sends a domain's mail through a vendor, by what it has heard. If authd has said nothing yet, it
-// does what it did before.
+// canSendVia reports whether the platform would send a domain's mail through a connector's vendor,
+// judging by the events that it has received. It returns byDefault if there are none.
 func (env *testEnv) canSendVia(connector, domain string, byDefault bool) bool {
 	env.mu.Lock()
 	defer env.mu.Unlock()
@@ -174,7 +178,7 @@ func (env *testEnv) feedItem(domain string) api.FromDomainKeys {
 	}
 }
 
-// atVendors is what the nodes know of a domain from all connectors.
+// vendorReports returns what the nodes have stored about a domain from all connectors.
 func (env *testEnv) vendorReports(domain string, keys []string) (list []api.VendorKeys) {
 	for _, connector := range slices.Sorted(maps.Keys(env.reports)) {
 		report, ok := env.reports[connector][domain]
@@ -185,7 +189,8 @@ func (env *testEnv) vendorReports(domain string, keys []string) (list []api.Vend
 		for _, key := range keys {
 			selector, _, _ := strings.Cut(key, "#")
 			if sum := env.keyChecksum(domain, key); slices.Contains(report.Checksums, sum) {
-				if env.revoked[key+" "+domain] { // its record has an empty p=
+				if env.revoked[key+" "+domain] {
+					// The record of a revoked key has an empty p= tag.
 					sum = api.KeyChecksum("")
 				}
 				entry.Keys = append(entry.Keys, api.SigningSelector{Selector: selector, Domain: domain, Algorithm: "rsa", Checksum: sum})
@@ -225,7 +230,7 @@ func parsedKey(t *testing.T, domain, selector string) *rsa.PrivateKey {
 	return parsedKeys()[testKey(domain, selector)]
 }
 
-// parsedKeys are testKeys, by their text.
+// parsedKeys returns the parsed [testKeys], by their PEM text.
 var parsedKeys = sync.OnceValue(func() map[string]*rsa.PrivateKey {
 	byPEM := map[string]*rsa.PrivateKey{}
 	for _, text := range testKeys() {
@@ -239,7 +244,8 @@ var parsedKeys = sync.OnceValue(func() map[string]*rsa.PrivateKey {
 	return byPEM
 })
 
-// connector starts a connector with what another left in a directory. stop ends it.
+// startConnector starts a connector that keeps its state in dir, and returns a function that stops
+// it.
 func (env *testEnv) startConnector(name, dir string) (stop func()) {
 	env.Helper()
 	logger := slog.New(slog.DiscardHandler)
@@ -247,7 +253,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 	if err != nil {
 		env.Fatal(err)
 	}
-	store.dir.SyncWrites = false // this test ends processes, and no machines
+	store.dir.SyncWrites = false // the tests simulate process crashes, not power failures
 	c := reconcilerConfig{name: name, vendorName: "ses", store: store, vendor: env.vendor, logger: logger, fetchKeys: env.signingKeys, adoptDomains: env.adopt}
 	switch v := env.vendor.(type) {
 	case *ses:
@@ -320,7 +326,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 	}
 }
 
-// state is what a connector knows of a domain.
+// record returns the first connector's record of a domain.
 func (env *testEnv) record(domain string) domainRecord {
 	env.mu.Lock()
 	r := env.connectors[0]
@@ -328,7 +334,7 @@ func (env *testEnv) record(domain string) domainRecord {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d := r.domains[domain].domainRecord
-	d.Current.Sealed, d.Previous = nil, nil // they are long
+	d.Current.Sealed, d.Previous = nil, nil // too long for failure messages
 	return d
 }
 
@@ -339,7 +345,7 @@ func (env *testEnv) checkSigned(domain, selector string) {
 	}
 }
 
-// wantKey says whether SES has this very key of a domain.
+// checkSESKey fails the test unless SES has exactly this key for the domain.
 func (env *testEnv) checkSESKey(domain, key string) {
 	env.Helper()
 	env.ses.withLock(func() {
@@ -358,7 +364,8 @@ func (env *testEnv) checkKeysInUse(connector, domain string, selectors ...string
 	}
 }
 
-// wantState says what authd heard last of how a domain stands at a vendor.
+// checkReportedState fails the test unless the domain's latest report has the given state, and a
+// reason that contains reason.
 func (env *testEnv) checkReportedState(connector, domain, state, reason string) {
 	env.Helper()
 	env.mu.Lock()

@@ -15,15 +15,17 @@ import (
 	"authd/api"
 )
 
-// postmark is an account at Postmark. It makes a key for each domain, and signs when it has found the key's record. If somebody has it
-// make another key, the old one signs until Postmark has found the record of the new one.
+// postmark is a client for one Postmark account. Postmark generates a key for each domain, and
+// signs once it has found the key's record. If a user rotates the key at Postmark, the old one
+// signs until Postmark has found the record of the new one.
 //
-// The connector adds domains, and changes nothing else there. So it may also work for a domain that somebody added before.
+// The connector adds domains but changes nothing else there, so it can also serve a domain that a
+// user added earlier.
 type postmark struct {
 	baseURL string
-	token   func() (string, error) // read for each call, so a new token needs no restart
+	token   func() (string, error) // called for each request, so a new token needs no restart
 	client  *http.Client
-	ids     map[string]int64 // Postmark's numbers of the domains; nil: not known
+	ids     map[string]int64 // Postmark's IDs by domain name; nil until the list is read
 }
 
 var postmarkSpec = vendorSpec{open: openPostmark, callInterval: 200 * time.Millisecond, keepsSigningDuringSwitch: true}
@@ -44,7 +46,7 @@ func openPostmark(cfg *accountConfig) (vendor, error) {
 	return p, nil
 }
 
-// account finds out whether the token works. Postmark has no call that says how the account stands.
+// checkAccount tests the token. Postmark has no call that reports an account's status.
 func (p *postmark) checkAccount(ctx context.Context) error {
 	err := p.doRequest(ctx, http.MethodGet, "/domains?count=1&offset=0", nil, nil)
 	if errors.Is(err, errRejected) {
@@ -54,7 +56,7 @@ func (p *postmark) checkAccount(ctx context.Context) error {
 }
 
 func (p *postmark) listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error) {
-	const pageSize = 500 // that Postmark gives at once
+	const pageSize = 500 // Postmark's maximum
 	var reply struct {
 		Domains []struct {
 			ID           int64
@@ -62,7 +64,7 @@ func (p *postmark) listDomains(ctx context.Context, cursor string) (page []liste
 			DKIMVerified bool
 		}
 	}
-	skip, _ := strconv.Atoi(cursor) // it was made here
+	skip, _ := strconv.Atoi(cursor) // an earlier call produced the cursor
 	if err := p.doRequest(ctx, http.MethodGet, fmt.Sprintf("/domains?count=%d&offset=%d", pageSize, skip), nil, &reply); err != nil {
 		return nil, "", err
 	}
@@ -80,7 +82,8 @@ func (p *postmark) listDomains(ctx context.Context, cursor string) (page []liste
 	return page, next, nil
 }
 
-// path is that of a domain. The API finds domains by number alone.
+// domainPath returns the API path of a domain. The API identifies domains only by ID, so domainPath
+// lists all domains if their IDs are not cached.
 func (p *postmark) domainPath(ctx context.Context, domain string) (string, error) {
 	if p.ids == nil {
 		for cursor, first := "", true; first || cursor != ""; first = false {
@@ -98,14 +101,14 @@ func (p *postmark) domainPath(ctx context.Context, domain string) (string, error
 	return fmt.Sprintf("/domains/%d", id), nil
 }
 
-// postmarkDomain is what Postmark says of a domain, and which records it wants.
+// A postmarkDomain is Postmark's description of a domain and the records that it needs.
 type postmarkDomain struct {
 	ID                                    int64
 	DKIMVerified                          bool
-	DKIMHost, DKIMTextValue               string // of the key that signs
-	DKIMPendingHost, DKIMPendingTextValue string // of a key whose record Postmark has not found yet
-	DKIMRevokedHost, DKIMRevokedTextValue string // of the key before
-	SafeToRemoveRevokedKeyFromDNS         any    // the documentation has a boolean, and Postmark's own client a text
+	DKIMHost, DKIMTextValue               string // the key that signs
+	DKIMPendingHost, DKIMPendingTextValue string // a key whose record Postmark has not found yet
+	DKIMRevokedHost, DKIMRevokedTextValue string // the previous key
+	SafeToRemoveRevokedKeyFromDNS         any    // a boolean in the documentation, but a string in Postmark's client
 	ReturnPathDomain                      string
 	ReturnPathDomainCNAMEValue            string
 	ReturnPathDomainVerified              bool
@@ -117,7 +120,8 @@ func (p *postmark) requiredRecords(ctx context.Context, domain string) (out reco
 		return out, err
 	}
 	var d postmarkDomain
-	if err := p.doRequest(ctx, http.MethodGet, path, nil, &d); errors.Is(err, errDomainNotFound) || errors.Is(err, errRejected) { // perhaps somebody deleted it
+	if err := p.doRequest(ctx, http.MethodGet, path, nil, &d); errors.Is(err, errDomainNotFound) || errors.Is(err, errRejected) {
+		// The domain may have been deleted, so refresh the IDs.
 		p.ids = nil
 		_, lookupErr := p.domainPath(ctx, domain)
 		return out, cmp.Or(lookupErr, err)
@@ -159,10 +163,12 @@ func (d *postmarkDomain) recordStatus(domain string) (out recordStatus) {
 	return out
 }
 
-// postmarkBounces is the host for bounces that Postmark's documentation suggests.
+// postmarkBouncePrefix is the first label of the bounce host that Postmark's documentation
+// suggests.
 const postmarkBouncePrefix = "pm-bounces."
 
-// hasOurBounces says whether bounces go to the host that the connector has set. Somebody else may have chosen another one.
+// usesDefaultBounceHost reports whether bounces go to the host that the connector sets. A user may
+// have chosen another one.
 func (d *postmarkDomain) usesDefaultBounceHost(domain string) bool {
 	return strings.EqualFold(d.ReturnPathDomain, postmarkBouncePrefix+domain) && d.ReturnPathDomainCNAMEValue != ""
 }
@@ -175,7 +181,7 @@ func (p *postmark) addDomain(ctx context.Context, domain string, delegated bool)
 	}
 	err := p.doRequest(ctx, http.MethodPost, "/domains", body, &d)
 	if errors.Is(err, errRejected) {
-		p.ids = nil // somebody may have added it since
+		p.ids = nil // the domain may have been added since the list was read
 		if _, lookupErr := p.domainPath(ctx, domain); lookupErr == nil {
 			return errDomainExists
 		}
@@ -203,9 +209,9 @@ func (p *postmark) verifyRecords(ctx context.Context, domain string) (out record
 	return d.recordStatus(domain), nil
 }
 
-// call makes one request, and reads the reply into out, unless out is nil.
+// doRequest sends one request, and decodes the reply into out unless out is nil.
 func (p *postmark) doRequest(ctx context.Context, method, path string, in, out any) error {
-	var body bytes.Buffer // it takes all that is written
+	var body bytes.Buffer // writes to it cannot fail
 	if in != nil {
 		_ = json.NewEncoder(&body).Encode(in)
 	}

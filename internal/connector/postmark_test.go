@@ -18,17 +18,18 @@ import (
 	"authd/internal/connector/vendortest"
 )
 
-// atPostmark is a platform whose customers delegated their domains, and which sends through Postmark. The stand-in for Postmark was written by
-// somebody who had not seen the connector.
+// A postmarkEnv simulates authd for a platform that sends through Postmark. Domains are delegated
+// unless their names begin with "cname". The fake Postmark was written independently of the
+// connector.
 type postmarkEnv struct {
 	*testing.T
 	fake *vendortest.Postmark
 
-	mu                sync.Mutex // guards what follows
+	mu                sync.Mutex // guards the fields below
 	dns               map[string]string
-	dnsHidden         bool  // Postmark finds no record
-	publishErr        error // what authd says to new records; nil: it publishes them
-	checkReadyCanSend bool  // authd must not hear that a domain is ready while Postmark refuses its mail
+	dnsHidden         bool  // Postmark's lookups find no records
+	publishErr        error // authd's reply to new records, or nil to publish them
+	checkReadyCanSend bool  // fail if a domain is reported ready while Postmark rejects its mail
 	reports           map[string]api.VendorStatus
 	account           api.VendorAccount
 	problems          []string
@@ -40,7 +41,7 @@ func newPostmarkEnv(t *testing.T) *postmarkEnv {
 	return env
 }
 
-// open opens an account without domains.
+// resetAccount replaces the Postmark account with an empty one.
 func (env *postmarkEnv) resetAccount() {
 	lookup := func(name string) ([]string, error) {
 		env.mu.Lock()
@@ -57,7 +58,7 @@ func (env *postmarkEnv) resetAccount() {
 	env.fake = vendortest.NewPostmark("token", lookup, lookup)
 }
 
-// inProcess calls a handler without a network.
+// A handlerTransport is an [http.RoundTripper] that calls a handler directly.
 type handlerTransport struct{ http.Handler }
 
 func (h handlerTransport) RoundTrip(r *http.Request) (reply *http.Response, err error) {
@@ -74,7 +75,8 @@ func (h handlerTransport) RoundTrip(r *http.Request) (reply *http.Response, err 
 	return w.Result(), nil
 }
 
-// connector starts one with what another left in a directory. stop ends it.
+// startConnector starts a connector for domains that keeps its state in dir, and returns a function
+// that stops it.
 func (env *postmarkEnv) startConnector(dir string, domains ...string) (stop func()) {
 	env.Helper()
 	logger := slog.New(slog.DiscardHandler)
@@ -135,7 +137,8 @@ func (env *postmarkEnv) handlePublish(_ context.Context, domain string, in api.V
 	if env.publishErr != nil {
 		return env.publishErr
 	}
-	if strings.HasPrefix(domain, "cname") { // one answer for all selectors: that of the first key
+	if strings.HasPrefix(domain, "cname") {
+		// In CNAME mode, all selectors resolve to the first key.
 		env.dns["*._domainkey."+domain] = in.Items[0].Value
 		return nil
 	}
@@ -149,7 +152,7 @@ func (env *postmarkEnv) handlePublish(_ context.Context, domain string, in api.V
 	return nil
 }
 
-// keys are the selectors of a domain in DNS.
+// publishedSelectors returns the sorted selectors of a domain's key records.
 func (env *postmarkEnv) publishedSelectors(domain string) (list []string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
@@ -180,7 +183,8 @@ func (env *postmarkEnv) checkAccountProblems(want ...string) {
 	}
 }
 
-// sends has Postmark send a message, whose key must be in DNS.
+// checkSigns fails the test unless Postmark sends a message from domain with a key that is
+// published in DNS.
 func (env *postmarkEnv) checkSigns(domain string) {
 	env.Helper()
 	out, err := env.fake.Send(domain, []byte("From: shop@"+domain+"\r\nSubject: hello\r\n\r\nHello\r\n"))
@@ -209,7 +213,8 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 			t.Errorf("DNS has %v", env.dns)
 		}
 
-		// Somebody has Postmark make another key. The old one stays until Postmark does not need it any more.
+		// A user rotates the key at Postmark. The old record stays until Postmark no longer needs
+		// it.
 		env.fake.RotateKey(testDomain)
 		env.checkSigns(testDomain)
 		advanceTime(maxReadyInterval)
@@ -223,7 +228,8 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 			t.Errorf("at the end, the keys in DNS are %v", env.publishedSelectors(testDomain))
 		}
 
-		// With CNAMEs, DNS has one key for all selectors. Postmark never sees the new one, and signs with the old one.
+		// In CNAME mode, DNS has one key for all selectors. Postmark never sees the new key, and
+		// keeps signing with the old one.
 		old := env.dns["*._domainkey.cname.example"]
 		env.fake.RotateKey("cname.example")
 		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
@@ -232,7 +238,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 			t.Errorf("%v, and DNS has %v", err, env.dns)
 		}
 
-		// A connector with an empty disk changes nothing.
+		// A connector that has lost its state changes nothing.
 		stop()
 		before := len(env.fake.Calls())
 		defer env.startConnector(newStateDir(t, "new"), testDomain)()
@@ -246,7 +252,8 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 	})
 }
 
-// A platform left Postmark, had authd forget it, and deleted its domains there. Now it comes back, and the connector still has its files.
+// A platform left Postmark, had authd forget it, and deleted its domains there. Now it returns, and
+// the connector still has its old files.
 func TestReturnToPostmarkRechecksDomains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newPostmarkEnv(t)
@@ -266,7 +273,8 @@ func TestReturnToPostmarkRechecksDomains(t *testing.T) {
 	})
 }
 
-// Staff deleted a domain at Postmark, because its key was stolen. authd publishes the next key only when caches have forgotten that one.
+// Staff deleted a domain at Postmark because its key was stolen. authd publishes the next key only
+// after caches have expired the old one.
 func TestPostmarkDomainNotReadyWhilePublishRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domain = "cname.example"
@@ -290,7 +298,8 @@ func TestPostmarkDomainNotReadyWhilePublishRejected(t *testing.T) {
 	})
 }
 
-// A customer leaves Postmark before it has found the key's record. authd forgets the vendor, and removes the key only if it knows of it.
+// A customer leaves Postmark before it has found the key's record. The connector must still report
+// the domain, because authd removes a vendor's key only if it knows about it.
 func TestUnverifiedPostmarkKeysStillReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newPostmarkEnv(t)
@@ -308,7 +317,7 @@ func TestUnverifiedPostmarkKeysStillReported(t *testing.T) {
 	})
 }
 
-// Staff added domains at Postmark by hand, with or without a host for bounces.
+// Staff added domains at Postmark by hand, with or without a bounce host.
 func TestExistingPostmarkDomainsAreReused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newPostmarkEnv(t)
@@ -328,8 +337,8 @@ func TestExistingPostmarkDomainsAreReused(t *testing.T) {
 	})
 }
 
-// Whatever is wrong with Postmark, authd hears one problem of the account and none of its customers, domains that are ready stay ready, and all goes
-// on by itself afterwards.
+// Any fault at Postmark is reported as at most one account problem and never against a domain.
+// Ready domains stay ready, and the connector recovers by itself.
 func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -376,7 +385,8 @@ func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 	}
 }
 
-// New keys wait for staff. That is a problem of the account, and it ends by itself when staff allow them.
+// While new keys wait for confirmation by staff, that is an account problem. It ends by itself once
+// staff confirm them.
 func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newPostmarkEnv(t)

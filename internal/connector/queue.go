@@ -15,96 +15,101 @@ import (
 	"authd/internal/keyclient"
 )
 
-// vendorQueue makes the domains at a mail vendor match what authd says. It takes one domain after the other, and compares what
-// authd says now with what the vendor has. So it also recovers after a connector was killed, after the vendor was down, and if another
-// connector works for the same account.
+// A reconciler makes the domains in one vendor account match the cluster. It takes one domain at a
+// time and compares authd's current data with the vendor's. It therefore recovers after it was
+// killed or the vendor was down, and tolerates another connector on the same account.
 //
-// A vendor keeps a key until it gets another one. From the call until the vendor has found the new key's record, both keys
-// are in use, and authd hears that. If the record is not found in time, the old key goes back, unless it was stolen.
+// A vendor keeps a key until it receives another. From the call until the vendor has found the new
+// key's record, both keys are reported to authd as in use. If the record is not found in time, the
+// old key is restored unless it is compromised.
 //
-// Nothing is deleted at the vendor, and nothing is changed that authd did not make there.
+// The reconciler deletes no domain at the vendor, and changes only domains that authd created or
+// may adopt.
 //
-// This file decides whose turn it is. next.go decides what to do for that domain, and step.go does it. update.go
-// notes what authd wants, account.go asks how the account stands, and report.go tells authd.
+// [reconciler.applyChanges] records the change feed, [reconciler.pickDomain] chooses a domain,
+// [decisionInput.nextAction] chooses a step for it, and [reconciler.step] carries that out.
+// [reconciler.sendReports] informs authd.
 type reconciler struct {
 	reconcilerConfig
 	spec         vendorSpec
-	keyVendor    keyVendor    // vendor, if it is one
-	recordVendor recordVendor // vendor, if it is one
+	keyVendor    keyVendor    // the vendor if it signs with authd's keys, or nil
+	recordVendor recordVendor // the vendor if it signs with its own keys, or nil
 
 	account       accountHealth
 	scan          domainListScan
-	loggedProblem string // the account's problem that was logged last
+	loggedProblem string // the account problem that was last logged
 
-	lastCallAt      time.Time     // the last call to the vendor
-	lastAnswerAt    time.Time     // the last call that the vendor answered; zero: there was nothing to do since
-	avgCallDuration time.Duration // how long one call took lately, with the wait before it
-	backoff         time.Duration // after an error
-	backoffUntil    time.Time     // when the pause ends
-	degraded        bool          // the vendor did not answer a call, or refused a key, and has taken none since
-	reportedAt      time.Time     // when authd last heard of all domains
+	lastCallAt      time.Time     // when the last call to the vendor ended
+	lastAnswerAt    time.Time     // when the vendor last answered; zero after an idle period
+	avgCallDuration time.Duration // moving average, including the wait before each call
+	backoff         time.Duration // delay after the latest error
+	backoffUntil    time.Time
+	degraded        bool      // a call failed or a key was rejected, and no key was accepted since
+	reportedAt      time.Time // when all domains were last reported to authd
 	heartbeat       heartbeatState
 	wake            chan struct{}
 
-	mu                   sync.Mutex // guards what follows
+	mu                   sync.Mutex // guards the fields below
 	domains              map[string]*domainEntry
-	numArrivals          int            // counts the domains that were new
-	recentArrivals       arrivalCounter // those that were new lately
+	numArrivals          int            // number of domains added so far
+	recentArrivals       arrivalCounter // domains added in the current minute
 	recentUsage          fairqueue.RecentUsage
-	arrivalsByRegistered map[string]int  // counts the new names by the registered domain that they are in
-	listing              map[string]bool // the domains of a list that is not complete; nil: there is none
-	listComplete         bool            // a list was complete since the connector started
-	changed              map[string]bool // domains that stand differently because of the feed; authd has not heard it yet
+	arrivalsByRegistered map[string]int  // number of domains added, by registered domain
+	listing              map[string]bool // domains seen in a feed listing in progress, or nil
+	listComplete         bool            // the feed's initial listing has been read to the end
+	changed              map[string]bool // domains whose status may have changed since it was last reported
 }
 
-// vendorConfig is what a queue needs.
+// A reconcilerConfig holds the dependencies of a [reconciler].
 type reconcilerConfig struct {
-	nodes      *keyclient.FailoverClient // that it follows
-	name       string                    // of the account: authd knows the account by it
-	vendorName string                    // a key of vendors
+	nodes      *keyclient.FailoverClient // source of the change feed
+	name       string                    // the name by which authd knows the account
+	vendorName string                    // a key of vendorSpecs
 	vendor     vendor
 	store      *domainStore
 	logger     *slog.Logger
-	// signing asks authd how to sign mail From: a domain now.
+	// fetchKeys returns the keys that currently sign mail from a domain.
 	fetchKeys   func(ctx context.Context, from string) (api.SigningDocument, error)
 	reportUsage func(ctx context.Context, in api.KeyUsageReport) error
-	// publish has authd publish the records that a recordVendor wants.
+	// publish has authd publish the records that a recordVendor needs.
 	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error
-	// adopt are the domains that the connector may change although authd did not make them at the vendor.
+	// adoptDomains lists the domains that the connector may change although authd did not create
+	// them at the vendor.
 	adoptDomains map[string]bool
 }
 
-// queued is a domain in the queue.
+// A domainEntry is a domain's persistent record together with its scheduling state.
 type domainEntry struct {
 	domainRecord
-	listed bool // authd has keys for it
+	listed bool // the feed lists keys for the domain
 	// imported is set, and listed is not, while the domain signs with an imported key. Other
 	// domains may share that key, so the vendor never gets it.
 	imported bool
-	// delegated says that authd can publish all kinds of records in it, and not only a key.
+	// delegated is set if authd can publish any kind of record in the domain, not only keys.
 	delegated       bool
-	adoptable       bool // the connector may take it over, and the vendor signs with a key of its own until then
-	needsAttention  bool // authd said something of it
+	adoptable       bool // the connector may replace the vendor's own key for the domain
+	needsAttention  bool // the feed or a scan reported a change since the last step
 	need            keyNeed
-	feedFingerprint string    // the keys that the feed named last, as keyclient.FeedFingerprint tells them
-	version         int       // counts what authd said of it
-	siblingIndex    int       // how many names of its registered domain were new before it
-	arrivalSeq      int       // its number among all new domains
-	burstIndex      int       // how many were new in the same minute before it
-	lastStepAt      time.Time // its last turn
-	lastReport      string    // what authd heard of it last
-	// others is what the connectors of other accounts said of a domain of which this connector knows nothing. One of them may work for the
-	// same account. Until the first turn, nobody knows how the domain stands here, and authd hears nothing of it.
+	feedFingerprint string // fingerprint of the keys that the feed last listed
+	version         int    // number of feed items received for the domain
+	siblingIndex    int    // earlier arrivals with the same registered domain
+	arrivalSeq      int    // position in the order of all arrivals
+	burstIndex      int    // position among the arrivals of the same minute
+	lastStepAt      time.Time
+	lastReport      string // the last report sent to authd, as JSON
+	// otherAccounts holds other connectors' reports on a domain for which this connector has no
+	// record. One of them may use the same vendor account under another name. The domain's state
+	// here is unknown until its first step, and is not reported until then.
 	otherAccounts []api.VendorKeys
 }
 
-// need is what a vendor lacks for a domain.
+// A keyNeed describes which key a vendor lacks for a domain.
 type keyNeed uint8
 
 const (
 	needNothing      keyNeed = iota
-	needKey                  // the key that signs now
-	needEmergencyKey         // the same, and the key that the vendor has may be stolen
+	needKey                  // the vendor lacks the active key
+	needEmergencyKey         // like needKey, and the vendor's key may be compromised
 )
 
 func openReconciler(cfg accountConfig, keyFile string, n *keyclient.FailoverClient, logger *slog.Logger) (*reconciler, error) {
@@ -129,7 +134,7 @@ func openReconciler(cfg accountConfig, keyFile string, n *keyclient.FailoverClie
 	return newReconciler(c, vendorSpecs[cfg.Vendor])
 }
 
-// newVendorQueue continues with what is on the disk.
+// newReconciler returns a reconciler that resumes from the records in c.store.
 func newReconciler(c reconcilerConfig, spec vendorSpec) (*reconciler, error) {
 	r := &reconciler{
 		reconcilerConfig: c, spec: spec, account: accountHealth{blocked: map[callKind]blockedCall{}},
@@ -146,37 +151,41 @@ func newReconciler(c reconcilerConfig, spec vendorSpec) (*reconciler, error) {
 }
 
 const (
-	// confirmTime is how long a vendor may take to find a new key's record. Then the old key goes back.
+	// verificationTimeout is how long a vendor may take to find a new key's record before the old
+	// key is restored.
 	verificationTimeout = 6 * time.Hour
-	// refusedTime is how long the vendor does not get that new key again.
+	// failedKeyCooldown is how long a key is withheld from the vendor after such a rollback.
 	failedKeyCooldown = 24 * time.Hour
-	// The connector checks a domain that is not ready again after firstCheck, and then less and less often, but at least every lastCheck.
+	// A domain that is not ready is checked after minCheckInterval, and then at growing intervals
+	// of up to maxCheckInterval.
 	minCheckInterval, maxCheckInterval = 10 * time.Second, time.Hour
-	// busyCheck is the first check of a new key's record if many domains wait. An earlier check would often find nothing, and
-	// each check delays another call.
+	// busyCheckDelay is the delay before a new key's first check if many domains are waiting. An
+	// earlier check would often find nothing, and each check delays another call.
 	busyCheckDelay = 5 * time.Minute
-	// noticeTime is how long authd knows in advance that the vendor will not sign for a while, because it gets another key. So the
-	// platform has time to hold back mail, or to send it through another vendor.
+	// announcementPeriod is how long in advance authd learns that a key switch will interrupt
+	// signing. That gives the platform time to hold the domain's mail or send it through another
+	// vendor.
 	announcementPeriod = 30 * time.Second
-	// mostAnnounced is how many domains can be in that time at once. With fewer, the connector would sometimes have no key to install.
+	// maxAnnounced limits the domains that are in their announcement period at once. With a lower
+	// limit, the connector would sometimes have no key to install.
 	maxAnnounced = 40
-	// mostTried is the same while the vendor accepts no keys. It still signs with the old ones, so one domain is enough to notice when
-	// it accepts keys again.
+	// maxAnnouncedWhenDegraded replaces maxAnnounced while the vendor accepts no keys. It still
+	// signs with the old ones, so one domain is enough to notice when it recovers.
 	maxAnnouncedWhenDegraded = 1
-	// readyCheck is the longest time until a domain that is ready is compared again. With few domains, it is shorter: the connector checks
-	// one of them every readyShare.
+	// A ready domain is checked again after readyIntervalPerDomain times the number of ready
+	// domains, but at most after maxReadyInterval.
 	maxReadyInterval, readyIntervalPerDomain = 24 * time.Hour, 30 * time.Second
-	// soonestReady is the shortest time until then.
+	// minReadyInterval is the shortest interval between checks of a ready domain.
 	minReadyInterval = 10 * time.Minute
-	// refusedCheck is when to try again what a vendor refused.
+	// rejectedRetryInterval is the delay before retrying a call that the vendor rejected.
 	rejectedRetryInterval = time.Hour
-	// vendorTime bounds one call.
+	// vendorCallTimeout limits one call to the vendor.
 	vendorCallTimeout = 30 * time.Second
-	// lastPause bounds the pause while a vendor, or authd, does not answer.
+	// maxBackoff limits the delay between attempts while the vendor or authd does not answer.
 	maxBackoff = time.Minute
 )
 
-// run works until ctx ends.
+// run reconciles the account until ctx is done.
 func (r *reconciler) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		r.sendReports(ctx)
@@ -193,7 +202,8 @@ func (r *reconciler) run(ctx context.Context) {
 	}
 }
 
-// next decides what to do now; nil: nothing for a while. The account comes first, because all else depends on it.
+// nextTask returns the task to run now, or nil and the time to wait. The account check comes first,
+// because everything else depends on it.
 func (r *reconciler) nextTask() (task func(context.Context), wait time.Duration) {
 	now := time.Now()
 	if !now.Before(r.account.nextCheck) {
@@ -217,8 +227,8 @@ func (r *reconciler) nextTask() (task func(context.Context), wait time.Duration)
 	return nil, min(wait, domainWait)
 }
 
-// first is the domain whose turn it is; empty: none for a while. Registered domains take turns with their new names: anybody may
-// have thousands of names below one.
+// pickDomain returns the domain to reconcile next, or "" and the time to wait. It shares the calls
+// fairly among registered domains, because an attacker may have thousands of names under one.
 func (r *reconciler) pickDomain() (name string, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -257,13 +267,13 @@ func (r *reconciler) pickDomain() (name string, wait time.Duration) {
 	return best.Domain, 0
 }
 
-// hurries says whether a domain's turn comes earlier than planned, because authd said something of it. What was announced has
-// to wait all the same, unless the vendor's key may be stolen.
+// isUrgent reports whether a change makes d due before its scheduled check. An announced key switch
+// still waits for the announcement period, unless the vendor's key may be compromised.
 func (d *domainEntry) isUrgent() bool {
 	return d.needsAttention && (d.State != stateAnnounced || d.need == needEmergencyKey)
 }
 
-// nextCall is the call to the vendor with which a domain's turn most likely begins.
+// likelyNextCall returns the vendor call with which the domain's next step most likely begins.
 func (d *domainEntry) likelyNextCall() callKind {
 	switch {
 	case !d.Managed && len(d.otherAccounts) == 0:
@@ -274,9 +284,9 @@ func (d *domainEntry) likelyNextCall() callKind {
 	return callRead
 }
 
-// before says whether a domain comes before another one. No registered domain takes more than its share from the others. Of the
-// domains that wait for their first mail, the newest comes first: somebody who has just added a domain waits for it, and an import of
-// thousands takes hours anyway.
+// hasPriority reports whether a should be reconciled before b. Domains whose registered domain is
+// over its quota come last. Among domains that have never been ready, the newest comes first,
+// because its customer is waiting, whereas an import of thousands takes hours anyway.
 func (r *reconciler) hasPriority(a, b *domainEntry, now time.Time) bool {
 	if over := r.recentUsage.OverQuota(a.RegisteredDomain, now); over != r.recentUsage.OverQuota(b.RegisteredDomain, now) {
 		return !over
@@ -291,22 +301,24 @@ func (r *reconciler) hasPriority(a, b *domainEntry, now time.Time) bool {
 	return cmp.Or(a.NextCheck.Compare(b.NextCheck), cmp.Compare(a.Domain, b.Domain)) < 0
 }
 
-// The ranks of domains. Those that wait for their first mail have a rank between the first two: the more names of the same
-// registered domain came before, the later.
+// Priorities of domains, the most urgent first. Domains that have never been ready lie between the
+// first two, in order of their siblingIndex.
 const (
-	priorityEmergency = 0               // the vendor has a key that may be stolen
-	priorityAnnounce  = math.MaxInt - 3 // authd has to hear that the next key interrupts the signatures. It takes no call
-	priorityMailHeld  = math.MaxInt - 2 // the platform holds back the domain's mail
+	priorityEmergency = 0               // the vendor's key may be compromised
+	priorityAnnounce  = math.MaxInt - 3 // a key switch must be announced, which needs no vendor call
+	priorityMailHeld  = math.MaxInt - 2 // the platform is holding the domain's mail
 	priorityRotation  = math.MaxInt - 1 // the vendor still signs with the old key
-	priorityLowest    = math.MaxInt     // there is nothing to do, or somebody else has to do it
+	priorityLowest    = math.MaxInt     // there is nothing to do, or a person must act
 )
 
-// rank is lower for what is more urgent. gap is what hasGap says.
+// priority returns a number that is lower the more urgent d is. interruptsSigning is the result of
+// [reconciler.switchInterruptsSigning].
 func (d *domainEntry) priority(interruptsSigning bool) int {
 	switch {
 	case d.need == needEmergencyKey:
 		return priorityEmergency
-	case d.State == stateFailed || d.KeyRejected: // anybody may have thousands of these
+	case d.State == stateFailed || d.KeyRejected:
+		// An attacker can create thousands of these.
 		return priorityLowest
 	case !d.WasReady && len(d.otherAccounts) == 0:
 		return priorityEmergency + 1 + d.siblingIndex
@@ -320,7 +332,8 @@ func (d *domainEntry) priority(interruptsSigning bool) int {
 	return priorityLowest
 }
 
-// turn brings one domain a step further, and says when its next turn is.
+// reconcileDomain performs one step for a domain, saves the result, schedules the next step, and
+// reports any change to authd.
 func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 	r.mu.Lock()
 	before := *r.domains[name]
@@ -343,7 +356,8 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 		if err := r.store.save(&d); err != nil {
 			r.logger.Error("writing what the mail vendor has", "domain", name, "error", err)
 		}
-	case isAccountErr || r.account.outage != nil: // the account has its own pause
+	case isAccountErr || r.account.outage != nil:
+		// The account has its own backoff.
 		d.NextCheck = time.Now().Add(minCheckInterval)
 	default:
 		if r.backoff == 0 {
@@ -351,7 +365,7 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 		}
 		r.backoff = min(max(2*r.backoff, r.spec.callInterval), maxBackoff)
 		r.backoffUntil = time.Now().Add(r.backoff)
-		d.NextCheck = time.Now().Add(minCheckInterval) // others may have more luck
+		d.NextCheck = time.Now().Add(minCheckInterval) // let other domains go first
 		if errors.Is(err, errRateLimited) && !d.isReady() {
 			d.Reason = errRateLimited.Error() + ", because other programs call it too: authd tries again"
 		}
@@ -377,7 +391,8 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 	}
 }
 
-// takeBack forgets an announcement that authd did not hear. The next one gives the platform its time.
+// withdrawAnnouncement cancels an announcement that could not be reported to authd, so that the
+// next attempt gives the platform the full period.
 func (r *reconciler) withdrawAnnouncement(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -386,7 +401,8 @@ func (r *reconciler) withdrawAnnouncement(name string) {
 	d.NextCheck = time.Now().Add(minCheckInterval)
 }
 
-// busy is how long the first check of a new key waits for other domains. A customer who came alone does not wait.
+// firstCheckDelay returns the minimum delay before checking d's new key, so that other waiting
+// domains are served first. A new domain that did not arrive in a burst is hardly delayed.
 func (r *reconciler) firstCheckDelay(d *domainEntry) time.Duration {
 	waiting := r.backlog().Domains
 	if !d.WasReady {
@@ -395,7 +411,7 @@ func (r *reconciler) firstCheckDelay(d *domainEntry) time.Duration {
 	return min(time.Duration(waiting)*r.spec.callInterval, busyCheckDelay)
 }
 
-// countListed counts the domains that authd has keys for, and that fit.
+// countListed returns the number of domains that the feed lists and that satisfy match.
 func (r *reconciler) countListed(match func(*domainEntry) bool) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

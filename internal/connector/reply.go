@@ -10,10 +10,11 @@ import (
 	"authd/api"
 )
 
-// readReply reads a vendor's JSON into out, unless out is nil. Its errors are as vendor has them.
+// decodeReply decodes a vendor's JSON reply into out, unless out is nil. It maps HTTP errors to the
+// errors that [vendor] documents.
 func decodeReply(vendorName string, reply *http.Response, out any) error {
 	defer reply.Body.Close()
-	const maxReplyBytes = 1 << 20 // bytes of a reply
+	const maxReplyBytes = 1 << 20
 	text, err := io.ReadAll(io.LimitReader(reply.Body, maxReplyBytes))
 	var errBody struct {
 		Message string `json:"message"`

@@ -11,10 +11,10 @@ import (
 	"authd/internal/keyclient"
 )
 
-// mostReason is how much of a vendor's words is kept for each domain, in bytes.
+// maxReasonBytes limits how much of a vendor's message is kept for each domain.
 const maxReasonBytes = 300
 
-// notThere is why a domain waits for its turn.
+// reasonNotCreated is the reason reported for a domain that waits to be created at the vendor.
 const reasonNotCreated = "the vendor does not have the domain yet"
 
 // importedReason returns why a domain with an imported key is not ready, and the remedy.
@@ -22,7 +22,7 @@ func importedReason(domain string) string {
 	return truncateReason("its key was imported, and mail vendors never get imported keys. Replace the key: authd rotate " + domain)
 }
 
-// report is what authd has to know of a domain.
+// usageReport returns the domain's keys in use and its status, as they are reported to authd.
 func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	usage := d.keyUsage()
 	if d.imported {
@@ -30,7 +30,7 @@ func (d *domainEntry) usageReport() api.DomainKeyUsage {
 		return usage
 	}
 	if len(usage.Selectors) == 0 && (!d.listed && !d.Published || d.adoptable && !d.Managed) {
-		return usage // the vendor has nothing of authd's
+		return usage // the vendor has no key from authd
 	}
 	usage.Vendor = &api.VendorStatus{State: api.VendorWaiting, Reason: truncateReason(d.Reason)}
 	switch {
@@ -50,28 +50,29 @@ func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	return usage
 }
 
-// hasNews says whether authd last heard something else. Before the connector has compared a domain, there is nothing to say.
+// needsReport reports whether the domain's status differs from the last report. It is false while
+// the domain's state in this account is unknown.
 func (d *domainEntry) needsReport() bool {
 	return len(d.otherAccounts) == 0 && d.lastReport != encodeReport(d.usageReport())
 }
 
 func encodeReport(usage api.DomainKeyUsage) string {
-	text, _ := json.Marshal(usage) // never fails
+	text, _ := json.Marshal(usage) // cannot fail for this type
 	return string(text)
 }
 
-// beat is when authd hears of the connector again, also if there is no news. If a connector is silent, authd says that it does not know
-// how domains stand.
+// A heartbeatState schedules the report that the connector sends even if nothing has changed.
+// Without heartbeats, authd considers the status of the account's domains unknown.
 type heartbeatState struct {
 	due      time.Time
-	reported api.VendorAccount // what authd heard last of the account
+	reported api.VendorAccount // the account status in the last successful report
 }
 
-// beatTime is how often that is. If authd did not hear it, the connector tries again after beatAgain.
+// A heartbeat is sent every heartbeatInterval, and heartbeatRetryDelay after a failed report.
 const heartbeatInterval, heartbeatRetryDelay = time.Minute, 10 * time.Second
 
-// tellNews tells authd what changed because of the feed, how the account stands, and now and then everything: a node may have lost
-// count.
+// sendReports reports changed domains and the account's status to authd, or sends a heartbeat if
+// one is due. It periodically reports all domains, in case a node has lost track of them.
 func (r *reconciler) sendReports(ctx context.Context) {
 	now := time.Now()
 	if !r.account.statusKnown {
@@ -88,11 +89,11 @@ func (r *reconciler) sendReports(ctx context.Context) {
 		}
 	}
 	if len(items) == 0 && (!now.Before(r.heartbeat.due) || account != r.heartbeat.reported && r.heartbeat.reported.Kind != "") {
-		_ = r.reportDomains(ctx) // nodes.ask logs it if no node answers
+		_ = r.reportDomains(ctx) // keyclient logs it if no node answers
 	}
 }
 
-// unreported is what authd has not heard of the domains.
+// takePendingReports returns the domain reports that are due, and clears r.changed.
 func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -117,7 +118,7 @@ func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsa
 	return items
 }
 
-// tellLater has everything told in a minute, if there was an error.
+// retryReportOnError schedules a report of all domains in one minute if err is not nil.
 func (r *reconciler) retryReportOnError(err error) {
 	if err != nil {
 		r.logger.Warn("authd does not know how all domains stand at the mail vendor", "error", err)
@@ -125,7 +126,7 @@ func (r *reconciler) retryReportOnError(err error) {
 	}
 }
 
-// reportDomains tells authd how domains and the account stand, and what is still to do.
+// reportDomains sends items to authd, together with the account's status and the backlog.
 func (r *reconciler) reportDomains(ctx context.Context, items ...api.DomainKeyUsage) error {
 	account := r.accountReport()
 	if items == nil {
@@ -147,7 +148,8 @@ func (r *reconciler) reportDomains(ctx context.Context, items ...api.DomainKeyUs
 // stopReportTimeout limits the last report before the connector exits.
 const stopReportTimeout = 2 * time.Second
 
-// tellStopped tells authd that nobody gives the vendor keys from now on. Without it, authd would notice that after five minutes.
+// reportStopped tells authd that the connector is stopping. Otherwise authd would notice only after
+// five minutes.
 func (r *reconciler) reportStopped(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopReportTimeout)
 	defer cancel()
@@ -158,7 +160,8 @@ func (r *reconciler) reportStopped(ctx context.Context) {
 	}
 }
 
-// left is what is still to do at the vendor; nil: the connector does not know the domains yet.
+// backlog returns the number of domains that still need work and an estimate of when it will be
+// done. It returns nil until the feed's initial listing is complete.
 func (r *reconciler) backlog() *api.VendorQueue {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -178,10 +181,11 @@ func (r *reconciler) backlog() *api.VendorQueue {
 	return out
 }
 
-// calls is how many calls to the vendor a domain needs until it is ready.
+// remainingCalls estimates how many vendor calls the domain needs until it is ready.
 func (d *domainEntry) remainingCalls() int {
 	switch {
-	case !d.listed || (d.State == stateFailed || d.KeyRejected) && d.need != needEmergencyKey: // these wait for somebody
+	case !d.listed || (d.State == stateFailed || d.KeyRejected) && d.need != needEmergencyKey:
+		// These domains wait for a person.
 		return 0
 	case len(d.otherAccounts) > 0:
 		return 1
@@ -193,9 +197,10 @@ func (d *domainEntry) remainingCalls() int {
 	return 0
 }
 
-// measure notes how long a call took. Pauses count too, because there will be more of them.
+// recordCallDuration adds a call that ended at now to the moving average. Pauses count too, because
+// they are likely to recur.
 func (r *reconciler) recordCallDuration(now time.Time) {
-	const smoothing = 16 // of one call in the average
+	const smoothing = 16 // each call has a weight of 1/16
 	if !r.lastAnswerAt.IsZero() {
 		r.avgCallDuration += (min(now.Sub(r.lastAnswerAt), maxBackoff) - r.avgCallDuration) / smoothing
 	}

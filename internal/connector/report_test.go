@@ -11,7 +11,8 @@ import (
 	"authd/api"
 )
 
-// wantStory says what authd heard of a domain one after the other, since the last call.
+// checkTransitions checks the sequence of statuses that were reported for a domain since the
+// previous check.
 func (env *testEnv) checkTransitions(connector, domain string, want ...string) {
 	env.Helper()
 	env.mu.Lock()
@@ -25,7 +26,7 @@ func (env *testEnv) checkTransitions(connector, domain string, want ...string) {
 
 const statusAwaitingRecord, statusNotCreated = "waiting: " + reasonRecordNotFound, "waiting: " + reasonNotCreated
 
-// Each change is an event, so there are no more than somebody wants to read.
+// Each status change becomes an event, so the connector must not report needless ones.
 func TestReportedStatusTransitions(t *testing.T) {
 	for name, rotated := range map[string][]string{"ses": {statusAwaitingRecord, "ready: "}, "mailgun": nil} {
 		t.Run(name, func(t *testing.T) {
@@ -51,13 +52,13 @@ func TestReportedStatusTransitions(t *testing.T) {
 				stop()
 				defer env.startConnector("one", dir)()
 				advanceTime(time.Hour)
-				env.checkTransitions("one", testDomain) // another connector goes on with its files
+				env.checkTransitions("one", testDomain) // a restart causes no status change
 			})
 		})
 	}
 }
 
-// An old key at Mailgun signs as long as Mailgun does not find the record of the next one.
+// An old key at Mailgun keeps signing until Mailgun finds the record of the next one.
 func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, _ := newMailgunEnv(t)
@@ -95,7 +96,7 @@ func TestDomainsThatCannotSendAreReported(t *testing.T) {
 	})
 }
 
-// authd revokes stolen keys after ten minutes, and SES has the last new key much later.
+// authd revokes stolen keys after ten minutes, but SES receives the last replacement much later.
 func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")

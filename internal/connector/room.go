@@ -6,17 +6,19 @@ import (
 	"authd/cluster/fairqueue"
 )
 
-// An account at a vendor has room for so many domains, and the connector deletes nothing there. But anybody can prove thousands of
-// names below one registered domain. So registered domains share the room.
+// A vendor account holds a limited number of domains, and the connector never deletes one. An
+// attacker can verify thousands of names under one registered domain, so the capacity is divided
+// among registered domains.
 
-// countLoaded counts the domains that the connector knew before it started.
+// recordLoadedArrivals numbers the domains that were loaded from disk.
 func (r *reconciler) recordLoadedArrivals() {
 	for _, d := range r.domains {
 		r.recordArrival(d)
 	}
 }
 
-// count gives a new domain its number among those of its registered domain, and among all.
+// recordArrival assigns a new domain its position among all domains and within its registered
+// domain.
 func (r *reconciler) recordArrival(d *domainEntry) {
 	d.siblingIndex = r.arrivalsByRegistered[d.RegisteredDomain]
 	r.arrivalsByRegistered[d.RegisteredDomain]++
@@ -24,7 +26,8 @@ func (r *reconciler) recordArrival(d *domainEntry) {
 	d.arrivalSeq, d.burstIndex = r.numArrivals, r.recentArrivals.add(time.Now())
 }
 
-// places are those of the account, with the domains that it has; nil: nobody knows how many there are. Call it with the mutex.
+// accountCapacity returns a semaphore that represents the account's domain limit, with its existing
+// domains acquired. It returns nil if the limit is unknown. The caller must hold r.mu.
 func (r *reconciler) accountCapacity() *fairqueue.Semaphore {
 	if r.spec.maxDomains == 0 {
 		return nil
@@ -38,7 +41,9 @@ func (r *reconciler) accountCapacity() *fairqueue.Semaphore {
 	return capacity
 }
 
-// noPlace says whether a domain has to leave the other places to others. Then authd hears why. Call it with the mutex.
+// failIfOverQuota reports whether d may not be created because its registered domain has used up
+// its share of the account. If so, it marks d as failed so that authd learns the reason. The caller
+// must hold r.mu.
 func (r *reconciler) failIfOverQuota(d *domainEntry, capacity *fairqueue.Semaphore) bool {
 	if capacity == nil || d.Managed || d.Current.Selector != "" || capacity.CanAcquire(d.RegisteredDomain, 1) {
 		return false

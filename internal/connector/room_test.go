@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Somebody has thousands of names below one domain. The account at the vendor must have room for other customers.
+// An attacker has many names under one registered domain. The vendor account must keep capacity for
+// other customers.
 func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, dir := newTestEnv(t), newStateDir(t, "ses")

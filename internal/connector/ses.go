@@ -20,14 +20,15 @@ import (
 	"authd/internal/keyclient"
 )
 
-// ses is one account at Amazon SES, in one region.
+// ses is a client for one Amazon SES account in one region.
 type ses struct {
 	client        *sesv2.Client
-	connectorName string // the name of the account
+	connectorName string // the account's name in the configuration
 }
 
-// The tags of the identities that authd made. Identities are one list for the whole account. The last two tell another connector, or the
-// same one without its disk, which key SES has.
+// These tags mark the identities that authd created, because all users of an account share one list
+// of identities. The last two let another connector, or one that has lost its files, work out which
+// key SES has.
 const (
 	madeByTag    = "made-by"
 	connectorTag = "authd-connector"
@@ -35,10 +36,10 @@ const (
 )
 
 const (
-	// sesIdentities is how many identities an account can have in one region.
+	// sesMaxIdentities is the number of identities that an account may have in one region.
 	sesMaxIdentities = 10_000
 	sesPageSize      = 1000
-	// sesPace is how often an account can make a call.
+	// sesCallInterval is the minimum time between API calls that SES allows for an account.
 	sesCallInterval = time.Second
 )
 
@@ -52,14 +53,16 @@ func openSES(cfg *accountConfig) (vendor, error) {
 	if err != nil {
 		return nil, err
 	}
-	options := sesv2.Options{Region: cfg.Region, Credentials: credentials, Retryer: aws.NopRetryer{}} // the queue repeats calls, because they count
+	// The reconciler does the retries, because they count against the rate limit.
+	options := sesv2.Options{Region: cfg.Region, Credentials: credentials, Retryer: aws.NopRetryer{}}
 	if cfg.Endpoint != "" {
 		options.BaseEndpoint = &cfg.Endpoint
 	}
 	return &ses{sesv2.New(options), cfg.Name}, nil
 }
 
-// amazonKey reads an access key, again for each call. So a new key needs no restart.
+// awsCredentialsFromFile returns a provider that rereads the access key from path for each call, so
+// that a new key needs no restart.
 func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 	read := func(context.Context) (key aws.Credentials, err error) {
 		text, err := readAccountKey(path)
@@ -78,7 +81,8 @@ func awsCredentialsFromFile(path string) (aws.CredentialsProvider, error) {
 	return aws.CredentialsProviderFunc(read), nil
 }
 
-// accountKey reads what gives access to an account.
+// readAccountKey reads a vendor's API credentials from a file. Its errors are of type
+// [accountError].
 func readAccountKey(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
@@ -87,7 +91,8 @@ func readAccountKey(path string) (string, error) {
 	return text, nil
 }
 
-// keyFileError is what accountKey says when the connector starts: no vendor has refused anything yet.
+// keyFileError rewords an error of readAccountKey for startup, when the vendor has not rejected
+// anything yet.
 func keyFileError(err error) error {
 	if e, ok := errors.AsType[*accountError](err); ok {
 		return errors.New("account_key_file: " + e.message)
@@ -158,7 +163,8 @@ func (s *ses) getDomain(ctx context.Context, domain string, _ api.SigningKey) (r
 		remote.reason = "SES says " + string(v.ErrorType) + " of the key's record"
 	}
 	if m := reply.MailFromAttributes; m != nil {
-		if m.MailFromDomainStatus != types.MailFromDomainStatusFailed { // SES does not search any more, so it must be set again
+		if m.MailFromDomainStatus != types.MailFromDomainStatusFailed {
+			// After a failure, SES checks the bounce host only if it is set again.
 			remote.bounceHost = aws.ToString(m.MailFromDomain)
 		}
 		if remote.isSigning && remote.bounceHost != "" && m.MailFromDomainStatus != types.MailFromDomainStatusSuccess {
@@ -201,7 +207,8 @@ func (s *ses) setBounceHost(ctx context.Context, domain, host string) error {
 	return classifySESError(err)
 }
 
-// sesKey is a key as SES takes it: one line of base64.
+// sesSigningAttributes converts k to the format that SES requires, with the private key as one line
+// of base64.
 func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error) {
 	const maxBits = 2048
 	if k.Bits > maxBits || strings.Contains(k.Selector, ".") {
@@ -215,7 +222,7 @@ func sesSigningAttributes(k api.SigningKey) (*types.DkimSigningAttributes, error
 	return &types.DkimSigningAttributes{DomainSigningSelector: &k.Selector, DomainSigningPrivateKey: &text}, nil
 }
 
-// amazonProblems are Amazon's names of errors that are about the whole account.
+// awsAccountProblems maps the AWS error codes that concern the whole account to problem codes.
 var awsAccountProblems = map[string]string{
 	"ExpiredToken": api.AccountKeyRejected, "ExpiredTokenException": api.AccountKeyRejected, "UnrecognizedClientException": api.AccountKeyRejected,
 	"InvalidClientTokenId": api.AccountKeyRejected, "InvalidSignatureException": api.AccountKeyRejected, "SignatureDoesNotMatch": api.AccountKeyRejected,
@@ -224,12 +231,13 @@ var awsAccountProblems = map[string]string{
 	"AccountSuspendedException": api.AccountSuspended, "SendingPausedException": api.AccountSuspended, "LimitExceededException": api.AccountFull,
 }
 
-// sesError says what an error means for the queue.
+// classifySESError maps an error of the AWS SDK to the errors that [vendor] documents.
 func classifySESError(err error) error {
 	if err == nil {
 		return nil
 	}
-	if accountErr, ok := errors.AsType[*accountError](err); ok { // the access key cannot be read
+	if accountErr, ok := errors.AsType[*accountError](err); ok {
+		// The access key file could not be read.
 		return accountErr
 	}
 	code, message := awsErrorCode(err)
@@ -255,7 +263,7 @@ func classifySESError(err error) error {
 	return err
 }
 
-// missing implements checker.
+// diagnose implements [accountDiagnoser].
 func (s *ses) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []error {
 	errs := s.checkPermissions(ctx, cfg.BounceHost)
 	if err := callWithRetry(ctx, sesCallInterval, func() error { return s.checkAccount(ctx) }); err != nil {
@@ -274,8 +282,9 @@ func (s *ses) diagnose(ctx context.Context, cfg *accountConfig, w io.Writer) []e
 	return errs
 }
 
-// rights makes all calls that change something, for a domain that does not exist and with a key that is none. So SES changes
-// nothing. It refuses the call for another reason if the access key lacks the right.
+// checkPermissions attempts each call that modifies an identity, with a reserved domain and an
+// invalid key so that nothing changes. SES returns a different error if the access key lacks the
+// permission.
 func (s *ses) checkPermissions(ctx context.Context, setsBounceHost bool) (errs []error) {
 	calls := []func() error{
 		func() error { return s.createDomain(ctx, probeDomain, invalidKey()) },
@@ -292,7 +301,8 @@ func (s *ses) checkPermissions(ctx context.Context, setsBounceHost bool) (errs [
 	return errs
 }
 
-// identities counts those of the account in this region, whoever made them.
+// countIdentities returns the number of identities in the account and region, including those that
+// authd did not create.
 func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
 	next := ""
 	for range sesMaxIdentities/sesPageSize + 1 {
@@ -310,7 +320,7 @@ func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
 	return count, nil
 }
 
-// cloudCode returns the code and message of an AWS API error, or empty strings for other errors.
+// awsErrorCode returns the code and message of an AWS API error, or empty strings for other errors.
 func awsErrorCode(err error) (code, message string) {
 	if e, ok := errors.AsType[interface {
 		error

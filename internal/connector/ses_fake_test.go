@@ -22,7 +22,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// records are what DNS answers.
+// fakeDNS holds the DNS records of a test.
 type fakeDNS struct {
 	mu    sync.Mutex
 	cname map[string]string
@@ -40,7 +40,7 @@ func (d *fakeDNS) set(table map[string]string, name, value string) {
 	table[name] = value
 }
 
-// follow resolves aliases.
+// followCNAMEs returns the name at the end of the CNAME chain that starts at name.
 func (d *fakeDNS) followCNAMEs(name string) string {
 	for range 8 {
 		next, ok := d.cname[name]
@@ -67,44 +67,46 @@ func (d *fakeDNS) lookupMX(name string) []string {
 	return d.mx[d.followCNAMEs(name)]
 }
 
-// sesFake is an account at SES in one region. It keeps the documented rules: one call a second, also for calls that read; the
-// last writer wins; a key signs only when its record was found, and until then mail is sent unsigned; the bounce host has
-// exactly one MX.
+// A sesFake simulates an SES account in one region. It follows the documented rules: it allows one
+// call per second, including reads; the last write wins; a key signs only once its record has been
+// found, and mail is unsigned until then; and the bounce host must have exactly one MX record.
 type sesFake struct {
 	*testing.T
 	dns *fakeDNS
 
-	mu                 sync.Mutex
-	region             string
-	identities         map[string]*sesIdentity
-	lastCallAt         time.Time // the last call that counted
-	calls              []string
-	numThrottled       int           // calls that came too early
-	rateLimited        bool          // other programs make all calls that the account allows
-	hidesSelector      bool          // replies do not name the selector
-	quota              int           // of identities
-	down               bool          // the vendor does not answer
-	keyRejection       string        // why it takes no other key for a domain that it has; empty: it takes them
-	lossMode           int           // 1: all calls are lost; 2: the next one works, and its reply is lost, as all calls after it
-	lookupDelay        time.Duration // how long it takes to look up a record
-	givesUp            bool          // at once, whatever the record is
-	callLatency        time.Duration // how long it takes to answer a call
-	credentialsExpired bool          // the access key
-	deniedActions      []string      // rights that it lacks
+	mu            sync.Mutex
+	region        string
+	identities    map[string]*sesIdentity
+	lastCallAt    time.Time // time of the last call that was not throttled
+	calls         []string
+	numThrottled  int    // calls that came too soon after the previous one
+	rateLimited   bool   // other programs use up the account's rate limit
+	hidesSelector bool   // replies omit the selector
+	quota         int    // maximum number of identities
+	down          bool   // the vendor does not answer
+	keyRejection  string // if set, the error for a new key on an existing identity
+	// lossMode simulates a broken connection. At 1, all calls are lost. At 2, the next call takes
+	// effect but its reply is lost, and the mode becomes 1.
+	lossMode           int
+	lookupDelay        time.Duration // time until SES first looks up a new key's record
+	givesUp            bool          // verification fails at once, regardless of the record
+	callLatency        time.Duration // time to answer a call
+	credentialsExpired bool
+	deniedActions      []string // permissions that the access key lacks
 	sandbox            bool
 	suspended          bool
-	// before is called before each call about a domain takes effect. It may change the fake.
+	// beforeCall is called before each call about a domain takes effect. It may modify the fake.
 	beforeCall func()
 }
 
 type sesIdentity struct {
 	selector     string
 	key          *rsa.PrivateKey
-	keySetAt     time.Time // when the key came
+	keySetAt     time.Time
 	found        bool
-	recordLostAt time.Time // when SES first missed the record that it had found
-	dkimDisabled bool      // somebody switched DKIM off
-	easyDKIM     bool      // SES made the key, and the customer has its CNAMEs
+	recordLostAt time.Time // when a verified record was first found missing
+	dkimDisabled bool      // a user turned DKIM off
+	easyDKIM     bool      // SES generated the key, and the customer has its CNAMEs
 	tags         []map[string]string
 	mailFrom     string
 	mailSince    time.Time
@@ -114,14 +116,14 @@ func newSESFake(t *testing.T, dns *fakeDNS) *sesFake {
 	return &sesFake{T: t, dns: dns, identities: map[string]*sesIdentity{}, region: "eu-central-1", quota: 10_000, lookupDelay: 2 * time.Minute}
 }
 
-// with reads or changes the fake.
+// withLock runs fn with the fake locked, so that fn may read or modify it.
 func (f *sesFake) withLock(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fn()
 }
 
-// wantPace fails if a call came too early.
+// checkNotThrottled fails the test if any call exceeded the rate limit.
 func (f *sesFake) checkNotThrottled() {
 	f.Helper()
 	f.withLock(func() {
@@ -180,7 +182,8 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		f.writeError(w, http.StatusForbidden, "AccessDeniedException", "User is not authorized to perform: ses:"+permission+" on resource: "+domain)
 		return w.Result(), nil
 	}
-	if isPoll { // they are no entries in calls, because the connector makes them all the time
+	if isPoll {
+		// Polls are not recorded in calls, because the connector makes them all the time.
 		f.servePoll(w, r, in)
 		return w.Result(), nil
 	}
@@ -224,7 +227,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// rightFor is the right that a call needs.
+// requiredPermission returns the IAM action that a call needs.
 func requiredPermission(r *http.Request, call string) string {
 	switch {
 	case r.URL.Path == "/v2/email/account":
@@ -241,7 +244,7 @@ func requiredPermission(r *http.Request, call string) string {
 	return "GetEmailIdentity"
 }
 
-// watched answers what the connector asks about the account and about all identities.
+// servePoll answers a request for the account's status or for the list of identities.
 func (f *sesFake) servePoll(w http.ResponseWriter, r *http.Request, in map[string]any) {
 	if r.Method == http.MethodGet {
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": !f.suspended, "EnforcementStatus": "HEALTHY"})
@@ -289,7 +292,7 @@ func (f *sesFake) create(w http.ResponseWriter, in map[string]any) {
 	}
 }
 
-// take checks a key as the documentation describes it.
+// setKey validates a key as the documentation describes, and installs it.
 func (i *sesIdentity) setKey(attributes any) error {
 	in, _ := attributes.(map[string]any)
 	if _, ok := in["DomainSigningAttributesOrigin"]; ok {
@@ -316,8 +319,9 @@ func (i *sesIdentity) setKey(attributes any) error {
 	return nil
 }
 
-// status is that of the DKIM record. SES looks for 72 hours. If a record vanishes that it had found, SES waits for it for five
-// days. After that, only a new key helps.
+// status returns the DKIM verification status of an identity and its error type. SES looks for a
+// new record for 72 hours, and waits five days for a verified record that has disappeared. After
+// that, only installing a key restarts verification.
 func (f *sesFake) status(name string, id *sesIdentity) (status, reason string) {
 	const searchTimeout, lostRecordTimeout = 72 * time.Hour, 5 * 24 * time.Hour
 	if id.easyDKIM {
@@ -391,7 +395,8 @@ func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
 	_ = json.NewEncoder(w).Encode(out)
 }
 
-// send sends a message From: a domain, and says with which selector a receiver verifies it; empty: it has no signature.
+// send signs a message from domain as SES would, and checks that it verifies. It returns the
+// selector, or "" if the message is unsigned.
 func (f *sesFake) send(domain string) (selector string) {
 	f.Helper()
 	f.mu.Lock()
@@ -417,7 +422,7 @@ func (f *sesFake) send(domain string) (selector string) {
 	return id.selector
 }
 
-// publicOf is the p= of a key's record.
+// publicKeyText returns the p= value of a key's record.
 func publicKeyText(k *rsa.PrivateKey) string {
 	der, err := x509.MarshalPKIXPublicKey(&k.PublicKey)
 	if err != nil {

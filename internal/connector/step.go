@@ -13,8 +13,9 @@ import (
 	"authd/internal/keyclient"
 )
 
-// step does the next thing that makes a domain at the vendor match what authd says. It notes in d what is known of the domain, also if
-// there is an error. in is the domain as it is in the queue.
+// step performs the next action that brings a domain at the vendor in line with authd. It records
+// what it learns in d, even if it returns an error. entry is a snapshot of the domain's scheduling
+// state.
 func (r *reconciler) step(ctx context.Context, d *domainRecord, entry *domainEntry) error {
 	if r.recordVendor != nil {
 		return r.syncVendorRecords(ctx, d, entry)
@@ -49,14 +50,16 @@ func (r *reconciler) step(ctx context.Context, d *domainRecord, entry *domainEnt
 	if err == nil {
 		err = r.applyAction(ctx, in.nextAction(), &in, signing)
 	}
-	if errors.Is(err, errDomainNotFound) { // somebody deleted it
+	if errors.Is(err, errDomainNotFound) {
+		// The domain was deleted at the vendor.
 		d.Managed = false
 		return r.deliverKey(ctx, d, k, signing, callCreate)
 	}
 	return err
 }
 
-// read asks what the vendor has for a domain.
+// readRemote reads the domain's state at the vendor into in. If the vendor turns out to have the
+// desired key already, it records that.
 func (r *reconciler) readRemote(ctx context.Context, in *decisionInput, otherAccounts []api.VendorKeys) error {
 	d := in.domain
 	var remote remoteDomain
@@ -78,7 +81,7 @@ func (r *reconciler) readRemote(ctx context.Context, in *decisionInput, otherAcc
 	return nil
 }
 
-// do carries out what vendorFacts.next decided.
+// applyAction carries out the action that [decisionInput.nextAction] chose.
 func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionInput, signing api.SigningDocument) error {
 	d := in.domain
 	switch act {
@@ -91,7 +94,8 @@ func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionIn
 	case actionInstall:
 		return r.deliverKey(ctx, d, in.key, signing, callInstall)
 	}
-	if len(d.Current.Sealed) == 0 { // the connector has it from authd, without its private key
+	if len(d.Current.Sealed) == 0 {
+		// The key was recovered from authd's report, without its private key.
 		d.Current.PublicKey, d.Current.Sealed = in.key.PublicKey, r.store.sealKey(d.Domain, in.key).Sealed
 	}
 	if act == actionMarkReady {
@@ -113,7 +117,8 @@ func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionIn
 	return nil
 }
 
-// finish notes that the vendor has found the key's record, and signs.
+// markReady records that the vendor has found the key's record and signs with it. A domain whose
+// sending is limited is marked as failed instead.
 func (r *reconciler) markReady(ctx context.Context, d *domainRecord, remote *remoteDomain, signing api.SigningDocument) error {
 	if d.State, d.Reason = stateReady, remote.reason; remote.sendingLimited {
 		d.State = stateFailed
@@ -122,7 +127,8 @@ func (r *reconciler) markReady(ctx context.Context, d *domainRecord, remote *rem
 	return r.syncBounceHost(ctx, d, signing.BounceHost, remote.bounceHost)
 }
 
-// wanted is the key that the vendor should have.
+// desiredKey returns the key that the vendor should have: the active RSA key, or the old one after
+// a rollback.
 func (r *reconciler) desiredKey(d *domainRecord, signing api.SigningDocument) (api.SigningKey, error) {
 	if signing.Imported {
 		return api.SigningKey{}, fmt.Errorf("%w: %s", errRejected, importedReason(d.Domain))
@@ -139,15 +145,17 @@ func (r *reconciler) desiredKey(d *domainRecord, signing api.SigningDocument) (a
 	return signing.Selectors[i], nil
 }
 
-// has says whether a vendor has this very key, although the connector does not know that it gave it. If it got the key again, some
-// vendors would stop signing until they have found the record again. The selector alone proves nothing, because selectors are used again.
+// vendorHasKey reports whether the vendor provably has k, although the connector has no record of
+// delivering it. Delivering it again would make some vendors stop signing until they have found the
+// record again. The selector alone proves nothing, because selectors are reused.
 func vendorHasKey(d *domainRecord, k api.SigningKey, remote remoteDomain, otherAccounts []api.VendorKeys) bool {
 	switch {
 	case remote.usesVendorKey || remote.selector != "" && remote.selector != k.Selector:
 		return false
 	case remote.keyConfirmed:
 		return true
-	case remote.selector != "" && remote.firstKeyChecksum == api.KeyChecksum(k.PublicKey): // the domain had no other key with this selector since
+	case remote.selector != "" && remote.firstKeyChecksum == api.KeyChecksum(k.PublicKey):
+		// The domain was created with k, and has had no other key under this selector since.
 		return true
 	}
 	candidates := []api.SigningSelector{} // the keys that the vendor may have
@@ -165,12 +173,13 @@ func vendorHasKey(d *domainRecord, k api.SigningKey, remote remoteDomain, otherA
 	return len(candidates) == 1 && candidates[0].Checksum == api.KeyChecksum(k.PublicKey) && (remote.selector != "" || remote.isSigning)
 }
 
-// notFound is why most domains wait.
+// reasonRecordNotFound is the reason reported while the vendor looks for a key's record.
 const reasonRecordNotFound = "the vendor has not found the key's record yet"
 
-// startAgain has a vendor look for a key's record again. The vendor gave up, and starts again only if it gets a key. authd has found
-// the customer's records, or it would not name a key that signs. So the domain waits, unless the vendor found nothing the last time
-// either. If the vendor gives up again at once, next asks for help: somebody has to find out why.
+// restartVerification makes a vendor that has given up look for a key's record again, by delivering
+// the key once more. authd has found the customer's records, or it would not list an active key.
+// The domain therefore returns to waiting, unless it had already failed. If the vendor gives up
+// again soon, nextAction marks the domain as failed so that a person investigates.
 func (r *reconciler) restartVerification(ctx context.Context, d *domainRecord, k api.SigningKey, signing api.SigningDocument) error {
 	failed, reason := d.State == stateFailed, d.Reason
 	err := r.deliverKey(ctx, d, k, signing, callInstall)
@@ -183,13 +192,15 @@ func (r *reconciler) restartVerification(ctx context.Context, d *domainRecord, k
 	return err
 }
 
-// hasGap says whether the vendor signs for a domain now, and would not while it looks for the record of another key.
+// switchInterruptsSigning reports whether the vendor signs for d now, but would stop while it looks
+// for the record of a new key.
 func (r *reconciler) switchInterruptsSigning(d *domainRecord) bool {
 	return d.isReady() && !r.spec.keepsSigningDuringSwitch
 }
 
-// give gives the vendor a key. Before that, it is written down that the vendor may have it, and authd hears it. If the vendor
-// will not sign for a while, authd hears that some time before, unless the old key is stolen.
+// deliverKey sends k to the vendor. It first saves, and reports to authd, that the vendor may have
+// the key. If the switch would interrupt signing, deliverKey only announces it, and a later step
+// sends the key. A compromised key is replaced without an announcement.
 func (r *reconciler) deliverKey(ctx context.Context, d *domainRecord, k api.SigningKey, signing api.SigningDocument, call callKind) error {
 	if err := r.account.checkBlocked(call, time.Now()); err != nil {
 		return err
@@ -214,7 +225,8 @@ func (r *reconciler) deliverKey(ctx context.Context, d *domainRecord, k api.Sign
 		send = r.keyVendor.createDomain
 	}
 	err := r.callVendor(ctx, call, func(ctx context.Context) error { return send(ctx, d.Domain, k) })
-	if _, isAccountErr := errors.AsType[*accountError](err); isAccountErr || errors.Is(err, errRejected) || errors.Is(err, errDomainExists) { // the vendor does not have the key
+	if _, isAccountErr := errors.AsType[*accountError](err); isAccountErr || errors.Is(err, errRejected) || errors.Is(err, errDomainExists) {
+		// The vendor definitely did not take the key.
 		*d = before
 		d.KeyRejected = errors.Is(err, errRejected)
 		if d.State == stateAnnounced {
@@ -234,7 +246,7 @@ func (r *reconciler) deliverKey(ctx context.Context, d *domainRecord, k api.Sign
 	return nil
 }
 
-// giveBack gives the vendor the key that it had before.
+// rollBackKey restores a previous key at the vendor.
 func (r *reconciler) rollBackKey(ctx context.Context, d *domainRecord, old deliveredKey, signing api.SigningDocument) error {
 	k, err := r.store.unsealKey(d.Domain, old)
 	if err != nil {
@@ -246,7 +258,8 @@ func (r *reconciler) rollBackKey(ctx context.Context, d *domainRecord, old deliv
 	return r.deliverKey(ctx, d, k, signing, callInstall)
 }
 
-// setBounce sets the host of bounce addresses, if it is below the domain and the vendor has another.
+// syncBounceHost sets the domain's bounce host to want, if that is a subdomain of it and differs
+// from current.
 func (r *reconciler) syncBounceHost(ctx context.Context, d *domainRecord, want, current string) error {
 	if want == current || !strings.HasSuffix(want, "."+d.Domain) {
 		return nil
@@ -257,7 +270,8 @@ func (r *reconciler) syncBounceHost(ctx context.Context, d *domainRecord, want, 
 	return r.callVendor(ctx, callSetBounce, func(ctx context.Context) error { return r.keyVendor.setBounceHost(ctx, d.Domain, want) })
 }
 
-// call makes one call to the vendor, when it is time for it, and notes what it says of the account.
+// callVendor runs fn once the vendor's rate limit allows, with a timeout, and records the result in
+// the account's health.
 func (r *reconciler) callVendor(ctx context.Context, kind callKind, fn func(context.Context) error) error {
 	select {
 	case <-time.After(time.Until(r.lastCallAt.Add(r.spec.callInterval))):
@@ -270,7 +284,7 @@ func (r *reconciler) callVendor(ctx context.Context, kind callKind, fn func(cont
 	if ctx.Err() != nil {
 		return err
 	}
-	r.lastCallAt = time.Now() // the vendor may have counted it as late as that
+	r.lastCallAt = time.Now() // the vendor may have counted the call as late as this
 	r.account.recordCall(kind, err, r.lastCallAt)
 	if err == nil || errors.Is(err, errRejected) || errors.Is(err, errDomainNotFound) || errors.Is(err, errDomainExists) {
 		r.recordCallDuration(r.lastCallAt)

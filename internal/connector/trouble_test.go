@@ -9,7 +9,8 @@ import (
 	"authd/api"
 )
 
-// readyAtSES has many domains that SES signs for.
+// newEnvWithReadyDomains returns an environment with a running connector and the given number of
+// domains that SES signs for.
 func newEnvWithReadyDomains(t *testing.T, domains int) *testEnv {
 	env := newTestEnv(t)
 	env.bouncePrefix = ""
@@ -24,7 +25,7 @@ func newEnvWithReadyDomains(t *testing.T, domains int) *testEnv {
 	return env
 }
 
-// notReady is how many of the first domains authd takes for not ready.
+// countNotReady returns how many of the first numbered domains were last reported as not ready.
 func (env *testEnv) countNotReady(domains int) (n int) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
@@ -36,7 +37,7 @@ func (env *testEnv) countNotReady(domains int) (n int) {
 	return n
 }
 
-// SES signs on with the old keys while nobody can call it.
+// SES keeps signing with the old keys while its API is down.
 func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -65,7 +66,7 @@ func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
 	})
 }
 
-// SES signs on with the old key if it refuses the next one.
+// SES keeps signing with the old key if it rejects the next one.
 func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -101,7 +102,8 @@ func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 	})
 }
 
-// Who reads why a domain is not ready learns what is wrong, and not that its record is looked for.
+// The reason why a domain is not ready must name the actual cause, rather than a pending
+// verification.
 func TestSESReasonsNameActualCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newEnvWithReadyDomains(t, 1)
@@ -172,7 +174,7 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 	})
 }
 
-// A node that is behind gives the stolen key, and does not know that it is stolen.
+// A lagging node delivers the stolen key, because it does not know of the emergency rotation.
 func TestLaggingNodeCannotRestoreStolenKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Somebody has hundreds of names below one registered domain, and always wants something for all of them. Others don't wait for that.
+// An attacker has hundreds of names under one registered domain, and keeps changing all of them.
+// Other domains must not wait for that.
 func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")

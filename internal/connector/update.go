@@ -10,7 +10,7 @@ import (
 	"authd/internal/keyclient"
 )
 
-// take notes what a part of the feed says.
+// applyChanges records a page of the change feed and wakes the reconciler.
 func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -39,7 +39,9 @@ func (r *reconciler) applyChanges(_ context.Context, page api.SigningChanges) er
 	return nil
 }
 
-// update notes what authd says of a domain. A vendor signs only for the domain itself and for names below it.
+// applyFeedItem records the feed's data for one domain. It ignores From: domains that another
+// domain signs for, because a vendor signs with a domain's key only for that domain and its
+// subdomains.
 func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	d := r.domains[item.From]
 	imported := item.Imported && r.keyVendor != nil // a vendor with its own keys needs none of authd's
@@ -64,10 +66,12 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 		r.changed[item.From] = true
 		return
 	}
-	if d.Reason == importedReason(d.Domain) { // remember took over an earlier report
+	if d.Reason == importedReason(d.Domain) {
+		// restoreFromReports copied this reason from an earlier report.
 		d.State, d.Reason = stateWaiting, ""
 	}
-	if r.listComplete && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
+	if r.listComplete && !d.listed {
+		// The domain was absent from the feed, and may have changed at the vendor in the meantime.
 		d.markNotReady()
 		d.NextCheck = time.Time{}
 	}
@@ -87,8 +91,10 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	}
 }
 
-// remember takes over what authd knows of a domain of which the connector has no file. If the connector lost its disk, authd has what the
-// connector said before. Otherwise, it has what other connectors said, and one of them may work for the same account.
+// restoreFromReports initializes a domain that has no file from the reports that authd has stored.
+// If one is from the account called name, the connector has lost its files and resumes from that
+// report. Otherwise the reports are from other connectors, one of which may use the same vendor
+// account.
 func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) {
 	i := slices.IndexFunc(reports, func(report api.VendorKeys) bool { return report.Name == name })
 	if i < 0 {
@@ -104,20 +110,22 @@ func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) 
 	d.State = map[string]domainState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[report.State]
 }
 
-// comesBack notes that authd knows nothing of a domain at this vendor. If the connector has a file of it, the platform left the vendor, and had authd
-// forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the connector looks first.
+// resetForRecheck forces a fresh check of a domain for which authd has no report from this account.
+// If the connector has a file for the domain, the platform once left the vendor and had authd
+// forget it. The domain may since have been deleted there, or the vendor's records removed from
+// DNS.
 func (d *domainEntry) resetForRecheck() {
 	d.markNotReady()
 	d.NextCheck, d.Current.Verified, d.Published = time.Time{}, false, false
 }
 
-// crowd counts the domains that were new within a minute.
+// An arrivalCounter counts the domains that were added within one minute.
 type arrivalCounter struct {
 	since time.Time
 	size  int
 }
 
-// next is the number of the next one.
+// add counts one more domain, and returns its position within the current minute.
 func (c *arrivalCounter) add(now time.Time) int {
 	if now.Sub(c.since) >= time.Minute {
 		*c = arrivalCounter{since: now}

@@ -8,96 +8,104 @@ import (
 	"authd/api"
 )
 
-// vendor is an account at a mail vendor. It is a keyVendor or a recordVendor. Each method does one thing there, and decides
-// nothing: vendorQueue says when to call what. For another vendor, write a file with another of these and its vendorKind, and add that
-// to vendors. No other code of the connector knows vendors by name.
+// A vendor is a client for one account at a mail vendor. Each is either a [keyVendor] or a
+// [recordVendor]. Its methods perform single operations, and the [reconciler] decides when to call
+// them. To support another vendor, implement one of the two interfaces and add a [vendorSpec] to
+// [vendorSpecs]. No other code in the connector knows vendors by name.
 //
-// Errors are errUnknown, errExists or errRefused if they are about the domain, and an accountError if they are about the whole
-// account. With errBusy, the vendor wants fewer calls. After all others, nobody knows whether the vendor got the call.
+// Methods return [errDomainNotFound], [errDomainExists] or [errRejected] for a problem with one
+// domain, an [accountError] for a problem with the whole account, and [errRateLimited] if the
+// vendor throttles the call. After any other error, it is unknown whether the call took effect.
 type vendor interface {
-	// account asks how the account stands. A problem is an accountError.
+	// checkAccount returns an accountError if the account has a problem.
 	checkAccount(ctx context.Context) error
-	// list reads a page of the domains that the vendor has. next is the place of the next page; empty: this was the last one.
+	// listDomains returns the page of the account's domains at cursor, and the cursor of the next
+	// page. An empty cursor selects the first page, and an empty next marks the last one.
 	listDomains(ctx context.Context, cursor string) (page []listedDomain, next string, err error)
 }
 
-// keyVendor signs with authd's keys.
+// A keyVendor is a vendor that signs with authd's keys.
 type keyVendor interface {
 	vendor
-	// read gets what the vendor has for a domain. k is the key that should sign. If the vendor has k and wants to be told when
-	// to begin with it, read tells it.
+	// getDomain returns the state of a domain at the vendor. k is the key that should sign. If the
+	// vendor has k but needs it to be activated, getDomain activates it.
 	getDomain(ctx context.Context, domain string, k api.SigningKey) (remoteDomain, error)
-	// create makes a domain known to the vendor, with a key. The vendor must remember that authd made it.
+	// createDomain creates a domain with the key k, and marks it at the vendor as created by authd.
 	createDomain(ctx context.Context, domain string, k api.SigningKey) error
-	// install gives the vendor another key for a domain. It may have the key already.
+	// installKey gives the vendor a new key for a domain. The vendor may already have the key.
 	installKey(ctx context.Context, domain string, k api.SigningKey) error
-	// bounce sets the host of the domain's bounce addresses.
+	// setBounceHost sets the host of the domain's bounce addresses.
 	setBounceHost(ctx context.Context, domain, host string) error
 }
 
-// recordVendor signs with keys of its own, and says which records it wants in DNS.
+// A recordVendor is a vendor that signs with its own keys and specifies which DNS records it needs.
 type recordVendor interface {
 	vendor
-	// wants asks for the records of a domain. It changes nothing there.
+	// requiredRecords returns the records that a domain needs. It changes nothing at the vendor.
 	requiredRecords(ctx context.Context, domain string) (recordStatus, error)
-	// add makes a domain known to the vendor. Only in a delegated one, authd publishes more than a key.
+	// addDomain creates a domain at the vendor. authd can publish records other than keys only if
+	// the domain is delegated.
 	addDomain(ctx context.Context, domain string, delegated bool) error
-	// check has the vendor look for the records that it has not found yet.
+	// verifyRecords makes the vendor look up the records that it has not found yet.
 	verifyRecords(ctx context.Context, domain string) (recordStatus, error)
 }
 
-// wantedByVendor is what a recordVendor says of a domain.
+// A recordStatus describes the records that a [recordVendor] needs for a domain, and whether it has
+// found them.
 type recordStatus struct {
-	records    []api.VendorRecord // one without a value is not needed any more
-	isSigning  bool               // the vendor has found a key of the domain, and sends its mail
-	unverified string             // the records that the vendor has not found yet; empty: none
+	records    []api.VendorRecord // a record with an empty value is no longer needed
+	isSigning  bool               // the vendor has found a key record and sends the domain's mail
+	unverified string             // name of a record that the vendor has not found yet, or ""
 }
 
-// listedAtVendor is a domain in a vendor's list.
+// A listedDomain is an entry in a vendor's list of domains.
 type listedDomain struct {
 	name    string
-	canSend bool // the vendor sends mail of the domain now
+	canSend bool // the vendor currently sends the domain's mail
 }
 
-// atVendor is what a vendor has for a domain.
+// A remoteDomain is the state of a domain as a [keyVendor] reports it.
 type remoteDomain struct {
-	createdByAuthd   bool   // authd made it there
-	createdBy        string // the name of the connector that made it; empty: the vendor does not say
-	firstKeyChecksum string // the sum of the key with which it was made; empty: the vendor does not say
-	selector         string // of the key; empty: the vendor does not say
-	keyConfirmed     bool   // the vendor shows the key itself, and selector is only that of k if it is k
-	usesVendorKey    bool   // the key is one that the vendor made
-	isSigning        bool   // the vendor has found the key's record, and signs
-	sendingLimited   bool   // the vendor signs, but does not send all mail of the domain yet
-	gaveUp           bool   // the vendor does not look for the record any more
-	dkimDisabled     bool   // somebody switched off the domain's signatures at the vendor
-	bounceHost       string // the host of bounce addresses; empty: the vendor's own
-	reason           string // why the domain does not sign, is limited, or has no bounce host of its own
+	createdByAuthd   bool
+	createdBy        string // name of the connector that created it, or "" if unknown
+	firstKeyChecksum string // checksum of the key with which it was created, or "" if unknown
+	selector         string // selector of the current key, or "" if unknown
+	keyConfirmed     bool   // the vendor shows the public key, and it is the expected one
+	usesVendorKey    bool   // the vendor generated the key
+	isSigning        bool   // the vendor has found the key's record and signs with it
+	sendingLimited   bool   // the vendor signs, but does not yet send all of the domain's mail
+	gaveUp           bool   // the vendor has stopped looking for the key's record
+	dkimDisabled     bool   // a user of the account turned off signing for the domain
+	bounceHost       string // host of bounce addresses, or "" for the vendor's default
+	reason           string // why the domain is not signing, is limited, or lacks its bounce host
 }
 
 var (
 	errDomainNotFound = errors.New("the vendor does not know the domain")
 	errDomainExists   = errors.New("the vendor has the domain already")
-	// errRefused is for what the vendor refuses for this domain alone, or until an operator changes something.
+	// errRejected means that the vendor rejects a call for this domain alone, or until an operator
+	// intervenes.
 	errRejected = errors.New("the vendor refuses it")
-	// errBusy is for a call that came too early, because other programs call the vendor too.
+	// errRateLimited means that the vendor throttled a call, because other programs use the account
+	// too.
 	errRateLimited = errors.New("the vendor wants fewer calls")
 )
 
-// vendorKind is what authd has to know of a mail vendor.
+// A vendorSpec describes how to connect to a mail vendor, and how that vendor behaves.
 type vendorSpec struct {
 	open         func(*accountConfig) (vendor, error)
-	callInterval time.Duration // how long to wait between two methods
-	// oldSigns says that the old key signs until the vendor has found the record of the next one. Otherwise, the vendor sends
-	// mail unsigned meanwhile.
+	callInterval time.Duration // minimum time between two method calls
+	// keepsSigningDuringSwitch is set if the old key signs until the vendor has found the new key's
+	// record. Otherwise the vendor sends unsigned mail in the meantime.
 	keepsSigningDuringSwitch bool
-	// room is how many domains an account can have; 0: the vendor does not say.
+	// maxDomains is the maximum number of domains in an account, or 0 if it is unknown.
 	maxDomains int
-	// noDots says that the vendor takes no selector with a dot.
+	// rejectsDottedSelectors is set if the vendor does not accept a selector that contains a dot.
 	rejectsDottedSelectors bool
 }
 
-// vendors holds all mail vendors, by the names that pools and [[account]] sections use.
+// vendorSpecs holds the supported mail vendors, by the names that pools and [[accountHealth]]
+// sections use.
 var vendorSpecs = map[string]vendorSpec{
 	"ses":      sesSpec,
 	"mailgun":  mailgunSpec,

@@ -14,7 +14,7 @@ import (
 	"authd/api"
 )
 
-// customer is a domain that sends through SES.
+// testDomain is the customer domain that most tests use.
 const testDomain = "customer.example"
 
 func TestNewDomainBecomesReadyAtSES(t *testing.T) {
@@ -44,7 +44,7 @@ func TestNewDomainBecomesReadyAtSES(t *testing.T) {
 	})
 }
 
-// The connector refuses an imported key whether its token could read it or not.
+// The connector rejects an imported key whether or not its token could read it.
 func TestVendorNeverGetsAnImportedKey(t *testing.T) {
 	for _, limited := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -165,7 +165,7 @@ func TestManySubdomainsDoNotDelayOtherDomains(t *testing.T) {
 	})
 }
 
-// The slots of customers with CNAMEs are used again, so an equal selector does not mean an equal key.
+// Slots in CNAME mode are reused, so the same selector does not imply the same key.
 func TestConnectorWithoutStateDetectsReusedSelector(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -189,7 +189,7 @@ func TestStolenKeyNotRestoredAfterSelectorReuse(t *testing.T) {
 		time.Sleep(time.Hour)
 		env.rotateKey(testDomain, "k1#2", true, false)
 		time.Sleep(time.Minute)
-		env.rotateKey(testDomain, "k2", false, true) // SES has not found k1#2 yet, and does not find this one
+		env.rotateKey(testDomain, "k2", false, true) // SES has not found k1#2 yet, and never finds k2
 		time.Sleep(time.Minute)
 		stolen := parsedKey(t, testDomain, "k1")
 		env.ses.withLock(func() {
@@ -227,7 +227,7 @@ type transportClient struct{ transport http.RoundTripper }
 
 func (c transportClient) Do(r *http.Request) (*http.Response, error) { return c.transport.RoundTrip(r) }
 
-// Two connectors have the same account. Neither knows of the other.
+// Two connectors use the same account, and neither knows about the other.
 func TestTwoConnectorsConvergeAtSES(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -255,7 +255,8 @@ func TestTwoConnectorsConvergeAtSES(t *testing.T) {
 	})
 }
 
-// A connector that was behind wrote an older key, and never came back. The other one mends it.
+// A lagging connector installed an older key and then stopped for good. The other connector must
+// repair that.
 func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
@@ -273,8 +274,9 @@ func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 	})
 }
 
-// killedAtAnyCall ends the connector before or after each of its calls to a vendor, in turn, and another connector goes on with its
-// files. start also gives what has the vendor's fake lose calls.
+// testCrashAtEachCall cuts the connector off just before or just after each of its vendor calls in
+// turn, and checks that a new connector recovers from its files. The function start returns a new
+// environment, and the hooks that make its fake vendor lose calls.
 func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env *testEnv, withLock func(func()), beforeCall *func(), lossMode *int)) {
 	for i := range numCases {
 		synctest.Test(t, func(t *testing.T) {
@@ -333,7 +335,8 @@ func TestSESOutageAndIdentityLimit(t *testing.T) {
 	})
 }
 
-// stateDir is a path for a connector's files. It is in memory if the machine allows that: in simulated days, a connector syncs them thousands of times.
+// newStateDir returns a path for a connector's files. It uses shared memory if available, because a
+// connector writes its files thousands of times in a few simulated days.
 func newStateDir(t testing.TB, name string) string {
 	dir, err := os.MkdirTemp("/dev/shm", "authd-test-")
 	if err != nil {
