@@ -23,7 +23,7 @@ func (env *testEnv) checkAccountProblems(connector string, want ...string) {
 	defer env.mu.Unlock()
 	got := env.accountProblems[connector]
 	if !slices.Equal(got, want) {
-		env.Errorf("authd heard of the account's problems %q, want %q", got, want)
+		env.Errorf("reported account problems = %q, want %q", got, want)
 	}
 	if len(got) > 0 {
 		env.accountProblems[connector] = got[len(got)-1:]
@@ -75,7 +75,7 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 				}
 				env.mu.Lock()
 				if transitions := env.transitions["one "+testDomain]; problem != api.AccountMissingPermission && !tt.connectorWorks && len(transitions) > 0 {
-					t.Errorf("authd heard of a domain for which SES signs on: %q", transitions)
+					t.Errorf("status changes of a domain that SES still signs for = %q, want none", transitions)
 				}
 				env.mu.Unlock()
 				env.ses.withLock(func() { tt.repair(env.ses) })
@@ -86,7 +86,7 @@ func TestAccountProblemReportedOnceNotPerDomain(t *testing.T) {
 					env.checkReportedState("one", domain, api.VendorReady, "")
 				}
 				if len(env.reportGaps) > 0 {
-					t.Errorf("the connector was silent for %v", env.reportGaps)
+					t.Errorf("gaps between reports = %v, want none longer than 3 minutes", env.reportGaps)
 				}
 				env.ses.checkNotThrottled()
 			})
@@ -129,17 +129,17 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 	}
 	write("AKID2 secret")
 	if key, err := credentials.Retrieve(t.Context()); err != nil || key.AccessKeyID != "AKID2" {
-		t.Errorf("Amazon gets the key %q: %v", key.AccessKeyID, err)
+		t.Errorf("AWS access key ID = %q, %v; want AKID2", key.AccessKeyID, err)
 	}
 	if key, err := v.(*mailgun).apiKey(); err != nil || key != "AKID2 secret" {
-		t.Errorf("Mailgun gets the key %q: %v", key, err)
+		t.Errorf("Mailgun API key = %q, %v; want the new one", key, err)
 	}
 	for _, damage := range []func(){func() { write("AKID3") }, func() { _ = os.Remove(file) }} {
 		damage()
 		v := &ses{client: newSESFake(t, newFakeDNS()).newSDKClient(credentials)}
 		problem, ok := errors.AsType[*accountError](v.checkAccount(context.Background()))
 		if !ok || problem.problem != api.AccountKeyRejected || !strings.Contains(problem.message, file) {
-			t.Errorf("with a bad file: %v", problem)
+			t.Errorf("checkAccount() with a damaged key file = %v, want a rejected key that names the file", problem)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestRecordMissingAtSESIsReported(t *testing.T) {
 // A customer who adds a domain is served before a bulk import that began earlier.
 func TestNewCustomerOvertakesBulkImport(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes half a minute: make test-all runs it")
+		t.Skip("skipping a 30-second test in short mode; make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 2000

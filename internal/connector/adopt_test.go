@@ -29,7 +29,7 @@ func (env *testEnv) addEasyDKIMCustomer(domain string) {
 // a domain that is not ready. One in ten customers never adds authd's records.
 func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes half a minute: make test-all runs it")
+		t.Skip("skipping a 30-second test in short mode; make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains, numInactive = 300, 30
@@ -69,12 +69,12 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 			advanceTime(10 * time.Second)
 		}
 		if unsigned > 0 || sent < domains*17 {
-			t.Errorf("%d of %d messages were unsigned", unsigned, sent)
+			t.Errorf("%d of %d messages were unsigned, want 0 of at least %d", unsigned, sent, domains*17)
 		}
 		for i := range domains {
 			if i < numInactive {
 				if got := env.send(nthDomain(i)); got != "ses1" {
-					t.Errorf("the key of %s is %q, and the customer did nothing", nthDomain(i), got)
+					t.Errorf("selector of %s, whose customer added no records = %q, want ses1", nthDomain(i), got)
 				}
 				continue
 			}
@@ -119,10 +119,10 @@ func TestAdoptListValidation(t *testing.T) {
 	for _, bad := range []string{"Customer.example", "customer", "customer.example.\n", ""} {
 		cfg := accountConfig{Vendor: "ses", Dir: "/x", Name: "x", AccountKeyFile: "k", Adopt: []string{"customer.example", bad}}
 		if err := cfg.validate(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("adopt: %q", bad)) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("validate() with adopt = %q returned %v, want an error that names it", bad, err)
 		}
 	}
 	if _, err := openMailgun(&accountConfig{Region: "eu", Adopt: []string{"customer.example"}}); err == nil || !strings.Contains(err.Error(), "adopt: ") {
-		t.Errorf("at Mailgun: %v", err)
+		t.Errorf("openMailgun() with adopt = %v, want an error about adopt", err)
 	}
 }

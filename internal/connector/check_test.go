@@ -46,7 +46,7 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	f.lastCallAt = time.Now()
 	switch {
 	case permission == "":
-		f.Errorf("SES has no call %s %s", r.Method, r.URL)
+		f.Errorf("unknown SES call %s %s", r.Method, r.URL)
 	case f.numToThrottle > 0:
 		f.numToThrottle--
 		writeError(http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
@@ -80,14 +80,14 @@ func TestCheckDiagnosesSESAccount(t *testing.T) {
 		want       []string // a substring of each expected error
 		wantOutput string
 	}{
-		"all is well":      {sesCheckFake{identities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
-		"no right to make": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a right: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
-		"no right to set bounce hosts": {
+		"healthy":                 {sesCheckFake{identities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
+		"no permission to create": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a right: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
+		"no permission to set bounce hosts": {
 			sesCheckFake{deniedAction: "PutEmailIdentityMailFromAttributes"}, []string{"ses:PutEmailIdentityMailFromAttributes"}, "0 of",
 		},
-		"no right to count": {sesCheckFake{deniedAction: "ListEmailIdentities"}, []string{"ses:ListEmailIdentities"}, ""},
-		"a sandbox":         {sesCheckFake{sandbox: true}, []string{"only to addresses that were confirmed"}, "0 of"},
-		"no room":           {sesCheckFake{identities: 10_000}, []string{"no room for more domains"}, "10000 of 10000"},
+		"no permission to list": {sesCheckFake{deniedAction: "ListEmailIdentities"}, []string{"ses:ListEmailIdentities"}, ""},
+		"sandbox":               {sesCheckFake{sandbox: true}, []string{"only to addresses that were confirmed"}, "0 of"},
+		"account full":          {sesCheckFake{identities: 10_000}, []string{"no room for more domains"}, "10000 of 10000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -101,10 +101,10 @@ func TestCheckDiagnosesSESAccount(t *testing.T) {
 				var out strings.Builder
 				errs := s.diagnose(t.Context(), &accountConfig{Name: "ses", Region: "eu-central-1", BounceHost: true}, &out)
 				if !slices.EqualFunc(errs, tt.want, func(err error, part string) bool { return strings.Contains(err.Error(), part) }) || !strings.Contains(out.String(), tt.wantOutput) {
-					t.Errorf("it says %q, and wrong is %v, want %q", out.String(), errs, tt.want)
+					t.Errorf("diagnose() = %v with output %q, want errors %q and output containing %q", errs, out.String(), tt.want, tt.wantOutput)
 				}
 				if tt.account.numTooSoon > 0 || len(tt.account.changed) > 0 {
-					t.Errorf("%d calls came too early, and these may have changed something: %v", tt.account.numTooSoon, tt.account.changed)
+					t.Errorf("%d calls exceeded the rate limit and these modifying calls succeeded: %v; want none of either", tt.account.numTooSoon, tt.account.changed)
 				}
 			})
 		})
@@ -129,7 +129,7 @@ func TestCheckReportsUnsupportedKeys(t *testing.T) {
 	} {
 		errs := unsupportedKeyErrors(tt.vendorName, tt.feed)
 		if len(errs) > 1 || (len(errs) == 0) != (tt.want == "") || len(errs) == 1 && !strings.Contains(errs[0].Error(), tt.want) {
-			t.Errorf("%s, %+v: %v, want %q", tt.vendorName, tt.feed, errs, tt.want)
+			t.Errorf("unsupportedKeyErrors(%s, %+v) = %v, want %q", tt.vendorName, tt.feed, errs, tt.want)
 		}
 	}
 }

@@ -225,7 +225,7 @@ func (s *domainStore) load() (map[string]*domainEntry, error) {
 		}
 		d := &domainEntry{}
 		if err := json.Unmarshal(text, &d.domainRecord); err != nil {
-			return nil, fmt.Errorf("%s is damaged: delete it, and the connector asks the vendor: %w", f.Name(), err)
+			return nil, fmt.Errorf("%s is damaged: delete it, and the connector recovers its state from the vendor: %w", f.Name(), err)
 		}
 		entries[d.Domain] = d
 	}
@@ -234,7 +234,7 @@ func (s *domainStore) load() (map[string]*domainEntry, error) {
 
 func (s *domainStore) save(d *domainRecord) error {
 	if !keyclient.IsSafeFileName(d.Domain) {
-		return fmt.Errorf("%q cannot be the name of a file", d.Domain)
+		return fmt.Errorf("%q is not a safe file name", d.Domain)
 	}
 	text, err := json.Marshal(d)
 	if err != nil {

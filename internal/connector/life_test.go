@@ -33,7 +33,7 @@ func TestRegionsRotateIndependently(t *testing.T) {
 		virginia.withLock(func() { virginia.down = false })
 		advanceTime(time.Hour)
 		if got := virginia.send(testDomain); got != "k2" {
-			t.Errorf("the region that was away signs with %q", got)
+			t.Errorf("selector in the region that was down = %q, want k2", got)
 		}
 		env.checkReportedState("virginia", testDomain, api.VendorReady, "")
 		env.checkKeysInUse("virginia", testDomain, "k2")
@@ -63,7 +63,7 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 				synctest.Wait() // until the connector has processed the change
 				env.onReport = func(_ string, in api.DomainKeyUsage) {
 					if in.Vendor.State == api.VendorReady && env.send(testDomain) == "" {
-						t.Error("the domain is ready, and SES does not sign")
+						t.Error("the domain was reported ready while SES does not sign")
 					}
 				}
 				advanceTime(time.Hour)
@@ -74,7 +74,7 @@ func TestDomainRecoversAfterTenantSuspension(t *testing.T) {
 				}
 				env.ses.withLock(func() {
 					if len(env.ses.calls) > 0 {
-						t.Errorf("the connector called SES for a suspended tenant: %v", env.ses.calls)
+						t.Errorf("calls to SES for a suspended tenant = %v, want none", env.ses.calls)
 					}
 				})
 				env.dns.set(env.dns.txt, "k1."+testDomain+".p-dns.test", record)
@@ -102,7 +102,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 		advanceTime(72 * time.Hour)
 		env.ses.withLock(func() {
 			if len(env.ses.calls) > 0 || env.ses.identities[testDomain] == nil {
-				t.Errorf("the connector did something to a domain that left: %v", env.ses.calls)
+				t.Errorf("calls to SES for a removed domain = %v, want none and the identity kept", env.ses.calls)
 			}
 		})
 		env.checkKeysInUse("one", testDomain, "k1")
@@ -123,7 +123,7 @@ func TestReaddedDomainNeverUsesOldKey(t *testing.T) {
 		env.checkReportedState("one", testDomain, api.VendorFailed, "HOST_NOT_FOUND")
 		env.ses.withLock(func() {
 			if i := slices.IndexFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }); i != 0 {
-				t.Errorf("the first call does not replace the old tenant's key: %v", env.ses.calls)
+				t.Errorf("calls to SES = %v, want the first to replace the previous tenant's key", env.ses.calls)
 			}
 		})
 	})
@@ -153,7 +153,7 @@ func TestLostAnnouncementIsRepeated(t *testing.T) {
 			states := env.stateHistory["one "+testDomain]
 			env.mu.Unlock()
 			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, api.VendorReady) || time.Since(last.at) < announcementPeriod) {
-				t.Fatalf("SES does not sign, and authd heard %q %s ago", last.state, time.Since(last.at))
+				t.Fatalf("SES stopped signing, and the last status was %q, reported %s ago; want a warning one announcement period earlier", last.state, time.Since(last.at))
 			}
 		}
 		env.checkSigned(testDomain, "k2")

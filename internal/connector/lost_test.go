@@ -16,7 +16,7 @@ func (env *testEnv) checkNoKeyDelivered(label string) {
 	env.Helper()
 	env.ses.withLock(func() {
 		if slices.ContainsFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "P") }) {
-			env.Errorf("%s: SES got keys that it has: %v", label, env.ses.calls)
+			env.Errorf("%s: calls to SES = %v, want no POST or PUT", label, env.ses.calls)
 		}
 	})
 }
@@ -30,7 +30,7 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 	for _, hidesSelector := range []bool{false, true} {
 		// SES may omit the selector from its replies.
 		for name, nextConnector := range map[string]string{"lost disk": "one", "second connector": "two"} {
-			t.Run(fmt.Sprint(name, ", silent ", hidesSelector), func(t *testing.T) {
+			t.Run(fmt.Sprint(name, ", hidden selector ", hidesSelector), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					const domains = 6
 					env := newTestEnv(t)
@@ -62,7 +62,7 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 					env.mu.Lock()
 					for key, transitions := range env.transitions {
 						if !slices.Equal(transitions, []string{"ready: "}) {
-							t.Errorf("authd heard of %s: %q", key, transitions)
+							t.Errorf("status changes of %s = %q, want only ready", key, transitions)
 						}
 					}
 					env.mu.Unlock()
@@ -133,7 +133,7 @@ func TestNewRegionCreatesDomainsWithoutReading(t *testing.T) {
 		}
 		virginia.withLock(func() {
 			if first := virginia.calls[0]; first != "POST" {
-				t.Errorf("the connector looks for a domain that is not in the list: %s", first)
+				t.Errorf("first call in the new region = %s, want POST without reading first", first)
 			}
 		})
 	})
@@ -145,12 +145,12 @@ func TestRateLimitLeavesAccountStatusUnchanged(t *testing.T) {
 	now := time.Now()
 	a.recordCall(callAccount, errRateLimited, now)
 	if a.statusKnown || a.outage != nil || a.nextCheck.Sub(now) > time.Minute {
-		t.Errorf("nobody knows yet how the account stands: %+v", a)
+		t.Errorf("health after a throttled probe = %+v, want an unknown status, no outage and an early retry", a)
 	}
 	a.recordCall(callAccount, &accountError{api.AccountSandbox, "x"}, now)
 	a.recordCall(callAccount, errRateLimited, now.Add(time.Minute))
 	if got := a.worstProblem(now.Add(time.Minute)); got == nil || got.problem != api.AccountSandbox {
-		t.Errorf("the sandbox is forgotten: %+v", got)
+		t.Errorf("worstProblem() after a throttled probe = %+v, want the sandbox problem", got)
 	}
 }
 
@@ -176,7 +176,7 @@ func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 				}
 			}
 			if puts == 0 || puts > hours {
-				t.Errorf("within %d hours, SES got the key %d times again", hours, puts)
+				t.Errorf("within %d hours, the key was redelivered %d times, want at least once and at most once per hour", hours, puts)
 			}
 			env.ses.givesUp = false
 		})

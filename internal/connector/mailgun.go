@@ -44,7 +44,7 @@ var mailgunBaseURLs = map[string]string{"us": "https://api.mailgun.net", "eu": "
 func openMailgun(cfg *accountConfig) (vendor, error) {
 	baseURL, ok := mailgunBaseURLs[cfg.Region]
 	if !ok {
-		return nil, fmt.Errorf("region: %q: want us or eu, where your domains at Mailgun are", cfg.Region)
+		return nil, fmt.Errorf("region: %q: want us or eu, the region of your Mailgun domains", cfg.Region)
 	}
 	if cfg.BounceHost {
 		return nil, errors.New("bounce_host: the connector cannot set it at Mailgun: leave it out")

@@ -115,7 +115,7 @@ func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
 	const maxFormBytes = 1 << 16
 	if r.Method == http.MethodPost {
 		if err := r.ParseMultipartForm(maxFormBytes); err != nil {
-			f.Errorf("%s %s: %v", r.Method, r.URL, err)
+			f.Errorf("%s %s: parsing form: %v", r.Method, r.URL, err)
 		}
 	}
 	if r.URL.Path == "/v4/domains" && r.Method == http.MethodPost {
@@ -152,7 +152,7 @@ func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
 	selector, action, _ := strings.Cut(selector, "/")
 	switch {
 	case !ok:
-		f.Errorf("Mailgun has no path %s", r.URL)
+		f.Errorf("request for unknown Mailgun path %s", r.URL)
 	case d == nil:
 		f.writeError(w, http.StatusNotFound, "domain not found")
 	case r.Method == http.MethodGet && subresource == "":
@@ -175,7 +175,7 @@ func (f *mailgunFake) handle(w http.ResponseWriter, r *http.Request) {
 		d.keys[i].active = action == "activate" && d.keys[i].valid
 		_ = json.NewEncoder(w).Encode(map[string]any{"authority": name, "selector": selector, "active": d.keys[i].active})
 	default:
-		f.Errorf("Mailgun has no call %s %s", r.Method, r.URL)
+		f.Errorf("unknown Mailgun call %s %s", r.Method, r.URL)
 	}
 }
 
@@ -206,7 +206,7 @@ func (f *mailgunFake) listDomains(w http.ResponseWriter, r *http.Request) {
 func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
 	name, selector := r.FormValue("name"), r.FormValue("dkim_selector")
 	if r.FormValue("force_dkim_authority") != "true" || r.FormValue("use_automatic_sender_security") != "false" {
-		f.Errorf("%s would be signed with other keys: %v", name, r.Form)
+		f.Errorf("form for %s = %v, want force_dkim_authority on and automatic sender security off", name, r.Form)
 	}
 	for key := range f.domains {
 		if strings.HasSuffix(key, " "+name) {
@@ -322,7 +322,7 @@ func (f *mailgunFake) send(domain string) string {
 		}
 		results, err := dkim.VerifyWithOptions(strings.NewReader(signed.String()), &dkim.VerifyOptions{LookupTXT: f.dns.lookupTXT})
 		if err != nil || len(results) != 1 || results[0].Err != nil {
-			f.Errorf("receivers refuse the signature of %s with %s: %v, %+v", domain, k.selector, err, results)
+			f.Errorf("verifying the signature of %s with %s: %v, %+v; want one valid signature", domain, k.selector, err, results)
 		}
 		selectors = append(selectors, k.selector)
 	}

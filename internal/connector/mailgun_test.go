@@ -35,7 +35,7 @@ func (f *mailgunFake) checkNoCall(prefix string) {
 	f.Helper()
 	f.withLock(func() {
 		if slices.ContainsFunc(f.calls, func(c string) bool { return strings.HasPrefix(c, prefix) }) {
-			f.Errorf("the connector called %s: %v", prefix, f.calls)
+			f.Errorf("unexpected %s call among the calls %v", prefix, f.calls)
 		}
 	})
 }
@@ -50,18 +50,18 @@ func TestNewDomainBecomesReadyAtMailgun(t *testing.T) {
 		env.checkSigned(testDomain, "")
 		env.checkKeysInUse("one", testDomain, "k1")
 		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "with the key k1 yet") {
-			t.Errorf("without the key's record: %+v", d)
+			t.Errorf("record without the key's CNAME = %+v, want it to wait for k1", d)
 		}
 		env.dns.set(env.dns.cname, "k1._domainkey."+testDomain, "k1."+testDomain+".p-dns.test")
 		advanceTime(5 * time.Minute)
 		env.checkSigned(testDomain, "k1")
 		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "unverified") || !strings.Contains(d.Reason, mailgunSPF) {
-			t.Errorf("without the SPF record that Mailgun wants: %+v", d)
+			t.Errorf("record without Mailgun's SPF record = %+v, want it not ready with a reason that names the record", d)
 		}
 		env.dns.set(env.dns.txt, testDomain, mailgunSPF)
 		advanceTime(time.Hour)
 		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
-			t.Errorf("with everything there: %+v", d)
+			t.Errorf("record with all DNS records = %+v, want ready with no reason", d)
 		}
 	})
 }
@@ -77,7 +77,7 @@ func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 		f.withLock(func() {
 			f.beforeCall = func() {
 				if f.domains[mailgunEU+" "+testDomain].numSigningKeys() == 0 {
-					t.Error("there was a moment without a key that signs")
+					t.Error("the domain has no active, valid key, want one at all times")
 				}
 			}
 		})
@@ -88,7 +88,7 @@ func TestMailgunRotationNeverInterruptsSigning(t *testing.T) {
 			env.checkSigned(testDomain, selector)
 			env.checkKeysInUse("one", testDomain, selector)
 			if d := env.record(testDomain); !d.isReady() {
-				t.Errorf("a minute after rotation %d: %+v", i, d)
+				t.Errorf("record one minute after rotation %d = %+v, want ready", i, d)
 			}
 		}
 	})
@@ -106,7 +106,7 @@ func TestMailgunSelectorReuseDeletesOldKey(t *testing.T) {
 		env.checkSigned(testDomain, "k1")
 		f.withLock(func() {
 			if !slices.Contains(f.calls, "DELETE k1") {
-				t.Errorf("the older key was not deleted: %v", f.calls)
+				t.Errorf("calls = %v, want DELETE k1 among them", f.calls)
 			}
 		})
 	})
@@ -181,7 +181,7 @@ func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 					want = "already taken"
 				}
 				if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, want) {
-					t.Errorf("%+v", d)
+					t.Errorf("record = %+v, want it not ready with a reason containing %q", d, want)
 				}
 				for _, method := range []string{"POST", "PUT", "DELETE"} {
 					f.checkNoCall(method)
@@ -233,7 +233,7 @@ func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 			advanceTime(time.Hour)
 			want := fmt.Sprint("k", i+1)
 			if atSES, atMailgun := env.ses.send(testDomain), f.send(testDomain); atSES != want || atMailgun != want {
-				t.Errorf("SES signs with %q, and Mailgun with %q, want %s", atSES, atMailgun, want)
+				t.Errorf("selector at SES = %q and at Mailgun = %q, want %s", atSES, atMailgun, want)
 			}
 			env.checkKeysInUse("ses", testDomain, want)
 			env.checkKeysInUse("mailgun", testDomain, want)
@@ -259,7 +259,7 @@ func TestMailgunOutageAndDomainLimit(t *testing.T) {
 		env.rotateKey("second.example", "k1", false, false)
 		advanceTime(time.Hour)
 		if d := env.record("second.example"); d.isReady() || !strings.Contains(d.Reason, "limit reached") {
-			t.Errorf("one domain more than the account may have: %+v", d)
+			t.Errorf("record of a domain beyond the account's limit = %+v, want it not ready because of the limit", d)
 		}
 		env.checkKeysInUse("one", "second.example")
 		f.withLock(func() { f.quota = 2 })
@@ -280,7 +280,7 @@ func TestMailgunAccountConfig(t *testing.T) {
 		}
 		m := v.(*mailgun)
 		if key, err := m.apiKey(); m.baseURL != base || key != "key-1" || err != nil {
-			t.Errorf("%s: %s, %q, %v", region, m.baseURL, key, err)
+			t.Errorf("region %s: base URL %s, API key %q, error %v; want %s, key-1, nil", region, m.baseURL, key, err, base)
 		}
 	}
 	for want, cfg := range map[string]accountConfig{
@@ -289,7 +289,7 @@ func TestMailgunAccountConfig(t *testing.T) {
 		"account_key_file": {Region: "eu"},
 	} {
 		if _, err := openMailgun(&cfg); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v, want something about %s", cfg, err, want)
+			t.Errorf("openMailgun(%+v) = %v, want an error containing %s", cfg, err, want)
 		}
 	}
 }
@@ -311,13 +311,13 @@ func TestCheckQueriesMailgunWithoutCreatingState(t *testing.T) {
 	cfg := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "connector", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
 	var out strings.Builder
 	if err := errors.Join(append(cfg.probeVendor(t.Context(), &out), cfg.printDomainStatus(&out, nil))...); err != nil || !strings.Contains(out.String(), "0 of 0 domains") {
-		t.Errorf("%v, %q", err, out.String())
+		t.Errorf("check = %v with output %q, want nil and 0 of 0 domains", err, out.String())
 	}
 	if _, err := os.Stat(filepath.Dir(cfg.Dir)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the check made a directory: %v", err)
+		t.Errorf("Stat(state directory) after the check = %v, want ErrNotExist", err)
 	}
 	status = http.StatusUnauthorized
 	if err := errors.Join(cfg.probeVendor(t.Context(), &out)...); err == nil || !strings.Contains(err.Error(), "401 Unauthorized /v4/domains/authd-connector-check.invalid") {
-		t.Errorf("with a wrong API key: %v", err)
+		t.Errorf("probeVendor() with a wrong API key = %v, want 401 Unauthorized", err)
 	}
 }

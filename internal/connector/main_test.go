@@ -123,7 +123,7 @@ func TestExampleConfigs(t *testing.T) {
 	const example = "../../deploy/connector.toml"
 	for _, path := range []string{example, "../../deploy/package/connector.toml"} {
 		if _, err := loadConfig(path); err != nil {
-			t.Error(err)
+			t.Errorf("loadConfig(%q) = %v, want nil", path, err)
 		}
 	}
 	text, err := os.ReadFile(example)

@@ -70,7 +70,7 @@ func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	}
 	tolerance = max(tolerance, time.Minute) // waitForEmptyBacklog polls once a minute
 	if (elapsed - estimate).Abs() > tolerance {
-		t.Errorf("the end was announced after %s, and came after %s", estimate, elapsed)
+		t.Errorf("the backlog was estimated to take %s and took %s, want a difference of at most %s", estimate, elapsed, tolerance)
 	}
 	for i := range domains {
 		env.checkSESKey(nthDomain(i), "k2")
@@ -101,7 +101,7 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 			return estimate
 		}
 	}
-	env.Fatalf("the queue has no end: %+v", env.backlogs[connector])
+	env.Fatalf("backlog after 24 hours = %+v, want it empty", env.backlogs[connector])
 	return estimate
 }
 

@@ -102,7 +102,7 @@ func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 				continue
 			}
 			if m.counts[via]++; signed == "" {
-				m.Errorf("%s has no signature for mail of %s, which is ready there", via, domain)
+				m.Errorf("%s sent unsigned mail for %s, which was reported ready there", via, domain)
 			}
 		}
 		advanceTime(time.Minute)
@@ -125,7 +125,7 @@ func (m *migration) runStages(rejectsSomeKeys bool) {
 	for domain := range m.held {
 		if !m.mailgun.rejectsKey(domain, "k1") {
 			// If Mailgun rejects k1, the domain depends on SES alone until its next key.
-			m.Errorf("mail of %s waited, although one vendor was always ready: %v", domain, m.counts)
+			m.Errorf("mail of %s was held, want one vendor to be ready at all times; counts: %v", domain, m.counts)
 		}
 	}
 	for _, domain := range m.domains {
@@ -136,9 +136,9 @@ func (m *migration) runStages(rejectsSomeKeys bool) {
 	m.ses.withLock(func() { m.ses.down = true })
 	before := maps.Clone(m.counts)
 	m.sendMail(24*time.Hour, 60)
-	m.Logf("%d customers: %v, and %v before SES was away for a day", len(m.domains), m.counts, before)
+	m.Logf("%d customers: counts %v, and %v before SES was down for a day", len(m.domains), m.counts, before)
 	if m.counts["ses"] != before["ses"] || !rejectsSomeKeys && m.counts["held"] != before["held"] {
-		m.Errorf("without SES, not all mail went through Mailgun: %v, before %v", m.counts, before)
+		m.Errorf("counts after a day without SES = %v, before = %v; want all mail sent through Mailgun", m.counts, before)
 	}
 }
 
@@ -170,7 +170,7 @@ func (m *migration) simulateElections() {
 
 func TestMigrationFromSESToMailgun(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes half a minute: make test-all runs it")
+		t.Skip("skipping a 30-second test in short mode; make test-all runs it")
 	}
 	for name, injectFault := range map[string]func(m *migration, stop func()){
 		"plain":          func(*migration, func()) {},
@@ -183,13 +183,13 @@ func TestMigrationFromSESToMailgun(t *testing.T) {
 		"two connectors": func(m *migration, _ func()) {
 			m.Cleanup(m.startConnector("mailgun-2", newStateDir(m, "mailgun-2")))
 		},
-		"vendor away": func(m *migration, _ func()) {
+		"vendor down": func(m *migration, _ func()) {
 			m.sendMail(time.Minute, 5)
 			m.mailgun.withLock(func() { m.mailgun.status = 502 })
 			m.sendMail(time.Hour, 30)
 			m.mailgun.withLock(func() { m.mailgun.status = 0 })
 		},
-		"a tenth refused": func(m *migration, _ func()) {
+		"a tenth of keys rejected": func(m *migration, _ func()) {
 			m.mailgun.withLock(func() { m.mailgun.rejectOneIn = 10 })
 		},
 	} {
@@ -199,7 +199,7 @@ func TestMigrationFromSESToMailgun(t *testing.T) {
 				stop := m.startConnector("mailgun", newStateDir(t, "mailgun"))
 				t.Cleanup(stop)
 				injectFault(m, stop)
-				m.runStages(name == "a tenth refused")
+				m.runStages(name == "a tenth of keys rejected")
 			})
 		})
 	}

@@ -12,14 +12,14 @@ type action string
 const (
 	actionNone                action = "nothing"
 	actionCreate              action = "create the domain"
-	actionRead                action = "ask the vendor what it has"
-	actionRejectForeign       action = "refuse: somebody else made the domain there"
+	actionRead                action = "read the domain"
+	actionRejectForeign       action = "reject a domain that authd did not create"
 	actionInstall             action = "install the key"
-	actionMarkReady           action = "note that the vendor signs"
-	actionRollBack            action = "give the old key back"
-	actionRestartVerification action = "have the vendor look for the record again"
+	actionMarkReady           action = "mark the domain ready"
+	actionRollBack            action = "roll back to the old key"
+	actionRestartVerification action = "restart verification"
 	actionWait                action = "wait until the vendor finds the record"
-	actionFail                action = "ask people for help"
+	actionFail                action = "mark the domain failed"
 )
 
 // A decisionInput is everything that the connector knows about a domain when it chooses the next

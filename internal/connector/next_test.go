@@ -28,22 +28,22 @@ func TestNextAction(t *testing.T) {
 		input decisionInput
 		want  action
 	}{
-		{"the vendor does not have it", domainRecord{}, decisionInput{}, actionCreate},
-		{"another connector may have made it", domainRecord{}, decisionInput{mayExist: true}, actionRead},
-		{"it is ready, and was compared lately", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: now.Add(time.Hour)}, decisionInput{}, actionNone},
-		{"it is ready, and its next comparison is due", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
-		{"the vendor looks for the record", domainRecord{Managed: true, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
+		{"domain is not at the vendor", domainRecord{}, decisionInput{}, actionCreate},
+		{"another connector may have created it", domainRecord{}, decisionInput{mayExist: true}, actionRead},
+		{"ready and recently checked", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: now.Add(time.Hour)}, decisionInput{}, actionNone},
+		{"ready and due for a check", domainRecord{Managed: true, State: stateReady, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
+		{"verification is pending", domainRecord{Managed: true, Current: fresh, NextCheck: ago(time.Second)}, decisionInput{}, actionRead},
 		{"there is a new key", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: now.Add(time.Hour)}, decisionInput{}, actionInstall},
-		{"there is a new key, and nobody checked for days", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: ago(maxReadyInterval)}, decisionInput{}, actionRead},
-		{"nobody knows whether the vendor got the key", domainRecord{Managed: true, Current: unsent}, decisionInput{}, actionRead},
+		{"there is a new key, and the last check was days ago", domainRecord{Managed: true, State: stateReady, Current: old[0], NextCheck: ago(maxReadyInterval)}, decisionInput{}, actionRead},
+		{"delivery outcome is unknown", domainRecord{Managed: true, Current: unsent}, decisionInput{}, actionRead},
 
-		{"somebody else made it", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}}, actionRejectForeign},
-		{"somebody else made it, and the connector may take it over", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}, mayAdopt: true}, actionMarkReady},
+		{"foreign domain", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}}, actionRejectForeign},
+		{"foreign domain that may be adopted", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: &remoteDomain{isSigning: true}, mayAdopt: true}, actionMarkReady},
 		{"the vendor signs with its own key", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{usesVendorKey: true, isSigning: true})}, actionInstall},
 		{"the vendor has another selector", domainRecord{Managed: true, Current: fresh}, decisionInput{remote: managed(remoteDomain{selector: "k2", isSigning: true})}, actionInstall},
 		{"the vendor did not get the key", domainRecord{Managed: true, Current: unsent}, decisionInput{remote: managed(remoteDomain{isSigning: true})}, actionInstall},
 		{"the vendor signs", domainRecord{Managed: true, Current: overdue}, decisionInput{remote: managed(remoteDomain{selector: "k1", isSigning: true})}, actionMarkReady},
-		{"somebody switched the signatures off there", domainRecord{Managed: true, State: stateReady, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{dkimDisabled: true}), replaced: stillValid}, actionFail},
+		{"DKIM is disabled at the vendor", domainRecord{Managed: true, State: stateReady, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{dkimDisabled: true}), replaced: stillValid}, actionFail},
 		{"the record is not found yet", domainRecord{Managed: true, Current: fresh, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionWait},
 		{"the record is not found in time", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{}), replaced: stillValid}, actionRollBack},
 		{"the record is not found in time, and the old key is stolen", domainRecord{Managed: true, Current: overdue, Previous: old}, decisionInput{remote: managed(remoteDomain{})}, actionFail},
@@ -54,7 +54,7 @@ func TestNextAction(t *testing.T) {
 		in := tt.input
 		in.domain, in.key, in.now = &tt.d, api.SigningKey{Selector: "k1", PublicKey: "new"}, now
 		if got := in.nextAction(); got != tt.want {
-			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)
+			t.Errorf("%s: nextAction() = %s, want %s", tt.name, got, tt.want)
 		}
 	}
 }

@@ -285,7 +285,7 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 			env.backlogs[name] = *in.Queue
 		}
 		if in.Account == nil || in.Account.Kind == "" {
-			env.Error("a report does not say how the account stands")
+			env.Error("a report has no account status, want one in every report")
 		} else if history := env.accountProblems[name]; len(history) == 0 || history[len(history)-1] != in.Account.Problem {
 			env.accountProblems[name] = append(history, in.Account.Problem)
 		}
@@ -341,7 +341,7 @@ func (env *testEnv) record(domain string) domainRecord {
 func (env *testEnv) checkSigned(domain, selector string) {
 	env.Helper()
 	if got := env.send(domain); got != selector {
-		env.Errorf("the vendor signs mail of %s with %q, want %q; the connector knows %+v", domain, got, selector, env.record(domain))
+		env.Errorf("selector for %s at the vendor = %q, want %q; the connector's record is %+v", domain, got, selector, env.record(domain))
 	}
 }
 
@@ -350,7 +350,7 @@ func (env *testEnv) checkSESKey(domain, key string) {
 	env.Helper()
 	env.ses.withLock(func() {
 		if id := env.ses.identities[domain]; id == nil || !id.key.Equal(parsedKey(env.T, domain, key)) {
-			env.Errorf("SES does not have the key %s of %s", key, domain)
+			env.Errorf("SES does not have the key %s for %s, want it installed", key, domain)
 		}
 	})
 }
@@ -360,7 +360,7 @@ func (env *testEnv) checkKeysInUse(connector, domain string, selectors ...string
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if got := slices.Sorted(slices.Values(env.reports[connector][domain].Selectors)); !slices.Equal(got, selectors) {
-		env.Errorf("authd heard that the vendor uses the keys %v of %s, want %v", got, domain, selectors)
+		env.Errorf("selectors reported in use = %v for %s, want %v", got, domain, selectors)
 	}
 }
 
@@ -371,6 +371,6 @@ func (env *testEnv) checkReportedState(connector, domain, state, reason string) 
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if got := env.reports[connector][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
-		env.Errorf("authd heard of %s at the vendor: %+v, want %s with %q", domain, got, state, reason)
+		env.Errorf("reported status of %s = %+v, want %s with reason %q", domain, got, state, reason)
 	}
 }

@@ -33,7 +33,7 @@ var postmarkSpec = vendorSpec{open: openPostmark, callInterval: 200 * time.Milli
 func openPostmark(cfg *accountConfig) (vendor, error) {
 	for key, set := range map[string]bool{"region": cfg.Region != "", "bounce_host": cfg.BounceHost, "adopt": len(cfg.Adopt) > 0} {
 		if set {
-			return nil, fmt.Errorf("%s: Postmark has no use for it: leave it out", key)
+			return nil, fmt.Errorf("%s: Postmark does not support this setting: leave it out", key)
 		}
 	}
 	p := &postmark{baseURL: "https://api.postmarkapp.com", token: func() (string, error) { return readAccountKey(cfg.AccountKeyFile) }, client: &http.Client{}}

@@ -117,7 +117,7 @@ func (env *postmarkEnv) handleReport(_ context.Context, in api.KeyUsageReport) e
 	defer env.mu.Unlock()
 	for _, d := range in.Items {
 		if _, err := env.fake.Send(d.Domain, []byte("From: shop@"+d.Domain+"\r\n\r\n")); env.checkReadyCanSend && err != nil && d.Vendor != nil && d.Vendor.State == api.VendorReady {
-			env.Errorf("authd heard that %s is ready, and %v", d.Domain, err)
+			env.Errorf("%s was reported ready, but sending fails: %v", d.Domain, err)
 		}
 		if d.Vendor == nil {
 			delete(env.reports, d.Domain)
@@ -170,7 +170,7 @@ func (env *postmarkEnv) checkReportedState(domain, state, reason string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if got := env.reports[domain]; got.State != state || !strings.Contains(got.Reason, reason) {
-		env.Errorf("authd heard of %s: %+v, want %s with %q", domain, got, state, reason)
+		env.Errorf("reported status of %s = %+v, want %s with reason %q", domain, got, state, reason)
 	}
 }
 
@@ -179,7 +179,7 @@ func (env *postmarkEnv) checkAccountProblems(want ...string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if !slices.Equal(env.problems, want) {
-		env.Errorf("authd heard these problems of the account: %q, want %q", env.problems, want)
+		env.Errorf("reported account problems = %q, want %q", env.problems, want)
 	}
 }
 
@@ -189,11 +189,11 @@ func (env *postmarkEnv) checkSigns(domain string) {
 	env.Helper()
 	out, err := env.fake.Send(domain, []byte("From: shop@"+domain+"\r\nSubject: hello\r\n\r\nHello\r\n"))
 	if err != nil {
-		env.Errorf("Postmark refuses mail of %s: %v", domain, err)
+		env.Errorf("Send(%s) = %v, want nil", domain, err)
 		return
 	}
 	if !slices.ContainsFunc(env.publishedSelectors(domain), func(selector string) bool { return strings.Contains(string(out), "s="+selector) }) {
-		env.Errorf("Postmark signs mail of %s with a key that is not in DNS (%v): %s", domain, env.publishedSelectors(domain), out)
+		env.Errorf("mail of %s is not signed with a published selector %v: %s", domain, env.publishedSelectors(domain), out)
 	}
 }
 
@@ -210,7 +210,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		env.checkReportedState("cname.example", api.VendorReady, "")
 		env.checkSigns(testDomain)
 		if env.dns["pm-bounces."+testDomain] != "pm.mtasv.net." {
-			t.Errorf("DNS has %v", env.dns)
+			t.Errorf("DNS = %v, want a pm-bounces CNAME to pm.mtasv.net.", env.dns)
 		}
 
 		// A user rotates the key at Postmark. The old record stays until Postmark no longer needs
@@ -220,12 +220,12 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		advanceTime(maxReadyInterval)
 		env.checkSigns(testDomain)
 		if n := len(env.publishedSelectors(testDomain)); n != 2 {
-			t.Errorf("the keys in DNS are %v", env.publishedSelectors(testDomain))
+			t.Errorf("published selectors after a rotation = %v, want 2", env.publishedSelectors(testDomain))
 		}
 		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
 		env.checkSigns(testDomain)
 		if n := len(env.publishedSelectors(testDomain)); n != 1 {
-			t.Errorf("at the end, the keys in DNS are %v", env.publishedSelectors(testDomain))
+			t.Errorf("published selectors after the retention period = %v, want 1", env.publishedSelectors(testDomain))
 		}
 
 		// In CNAME mode, DNS has one key for all selectors. Postmark never sees the new key, and
@@ -235,7 +235,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		advanceTime(env.fake.RevokedKeyRetention + maxReadyInterval)
 		env.checkReportedState("cname.example", api.VendorReady, "")
 		if _, err := env.fake.Send("cname.example", []byte("From: shop@cname.example\r\n\r\n")); err != nil || env.dns["*._domainkey.cname.example"] != old || len(env.dns) != 3 {
-			t.Errorf("%v, and DNS has %v", err, env.dns)
+			t.Errorf("Send() = %v with DNS %v; want nil, the old key, and 3 records", err, env.dns)
 		}
 
 		// A connector that has lost its state changes nothing.
@@ -246,7 +246,7 @@ func TestPostmarkRecordsPublishedAndRotated(t *testing.T) {
 		env.checkReportedState(testDomain, api.VendorReady, "")
 		for _, c := range env.fake.Calls()[before:] {
 			if c.Method != http.MethodGet {
-				t.Errorf("with an empty disk: %s %s", c.Method, c.Path)
+				t.Errorf("a connector without state called %s %s, want only GET", c.Method, c.Path)
 			}
 		}
 	})
@@ -312,7 +312,7 @@ func TestUnverifiedPostmarkKeysStillReported(t *testing.T) {
 		defer env.startConnector(dir)()
 		advanceTime(time.Hour)
 		if env.checkReportedState(testDomain, api.VendorWaiting, "still in DNS"); len(env.publishedSelectors(testDomain)) == 0 {
-			t.Error("DNS has no key of Postmark")
+			t.Error("no Postmark key is published, want one")
 		}
 	})
 }
@@ -331,7 +331,7 @@ func TestExistingPostmarkDomainsAreReused(t *testing.T) {
 		}
 		for _, c := range env.fake.Calls() {
 			if c.Method == http.MethodPost || c.Method == http.MethodPut && !strings.HasSuffix(strings.ToLower(c.Path), "verifydkim") {
-				t.Errorf("%s %s", c.Method, c.Path)
+				t.Errorf("the connector called %s %s, want no changes other than DKIM verification", c.Method, c.Path)
 			}
 		}
 	})
@@ -347,12 +347,12 @@ func TestPostmarkFaultsAreAccountProblems(t *testing.T) {
 		vendortest.Faults
 		problems []string
 	}{
-		"slow":            {vendortest.Faults{ReplyDelay: 5 * time.Second}, []string{""}},
-		"busy":            {vendortest.Faults{RateLimited: true}, []string{""}},
-		"down":            {vendortest.Faults{Down: true}, []string{"", api.AccountUnreachable, ""}},
-		"cut off":         {vendortest.Faults{DropRequest: true}, []string{"", api.AccountUnreachable, ""}},
-		"without replies": {vendortest.Faults{DropReply: true}, []string{"", api.AccountUnreachable, ""}},
-		"closed":          {vendortest.Faults{AccountClosed: true}, []string{"", api.AccountKeyRejected, ""}},
+		"slow":             {vendortest.Faults{ReplyDelay: 5 * time.Second}, []string{""}},
+		"rate limited":     {vendortest.Faults{RateLimited: true}, []string{""}},
+		"down":             {vendortest.Faults{Down: true}, []string{"", api.AccountUnreachable, ""}},
+		"requests dropped": {vendortest.Faults{DropRequest: true}, []string{"", api.AccountUnreachable, ""}},
+		"replies dropped":  {vendortest.Faults{DropReply: true}, []string{"", api.AccountUnreachable, ""}},
+		"account closed":   {vendortest.Faults{AccountClosed: true}, []string{"", api.AccountKeyRejected, ""}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -399,7 +399,7 @@ func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 		advanceTime(time.Hour)
 		env.checkAccountProblems("", api.AccountTooManyKeys)
 		if n := len(env.fake.Calls()); n > 200 {
-			t.Errorf("%d calls to Postmark in an hour in which nothing could be done", n)
+			t.Errorf("%d calls to Postmark in an hour in which publishing was blocked, want at most 200", n)
 		}
 		env.mu.Lock()
 		env.publishErr = nil

@@ -351,10 +351,10 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 		d.scheduleNextCheck(err, time.Now(), r.firstCheckDelay(&before), min(max(time.Duration(numReady)*readyIntervalPerDomain, minReadyInterval), maxReadyInterval))
 		d.Reason = d.Reason[:min(len(d.Reason), maxReasonBytes)]
 		if d.isReady() != before.isReady() || d.Reason != before.Reason {
-			r.logger.Info("a domain at the mail vendor", "domain", name, "ready", d.isReady(), "reason", d.Reason)
+			r.logger.Info("domain status changed at the mail vendor", "domain", name, "ready", d.isReady(), "reason", d.Reason)
 		}
 		if err := r.store.save(&d); err != nil {
-			r.logger.Error("writing what the mail vendor has", "domain", name, "error", err)
+			r.logger.Error("saving domain state failed", "domain", name, "error", err)
 		}
 	case isAccountErr || r.account.outage != nil:
 		// The account has its own backoff.

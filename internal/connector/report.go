@@ -121,7 +121,7 @@ func (r *reconciler) takePendingReports(now time.Time) (items []api.DomainKeyUsa
 // retryReportOnError schedules a report of all domains in one minute if err is not nil.
 func (r *reconciler) retryReportOnError(err error) {
 	if err != nil {
-		r.logger.Warn("authd does not know how all domains stand at the mail vendor", "error", err)
+		r.logger.Warn("reporting domain status to authd failed", "error", err)
 		r.reportedAt = time.Now().Add(maxBackoff - keyclient.FullReportInterval)
 	}
 }
@@ -134,7 +134,7 @@ func (r *reconciler) reportDomains(ctx context.Context, items ...api.DomainKeyUs
 	}
 	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: items, Queue: r.backlog(), Account: &account}); err != nil {
 		r.heartbeat = heartbeatState{due: time.Now().Add(heartbeatRetryDelay)}
-		return fmt.Errorf("telling authd which keys are in use: %w", err)
+		return fmt.Errorf("reporting keys in use: %w", err)
 	}
 	r.heartbeat = heartbeatState{time.Now().Add(heartbeatInterval), account}
 	r.mu.Lock()
@@ -156,7 +156,7 @@ func (r *reconciler) reportStopped(ctx context.Context) {
 	account := r.accountReport()
 	account.Problem, account.Message = api.ConnectorStopped, ""
 	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{}, Account: &account}); err != nil {
-		r.logger.Warn("authd does not know that this connector stops", "error", err)
+		r.logger.Warn("reporting shutdown to authd failed", "error", err)
 	}
 }
 

@@ -19,7 +19,7 @@ func (env *testEnv) checkTransitions(connector, domain string, want ...string) {
 	defer env.mu.Unlock()
 	key := connector + " " + domain
 	if got := env.transitions[key]; !slices.Equal(got, want) {
-		env.Errorf("authd heard of %s: %q, want %q", domain, got, want)
+		env.Errorf("status changes of %s = %q, want %q", domain, got, want)
 	}
 	delete(env.transitions, key)
 }
@@ -132,6 +132,6 @@ func TestReasonTruncatedAtRuneBoundary(t *testing.T) {
 	d := &domainEntry{listed: true}
 	d.Reason = strings.Repeat("a", 299) + "é"
 	if got := d.usageReport().Vendor.Reason; len(got) != 299 {
-		t.Errorf("%d bytes: %q", len(got), got)
+		t.Errorf("truncated reason has %d bytes, want 299: %q", len(got), got)
 	}
 }

@@ -26,7 +26,7 @@ func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 			return n
 		}
 		if got := count(); got != 20 {
-			t.Errorf("SES has %d of these names", got)
+			t.Errorf("SES has %d of the greedy domain's names, want 20", got)
 		}
 		env.checkReportedState("one", greedy(59), "failed", "has so many names below greedy.example")
 		stop()
@@ -40,11 +40,11 @@ func TestOneDomainCannotFillVendorAccount(t *testing.T) {
 			env.checkSESKey(nthDomain(i), "k1")
 		}
 		if got := count(); got != 25 {
-			t.Errorf("SES has %d domains after others came", got)
+			t.Errorf("SES has %d identities after other customers were added, want 25", got)
 		}
 		for name := range env.ses.identities {
 			if strings.HasPrefix(name, "n60.") {
-				t.Error("after a restart, the connector has forgotten how many names there are")
+				t.Error("a name over the quota was created after a restart, want the quota to persist")
 			}
 		}
 	})

@@ -128,7 +128,7 @@ func (f *sesFake) checkNotThrottled() {
 	f.Helper()
 	f.withLock(func() {
 		if f.numThrottled > 0 {
-			f.Errorf("%d calls came too early", f.numThrottled)
+			f.Errorf("%d calls exceeded the rate limit, want 0", f.numThrottled)
 		}
 	})
 }
@@ -136,19 +136,19 @@ func (f *sesFake) checkNotThrottled() {
 func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	scope := "/" + f.region + "/ses/aws4_request, SignedHeaders="
 	if a := r.Header.Get("Authorization"); !strings.HasPrefix(a, "AWS4-HMAC-SHA256 Credential=AKID/") || !strings.Contains(a, scope) {
-		f.Errorf("a request is not signed for SES: %q", a)
+		f.Errorf("Authorization = %q, want a signature for SES in this region", a)
 	}
 	path, ok := strings.CutPrefix(r.URL.EscapedPath(), "/v2/email/identities")
 	isPoll := r.URL.Path == "/v2/email/account" || r.URL.Path == "/v2/email/list-identities"
 	if !ok && !isPoll {
-		f.Errorf("SES has no path %s", r.URL)
+		f.Errorf("request for unknown SES path %s", r.URL)
 	}
 	domain, subresource, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
 	domain, _ = url.PathUnescape(domain)
 	var in map[string]any
 	if r.Body != nil && r.Method != http.MethodGet {
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
-			f.Errorf("%s %s: %v", r.Method, r.URL, err)
+			f.Errorf("%s %s: decoding body: %v", r.Method, r.URL, err)
 		}
 	}
 	call := strings.TrimSpace(r.Method + " " + subresource)
@@ -198,7 +198,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		f.writeIdentity(w, id)
 	case call == "PUT dkim/signing":
 		if in["SigningAttributesOrigin"] != "EXTERNAL" {
-			f.Errorf("the origin of an own key is %v", in["SigningAttributesOrigin"])
+			f.Errorf("SigningAttributesOrigin = %v, want EXTERNAL", in["SigningAttributesOrigin"])
 		}
 		if f.keyRejection != "" {
 			f.writeError(w, http.StatusBadRequest, "BadRequestException", f.keyRejection)
@@ -218,7 +218,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		id.mailFrom, id.mailSince = host, now
 		_, _ = w.WriteString("{}")
 	default:
-		f.Errorf("SES has no call %s", call)
+		f.Errorf("unknown SES call %s", call)
 	}
 	if f.lossMode == 2 {
 		f.lossMode = 1
@@ -296,7 +296,7 @@ func (f *sesFake) create(w http.ResponseWriter, in map[string]any) {
 func (i *sesIdentity) setKey(attributes any) error {
 	in, _ := attributes.(map[string]any)
 	if _, ok := in["DomainSigningAttributesOrigin"]; ok {
-		return errors.New("DomainSigningAttributesOrigin is not for own keys")
+		return errors.New("DomainSigningAttributesOrigin is not allowed for imported keys")
 	}
 	selector, _ := in["DomainSigningSelector"].(string)
 	if selector == "" || len(selector) > 63 || strings.Trim(selector, "-") != selector || strings.ContainsAny(selector, "._") {
@@ -417,7 +417,7 @@ func (f *sesFake) send(domain string) (selector string) {
 	}
 	results, err := dkim.VerifyWithOptions(strings.NewReader(signed.String()), &dkim.VerifyOptions{LookupTXT: f.dns.lookupTXT})
 	if err != nil || len(results) != 1 || results[0].Err != nil || results[0].Domain != domain {
-		f.Errorf("receivers refuse the signature of %s with %s: %v, %+v", domain, id.selector, err, results)
+		f.Errorf("verifying the signature of %s with %s: %v, %+v; want one valid signature", domain, id.selector, err, results)
 	}
 	return id.selector
 }

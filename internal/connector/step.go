@@ -253,7 +253,7 @@ func (r *reconciler) rollBackKey(ctx context.Context, d *domainRecord, old deliv
 		d.Previous = nil
 		return fmt.Errorf("%w: the vendor does not find the new key's record, and the old key cannot be read: %w", errRejected, err)
 	}
-	r.logger.Warn("the mail vendor did not find the new key's record, so it gets the old key again", "domain", d.Domain, "selector", d.Current.Selector, "old", old.Selector)
+	r.logger.Warn("the mail vendor did not find the new key's record: restoring the old key", "domain", d.Domain, "selector", d.Current.Selector, "old", old.Selector)
 	d.FailedKey, d.FailedKeyAt = d.Current.PublicKey, time.Now()
 	return r.deliverKey(ctx, d, k, signing, callInstall)
 }

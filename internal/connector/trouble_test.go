@@ -20,7 +20,7 @@ func newEnvWithReadyDomains(t *testing.T, domains int) *testEnv {
 	}
 	advanceTime(time.Duration(domains)*3*time.Second + time.Hour)
 	if n := env.countNotReady(domains); n != 0 {
-		t.Fatalf("%d domains are not ready at the beginning", n)
+		t.Fatalf("%d domains are not ready after setup, want 0", n)
 	}
 	return env
 }
@@ -58,7 +58,7 @@ func TestSESOutageLimitsAnnouncedDomains(t *testing.T) {
 		env.ses.withLock(func() { env.ses.down = false })
 		advanceTime(time.Hour)
 		if n := env.countNotReady(domains); n != 0 {
-			t.Errorf("%d domains are not ready after SES came back", n)
+			t.Errorf("%d domains are not ready after SES came back, want 0", n)
 		}
 		for i := range domains {
 			env.checkSigned(nthDomain(i), "k2")
@@ -82,19 +82,19 @@ func TestDomainStaysReadyIfSESRejectsNextKey(t *testing.T) {
 		for range 300 {
 			advanceTime(time.Minute)
 			if n := env.countNotReady(domains); n > 1 {
-				t.Fatalf("%d domains are not ready, want one that tries", n)
+				t.Fatalf("%d domains are not ready, want at most the one that is retrying", n)
 			}
 		}
 		for i := range domains {
 			env.checkSigned(nthDomain(i), "k1")
 			if d := env.record(nthDomain(i)); d.isReady() && d.Reason != env.ses.keyRejection {
-				t.Errorf("nobody can read why %s keeps its old key: %+v", nthDomain(i), d)
+				t.Errorf("record of %s = %+v, want SES's rejection as the reason", nthDomain(i), d)
 			}
 		}
 		env.ses.withLock(func() { env.ses.keyRejection = "" })
 		advanceTime(2 * rejectedRetryInterval)
 		if n := env.countNotReady(domains); n != 0 {
-			t.Errorf("%d domains are not ready after SES took keys again", n)
+			t.Errorf("%d domains are not ready after SES accepted keys again, want 0", n)
 		}
 		for i := range domains {
 			env.checkSigned(nthDomain(i), "k2")
@@ -118,23 +118,23 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = true })
 		advanceTime(2 * maxReadyInterval)
 		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, api.VendorFailed+": somebody switched DKIM off") {
-			t.Errorf("with DKIM switched off: %q", got)
+			t.Errorf("status with DKIM turned off = %q, want failed with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = false })
 		advanceTime(maxReadyInterval)
 		if got := reportedStatus(nthDomain(0)); got != api.VendorReady+": " {
-			t.Errorf("after it was switched on again: %q", got)
+			t.Errorf("status after DKIM was turned on again = %q, want ready", got)
 		}
 		env.ses.withLock(func() { env.ses.rateLimited = true })
 		env.rotateKey(nthDomain(1), "k1", false, false)
 		advanceTime(time.Hour)
 		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, api.VendorWaiting+": the vendor wants fewer calls") {
-			t.Errorf("while other programs make all calls: %q", got)
+			t.Errorf("status while rate limited = %q, want waiting with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.rateLimited = false })
 		advanceTime(time.Hour)
 		if got := reportedStatus(nthDomain(1)); got != api.VendorReady+": " {
-			t.Errorf("afterwards: %q", got)
+			t.Errorf("status after the rate limit ended = %q, want ready", got)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 		advanceTime(30 * time.Hour)
 		env.mu.Lock()
 		if len(waited) != 1 {
-			t.Errorf("authd heard that %v are not ready, want one", waited)
+			t.Errorf("domains reported as waiting = %v, want exactly one", waited)
 		}
 		env.mu.Unlock()
 		env.ses.withLock(func() { env.ses.keyRejection = "" })

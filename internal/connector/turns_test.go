@@ -62,7 +62,7 @@ func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 					}
 				}
 				for name := range want {
-					t.Errorf("%s still waits after %s", name, timeout)
+					t.Errorf("%s is not ready after %s, want it ready", name, timeout)
 				}
 				close(stop)
 				<-stopped

@@ -26,19 +26,19 @@ func TestNewDomainBecomesReadyAtSES(t *testing.T) {
 		env.checkSigned(testDomain, "")
 		env.checkKeysInUse("one", testDomain, "k1")
 		if d := env.record(testDomain); d.isReady() || d.Reason != reasonRecordNotFound {
-			t.Errorf("while SES has not found the record: %+v", d)
+			t.Errorf("record before SES found the key = %+v, want it to wait for the record", d)
 		}
 		time.Sleep(5 * time.Minute)
 		env.checkSigned(testDomain, "k1")
 		if d := env.record(testDomain); !d.isReady() || !strings.Contains(d.Reason, "bounce."+testDomain) {
-			t.Errorf("without an MX for the bounce host: %+v", d)
+			t.Errorf("record without an MX for the bounce host = %+v, want ready with a reason that names the host", d)
 		}
 		env.dns.mu.Lock()
 		env.dns.mx["bounce."+testDomain] = []string{"10 feedback-smtp.eu-central-1.amazonses.com"}
 		env.dns.mu.Unlock()
 		time.Sleep(time.Hour)
 		if d := env.record(testDomain); !d.isReady() || d.Reason != "" {
-			t.Errorf("with everything there: %+v", d)
+			t.Errorf("record with all DNS records = %+v, want ready with no reason", d)
 		}
 		env.ses.checkNotThrottled()
 	})
@@ -195,7 +195,7 @@ func TestStolenKeyNotRestoredAfterSelectorReuse(t *testing.T) {
 		env.ses.withLock(func() {
 			env.ses.beforeCall = func() {
 				if env.ses.identities[testDomain].key.Equal(stolen) {
-					t.Error("SES got the stolen key again")
+					t.Error("SES received the stolen key again, want it never restored")
 				}
 			}
 		})
@@ -212,11 +212,11 @@ func TestForeignSESIdentityIsNotModified(t *testing.T) {
 		env.rotateKey(testDomain, "k1", false, false)
 		time.Sleep(24 * time.Hour)
 		if d := env.record(testDomain); d.isReady() || !strings.Contains(d.Reason, "somebody else") {
-			t.Errorf("%+v", d)
+			t.Errorf("record = %+v, want it not ready because authd did not create the domain", d)
 		}
 		env.ses.withLock(func() {
 			if slices.ContainsFunc(env.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }) || !env.ses.identities[testDomain].easyDKIM {
-				t.Errorf("the connector changed it: %v", env.ses.calls)
+				t.Errorf("calls to SES = %v, want the foreign identity unchanged", env.ses.calls)
 			}
 		})
 		env.checkKeysInUse("one", testDomain)
@@ -250,7 +250,7 @@ func TestTwoConnectorsConvergeAtSES(t *testing.T) {
 		env.ses.mu.Lock()
 		defer env.ses.mu.Unlock()
 		if newCalls := env.ses.calls[before:]; slices.ContainsFunc(newCalls, func(c string) bool { return c == "PUT dkim/signing" }) {
-			t.Errorf("they still change the key while nothing changes: %v", newCalls)
+			t.Errorf("calls to SES in a quiet period = %v, want no key installation", newCalls)
 		}
 	})
 }
@@ -324,7 +324,7 @@ func TestSESOutageAndIdentityLimit(t *testing.T) {
 		env.rotateKey("second.example", "k1", false, false)
 		time.Sleep(time.Hour)
 		if d := env.record("second.example"); d.isReady() || d.State == stateFailed {
-			t.Errorf("one domain more than the account may have: %+v", d)
+			t.Errorf("record of a domain beyond the account's limit = %+v, want it waiting", d)
 		}
 		env.checkAccountProblems("one", api.AccountUnreachable, "", api.AccountFull)
 		env.checkKeysInUse("one", "second.example")
