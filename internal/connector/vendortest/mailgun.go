@@ -22,7 +22,7 @@ import (
 type Mailgun struct {
 	Service
 
-	key     string
+	apiKey  string
 	txt     LookupFunc
 	domains []*mailgunDomain // the oldest first
 }
@@ -34,7 +34,7 @@ type mailgunDomain struct {
 	state     string         // unverified or active
 	spf       string         // unknown, valid or invalid, as of the last check
 	keys      []*mailgunKey
-	turn      int // how many messages were signed
+	numSigned int // how many messages were signed
 }
 
 type mailgunKey struct {
@@ -45,99 +45,99 @@ type mailgunKey struct {
 
 // Limits of one domain. How Mailgun refuses more is not documented.
 const (
-	mailgunKeys   = 5
-	mailgunActive = 3
+	mailgunMaxKeys       = 5
+	mailgunMaxActiveKeys = 3
 )
 
 // NewMailgun gives a Mailgun account without domains.
 func NewMailgun(key string, txt LookupFunc) *Mailgun {
-	return &Mailgun{Service: newService(), key: key, txt: txt}
+	return &Mailgun{Service: newService(), apiKey: key, txt: txt}
 }
 
 // ServeHTTP implements http.Handler.
-func (m *Mailgun) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.serve(w, r, m.answer) }
+func (m *Mailgun) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.serve(w, r, m.handle) }
 
 // Send implements Vendor. If no key is both active and valid, the message has no signature. Not documented: Mailgun
 // could also refuse it.
 func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d := m.named(from)
-	if m.trouble.AccountClosed || d == nil || d.state != "active" {
+	d := m.findDomain(from)
+	if m.faults.AccountClosed || d == nil || d.state != "active" {
 		return nil, fmt.Errorf("mailgun: the domain %s is not allowed to send", from)
 	}
-	var ready []*mailgunKey
+	var usable []*mailgunKey
 	for _, k := range d.authority.keys {
 		if k.active && k.valid == "valid" {
-			ready = append(ready, k)
+			usable = append(usable, k)
 		}
 	}
-	if len(ready) == 0 {
+	if len(usable) == 0 {
 		return message, nil
 	}
-	d.turn++
-	return ready[d.turn%len(ready)].sign(d.authority.name, message)
+	d.numSigned++
+	return usable[d.numSigned%len(usable)].sign(d.authority.name, message)
 }
 
-func (m *Mailgun) answer(r *http.Request, t Faults) reply {
+func (m *Mailgun) handle(r *http.Request, faults Faults) reply {
 	user, key, _ := r.BasicAuth()
 	switch {
-	case t.Down:
+	case faults.Down:
 		return mailgunReply(http.StatusInternalServerError, "Internal Server Error")
-	case t.RateLimited:
+	case faults.RateLimited:
 		return mailgunReply(http.StatusTooManyRequests, "Too many requests")
-	case t.AccountClosed || user != "api" || key != m.key:
+	case faults.AccountClosed || user != "api" || key != m.apiKey:
 		return mailgunReply(http.StatusUnauthorized, "Forbidden")
 	}
 	if err := r.ParseMultipartForm(1 << 20); err != nil && !errors.Is(err, http.ErrNotMultipart) {
 		return mailgunReply(http.StatusBadRequest, err.Error())
 	}
 	if strings.HasPrefix(r.URL.Path, "/v1/dkim/keys") {
-		return m.keys(r)
+		return m.handleKeys(r)
 	}
-	request, names := route(r, 2, 4)
+	request, names := matchRoute(r, 2, 4)
 	switch request {
 	case "GET /v4/domains":
-		return m.list(r.Form)
+		return m.listDomains(r.Form)
 	case "POST /v4/domains":
-		return m.create(r.Form)
+		return m.createDomain(r.Form)
 	}
-	if len(names) == 0 || m.named(names[0]) == nil {
+	if len(names) == 0 || m.findDomain(names[0]) == nil {
 		return mailgunReply(http.StatusNotFound, "Domain not found")
 	}
-	return m.one(request, m.named(names[0]), names[1:], r.Form)
+	return m.handleDomain(request, m.findDomain(names[0]), names[1:], r.Form)
 }
 
-func (m *Mailgun) one(request string, d *mailgunDomain, selector []string, form url.Values) reply {
+func (m *Mailgun) handleDomain(request string, d *mailgunDomain, selector []string, form url.Values) reply {
 	switch request {
 	case "GET /v4/domains/*":
-		return reply{status: http.StatusOK, body: d.view("")}
+		return reply{status: http.StatusOK, body: d.details("")}
 	case "PUT /v4/domains/*/verify":
-		m.verify(d)
-		return reply{status: http.StatusOK, body: d.view("Domain DNS records have been updated")}
+		m.verifyDomain(d)
+		return reply{status: http.StatusOK, body: d.details("Domain DNS records have been updated")}
 	case "DELETE /v3/domains/*":
-		m.domains = slices.DeleteFunc(m.domains, func(one *mailgunDomain) bool { return one == d })
+		m.domains = slices.DeleteFunc(m.domains, func(other *mailgunDomain) bool { return other == d })
 		return mailgunReply(http.StatusOK, "Domain will be deleted in the background")
 	case "PUT /v3/domains/*/dkim_authority":
-		was := d.authority
-		d.authority = m.authority(d, form.Get("self") == "true")
+		old := d.authority
+		d.authority = m.findAuthority(d, form.Get("self") == "true")
 		return reply{status: http.StatusOK, body: map[string]any{
-			"message": "Domain DKIM authority has been changed", "changed": was != d.authority, "sending_dns_records": d.records()}}
+			"message": "Domain DKIM authority has been changed", "changed": old != d.authority, "sending_dns_records": d.recordsJSON()}}
 	case "GET /v4/domains/*/keys":
 		items := []any{}
 		for _, k := range d.keys {
-			items = append(items, k.view(d))
+			items = append(items, k.details(d))
 		}
 		return reply{status: http.StatusOK, body: map[string]any{"items": items, "paging": nil}}
 	case "PUT /v4/domains/*/keys/*/activate", "PUT /v4/domains/*/keys/*/deactivate":
-		return m.activate(d, selector[0], strings.HasSuffix(request, "/activate"))
+		return m.setKeyActive(d, selector[0], strings.HasSuffix(request, "/activate"))
 	}
 	return mailgunReply(http.StatusNotFound, "not found")
 }
 
 // list gives the newest domains first.
-func (m *Mailgun) list(form url.Values) reply {
-	limit, skip := mailgunNumber(form.Get("limit"), "100"), mailgunNumber(form.Get("skip"), "0")
+func (m *Mailgun) listDomains(form url.Values) reply {
+	limit, skip := parseIntOrDefault(form.Get("limit"), "100"), parseIntOrDefault(form.Get("skip"), "0")
 	if limit < 1 || limit > 1000 || skip < 0 {
 		return mailgunReply(http.StatusBadRequest, "limit must be from 1 to 1000, and skip from 0")
 	}
@@ -150,8 +150,8 @@ func (m *Mailgun) list(form url.Values) reply {
 }
 
 // mailgunNumber is -1 if the text is no number.
-func mailgunNumber(text, otherwise string) int {
-	n, err := strconv.Atoi(cmp.Or(text, otherwise))
+func parseIntOrDefault(text, fallback string) int {
+	n, err := strconv.Atoi(cmp.Or(text, fallback))
 	if err != nil {
 		return -1
 	}
@@ -159,7 +159,7 @@ func mailgunNumber(text, otherwise string) int {
 }
 
 var (
-	mailgunFields = []string{"name", "archive_to", "dkim_host_name", "dkim_key_size", "dkim_selector", "encrypt_incoming_message",
+	mailgunDomainFields = []string{"name", "archive_to", "dkim_host_name", "dkim_key_size", "dkim_selector", "encrypt_incoming_message",
 		"force_dkim_authority", "force_root_dkim_host", "ips", "message_ttl", "pool_id", "require_tls", "skip_verification", "smtp_password",
 		"spam_action", "use_automatic_sender_security", "web_prefix", "web_scheme", "webhooks_redact_pii", "wildcard"}
 	mailgunAtom    = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
@@ -167,49 +167,49 @@ var (
 )
 
 // create also makes a key of Mailgun's own, which is active. The platform has no record for it.
-func (m *Mailgun) create(form url.Values) reply {
+func (m *Mailgun) createDomain(form url.Values) reply {
 	name, selector := strings.ToLower(form.Get("name")), cmp.Or(form.Get("dkim_selector"), "mx")
 	for field := range form {
-		if !slices.Contains(mailgunFields, field) {
+		if !slices.Contains(mailgunDomainFields, field) {
 			return mailgunReply(http.StatusBadRequest, "unknown parameter "+field) // not documented
 		}
 	}
 	switch {
-	case !hostName.MatchString(name) || !mailgunAtom.MatchString(selector):
+	case !hostNamePattern.MatchString(name) || !mailgunAtom.MatchString(selector):
 		return mailgunReply(http.StatusBadRequest, "name or dkim_selector is not valid")
-	case m.named(name) != nil:
+	case m.findDomain(name) != nil:
 		return mailgunReply(http.StatusBadRequest, "This domain name is already taken")
 	case form.Get("use_automatic_sender_security") == "true":
 		return mailgunReply(http.StatusNotImplemented, "this stand-in has no Automatic Sender Security")
 	}
 	d := &mailgunDomain{name: name, created: m.Now(), state: "unverified", spf: "unknown"}
 	d.keys = []*mailgunKey{{dkimKey: dkimKey{selector: selector, bits: 1024}, active: true, valid: "unknown"}}
-	d.authority = m.authority(d, form.Get("force_dkim_authority") == "true")
+	d.authority = m.findAuthority(d, form.Get("force_dkim_authority") == "true")
 	m.domains = append(m.domains, d)
-	return reply{status: http.StatusOK, body: d.view("Domain DNS records have been created")}
+	return reply{status: http.StatusOK, body: d.details("Domain DNS records have been created")}
 }
 
 // authority is whose keys sign for a domain. Unless the domain shall have its own, that is the domain above it, if the account has that.
-func (m *Mailgun) authority(d *mailgunDomain, self bool) *mailgunDomain {
-	for _, above := range m.domains {
-		if !self && strings.HasSuffix(d.name, "."+above.name) {
-			return above.authority
+func (m *Mailgun) findAuthority(d *mailgunDomain, self bool) *mailgunDomain {
+	for _, parent := range m.domains {
+		if !self && strings.HasSuffix(d.name, "."+parent.name) {
+			return parent.authority
 		}
 	}
 	return d
 }
 
 // keys answers the requests that name a key's domain in a field.
-func (m *Mailgun) keys(r *http.Request) reply {
-	d, selector := m.named(r.Form.Get("signing_domain")), r.Form.Get("selector")
+func (m *Mailgun) handleKeys(r *http.Request) reply {
+	d, selector := m.findDomain(r.Form.Get("signing_domain")), r.Form.Get("selector")
 	switch {
 	case r.Method == http.MethodGet:
-		return m.allKeys(r.Form)
+		return m.listKeys(r.Form)
 	case d == nil:
 		return mailgunReply(http.StatusNotFound, "Domain not found")
 	case r.Method == http.MethodPost:
 		return m.importKey(d, selector, r.Form)
-	case r.Method == http.MethodDelete && d.key(selector) != nil:
+	case r.Method == http.MethodDelete && d.findKey(selector) != nil:
 		d.keys = slices.DeleteFunc(d.keys, func(k *mailgunKey) bool { return k.selector == selector })
 		return mailgunReply(http.StatusOK, "success")
 	}
@@ -217,22 +217,22 @@ func (m *Mailgun) keys(r *http.Request) reply {
 }
 
 // allKeys gives ten keys a page if no limit is given. The link to the next page is also there on the last one.
-func (m *Mailgun) allKeys(form url.Values) reply {
-	limit, from := mailgunNumber(form.Get("limit"), "10"), mailgunNumber(form.Get("page"), "0")
-	if limit < 1 || limit > 100 || from < 0 {
+func (m *Mailgun) listKeys(form url.Values) reply {
+	limit, offset := parseIntOrDefault(form.Get("limit"), "10"), parseIntOrDefault(form.Get("page"), "0")
+	if limit < 1 || limit > 100 || offset < 0 {
 		return mailgunReply(http.StatusBadRequest, "limit must be from 1 to 100, and page from a link")
 	}
 	items := []any{}
 	for _, d := range m.domains {
 		for _, k := range d.keys {
 			if (form.Get("signing_domain") == "" || form.Get("signing_domain") == d.name) && (form.Get("selector") == "" || form.Get("selector") == k.selector) {
-				items = append(items, k.view(d))
+				items = append(items, k.details(d))
 			}
 		}
 	}
-	form.Set("page", strconv.Itoa(from+limit))
+	form.Set("page", strconv.Itoa(offset+limit))
 	return reply{status: http.StatusOK, body: map[string]any{
-		"items":  items[min(from, len(items)):min(from+limit, len(items))],
+		"items":  items[min(offset, len(items)):min(offset+limit, len(items))],
 		"paging": map[string]any{"first": "/v1/dkim/keys", "next": "/v1/dkim/keys?" + form.Encode()}}}
 }
 
@@ -242,9 +242,9 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 	switch {
 	case block == nil || block.Type != "RSA PRIVATE KEY":
 		return mailgunReply(http.StatusBadRequest, "pem must be an RSA private key in PKCS #1")
-	case !mailgunDotAtom.MatchString(selector) || d.key(selector) != nil:
+	case !mailgunDotAtom.MatchString(selector) || d.findKey(selector) != nil:
 		return mailgunReply(http.StatusBadRequest, "selector is not valid, or is in use")
-	case len(d.keys) >= mailgunKeys:
+	case len(d.keys) >= mailgunMaxKeys:
 		return mailgunReply(http.StatusBadRequest, "the domain has too many keys")
 	}
 	private, err := x509.ParsePKCS1PrivateKey(block.Bytes)
@@ -252,46 +252,46 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 		return mailgunReply(http.StatusBadRequest, "pem must be an RSA key of 1024 or 2048 bits")
 	}
 	k := &mailgunKey{dkimKey: dkimKey{selector: selector, private: private}}
-	if m.check(d, k); k.valid != "valid" {
+	if m.checkKeyRecord(d, k); k.valid != "valid" {
 		return mailgunReply(http.StatusBadRequest, "the key does not match its DNS record")
 	}
 	d.keys = append(d.keys, k)
-	return reply{status: http.StatusOK, body: k.view(d)}
+	return reply{status: http.StatusOK, body: k.details(d)}
 }
 
 // activate checks the key's record, and refuses the key if the record is not there. With which status is not documented.
-func (m *Mailgun) activate(d *mailgunDomain, selector string, on bool) reply {
-	k, message, active := d.key(selector), "domain key deactivated", 0
+func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) reply {
+	k, message, active := d.findKey(selector), "domain key deactivated", 0
 	if k == nil {
 		return mailgunReply(http.StatusNotFound, "domain key not found")
 	}
-	if on {
+	if enable {
 		for _, other := range d.keys {
 			if other.active && other != k {
 				active++
 			}
 		}
-		if m.check(d, k); k.valid != "valid" || active >= mailgunActive {
+		if m.checkKeyRecord(d, k); k.valid != "valid" || active >= mailgunMaxActiveKeys {
 			return mailgunReply(http.StatusBadRequest, "the DNS records of the key are not valid, or too many keys are active")
 		}
 		message = "domain key activated"
 	}
-	k.active = on
-	return reply{status: http.StatusOK, body: map[string]any{"message": message, "authority": d.name, "selector": selector, "active": on}}
+	k.active = enable
+	return reply{status: http.StatusOK, body: map[string]any{"message": message, "authority": d.name, "selector": selector, "active": enable}}
 }
 
-func (m *Mailgun) check(d *mailgunDomain, k *mailgunKey) {
-	k.valid = mailgunValid(k.isIn(m.resolve(m.txt, "TXT", k.host(d.name))))
+func (m *Mailgun) checkKeyRecord(d *mailgunDomain, k *mailgunKey) {
+	k.valid = mailgunValidity(k.isPublishedIn(m.resolve(m.txt, "TXT", k.recordName(d.name))))
 }
 
 // verify wants Mailgun's SPF record at the domain, and the records of all active keys, of which there must be one. If one
 // is gone, the domain may no longer send. Whether Mailgun is so strict is not documented.
-func (m *Mailgun) verify(d *mailgunDomain) {
+func (m *Mailgun) verifyDomain(d *mailgunDomain) {
 	spf := slices.DeleteFunc(slices.Clone(m.resolve(m.txt, "TXT", d.name)), func(text string) bool { return !strings.HasPrefix(text, "v=spf1 ") })
-	d.spf = mailgunValid(len(spf) == 1 && slices.Contains(strings.Fields(spf[0]), "include:mailgun.org"))
+	d.spf = mailgunValidity(len(spf) == 1 && slices.Contains(strings.Fields(spf[0]), "include:mailgun.org"))
 	ready, active := d.spf == "valid", 0
 	for _, k := range d.authority.keys {
-		m.check(d.authority, k)
+		m.checkKeyRecord(d.authority, k)
 		if k.active {
 			active++
 			ready = ready && k.valid == "valid"
@@ -303,8 +303,8 @@ func (m *Mailgun) verify(d *mailgunDomain) {
 	}
 }
 
-func mailgunValid(yes bool) string {
-	if yes {
+func mailgunValidity(valid bool) string {
+	if valid {
 		return "valid"
 	}
 	return "invalid"
@@ -314,7 +314,7 @@ func mailgunReply(status int, message string) reply {
 	return reply{status: status, body: map[string]any{"message": message}}
 }
 
-func (m *Mailgun) named(name string) *mailgunDomain {
+func (m *Mailgun) findDomain(name string) *mailgunDomain {
 	for _, d := range m.domains {
 		if strings.EqualFold(d.name, name) {
 			return d
@@ -323,7 +323,7 @@ func (m *Mailgun) named(name string) *mailgunDomain {
 	return nil
 }
 
-func (d *mailgunDomain) key(selector string) *mailgunKey {
+func (d *mailgunDomain) findKey(selector string) *mailgunKey {
 	for _, k := range d.keys {
 		if k.selector == selector {
 			return k
@@ -332,26 +332,26 @@ func (d *mailgunDomain) key(selector string) *mailgunKey {
 	return nil
 }
 
-func (k *mailgunKey) view(d *mailgunDomain) map[string]any {
-	return map[string]any{"signing_domain": d.name, "selector": k.selector, "dns_record": k.record(d)}
+func (k *mailgunKey) details(d *mailgunDomain) map[string]any {
+	return map[string]any{"signing_domain": d.name, "selector": k.selector, "dns_record": k.recordJSON(d)}
 }
 
-func (k *mailgunKey) record(d *mailgunDomain) map[string]any {
-	return map[string]any{"name": k.host(d.name), "record_type": "TXT", "value": "k=rsa; p=" + k.public(), "is_active": k.active, "valid": k.valid, "cached": []string{}}
+func (k *mailgunKey) recordJSON(d *mailgunDomain) map[string]any {
+	return map[string]any{"name": k.recordName(d.name), "record_type": "TXT", "value": "k=rsa; p=" + k.publicKey(), "is_active": k.active, "valid": k.valid, "cached": []string{}}
 }
 
-func (d *mailgunDomain) records() []any {
-	all := []any{map[string]any{"name": d.name, "record_type": "TXT", "value": "v=spf1 include:mailgun.org ~all", "is_active": true, "valid": d.spf, "cached": []string{}}}
+func (d *mailgunDomain) recordsJSON() []any {
+	records := []any{map[string]any{"name": d.name, "record_type": "TXT", "value": "v=spf1 include:mailgun.org ~all", "is_active": true, "valid": d.spf, "cached": []string{}}}
 	for _, k := range d.authority.keys {
-		all = append(all, k.record(d.authority))
+		records = append(records, k.recordJSON(d.authority))
 	}
-	return all
+	return records
 }
 
 func (d *mailgunDomain) summary() map[string]any {
 	return map[string]any{"name": d.name, "state": d.state, "is_disabled": false, "type": "custom", "created_at": d.created.UTC().Format(http.TimeFormat)}
 }
 
-func (d *mailgunDomain) view(message string) map[string]any {
-	return map[string]any{"message": message, "domain": d.summary(), "receiving_dns_records": []any{}, "sending_dns_records": d.records()}
+func (d *mailgunDomain) details(message string) map[string]any {
+	return map[string]any{"message": message, "domain": d.summary(), "receiving_dns_records": []any{}, "sending_dns_records": d.recordsJSON()}
 }

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-func mailgun(t *testing.T, m *Mailgun, method, path string, fields ...string) (int, map[string]any) {
+func callMailgun(t *testing.T, m *Mailgun, method, path string, fields ...string) (int, map[string]any) {
 	t.Helper()
 	form := url.Values{}
 	for i := 0; i < len(fields); i += 2 {
 		form.Set(fields[i], fields[i+1])
 	}
-	return call(t, m, method, path, form.Encode(),
+	return callVendor(t, m, method, path, form.Encode(),
 		"Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("api:secret")), "Content-Type", "application/x-www-form-urlencoded")
 }
 
@@ -30,20 +30,20 @@ func newKey(t *testing.T, bits int) (string, string) {
 		t.Fatal(err)
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)})
-	return string(text), "v=DKIM1; k=rsa; p=" + (&dkimKey{private: private}).public()
+	return string(text), "v=DKIM1; k=rsa; p=" + (&dkimKey{private: private}).publicKey()
 }
 
-func TestMailgunTakesTurnsWithActiveKeys(t *testing.T) {
-	now, txt := newClock(), records{"shop.test": {"v=spf1 include:mailgun.org ~all", "other=1"}}
+func TestMailgunAlternatesActiveKeys(t *testing.T) {
+	clk, txt := newFakeClock(), fakeDNS{"shop.test": {"v=spf1 include:mailgun.org ~all", "other=1"}}
 	m := NewMailgun("secret", txt.lookup)
-	m.Now = now.now
+	m.Now = clk.now
 	expect := func(want int, method, path string, fields ...string) map[string]any {
 		t.Helper()
-		status, got := mailgun(t, m, method, path, fields...)
+		status, got := callMailgun(t, m, method, path, fields...)
 		if status != want {
 			t.Fatalf("%s %s: %d, %v; want %d", method, path, status, got, want)
 		}
-		now.advance(time.Minute)
+		clk.advance(time.Minute)
 		return got
 	}
 	state := func() any {
@@ -65,7 +65,7 @@ func TestMailgunTakesTurnsWithActiveKeys(t *testing.T) {
 	if s := state(); s != "unverified" {
 		t.Errorf("%v, although Mailgun's own key has no record", s)
 	}
-	if _, err := m.Send("shop.test", []byte(message)); err == nil {
+	if _, err := m.Send("shop.test", []byte(testMessage)); err == nil {
 		t.Error("it sends for a domain that is not verified")
 	}
 	expect(200, "PUT", "/v4/domains/shop.test/keys/mx/deactivate")
@@ -87,8 +87,8 @@ func TestMailgunTakesTurnsWithActiveKeys(t *testing.T) {
 	}
 }
 
-func TestMailgunRefusesWhatItsPagesDoNotAllow(t *testing.T) {
-	txt := records{}
+func TestMailgunRejectsInvalidRequests(t *testing.T) {
+	txt := fakeDNS{}
 	m := NewMailgun("secret", txt.lookup)
 	key, record := newKey(t, 2048)
 	long, longRecord := newKey(t, 3072)
@@ -96,7 +96,7 @@ func TestMailgunRefusesWhatItsPagesDoNotAllow(t *testing.T) {
 	for _, selector := range []string{"a", "a.b", "c", "d", "e", "f"} {
 		txt[selector+"._domainkey.shop.test"] = []string{record}
 	}
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		status       int
 		method, path string
 		fields       []string
@@ -119,25 +119,25 @@ func TestMailgunRefusesWhatItsPagesDoNotAllow(t *testing.T) {
 		{404, "DELETE", "/v1/dkim/keys?signing_domain=shop.test&selector=f", nil},
 		{404, "POST", "/v4/domains/shop.test/verify", nil},
 	} {
-		if status, got := mailgun(t, m, c.method, c.path, c.fields...); status != c.status {
-			t.Errorf("%s %s %.60v: %d, %v; want %d", c.method, c.path, c.fields, status, got, c.status)
+		if status, got := callMailgun(t, m, tt.method, tt.path, tt.fields...); status != tt.status {
+			t.Errorf("%s %s %.60v: %d, %v; want %d", tt.method, tt.path, tt.fields, status, got, tt.status)
 		}
 	}
-	if status, _ := call(t, m, "GET", "/v4/domains", ""); status != 401 {
+	if status, _ := callVendor(t, m, "GET", "/v4/domains", ""); status != 401 {
 		t.Errorf("without a key: %d", status)
 	}
 }
 
-func TestMailgunSignsForASubdomainWithTheKeysAbove(t *testing.T) {
-	m := NewMailgun("secret", records{}.lookup)
+func TestMailgunSubdomainInheritsParentKeys(t *testing.T) {
+	m := NewMailgun("secret", fakeDNS{}.lookup)
 	for _, name := range []string{"shop.test", "news.shop.test"} {
-		mailgun(t, m, "POST", "/v4/domains", "name", name)
+		callMailgun(t, m, "POST", "/v4/domains", "name", name)
 	}
 	for i, self := range []string{"", "true"} {
 		if self != "" {
-			mailgun(t, m, "PUT", "/v3/domains/news.shop.test/dkim_authority", "self", self)
+			callMailgun(t, m, "PUT", "/v3/domains/news.shop.test/dkim_authority", "self", self)
 		}
-		_, got := mailgun(t, m, "GET", "/v4/domains/news.shop.test")
+		_, got := callMailgun(t, m, "GET", "/v4/domains/news.shop.test")
 		dkim := got["sending_dns_records"].([]any)[1].(map[string]any)["name"]
 		if want := []string{"mx._domainkey.shop.test", "mx._domainkey.news.shop.test"}[i]; dkim != want {
 			t.Errorf("self=%q: the record is %v, want %s", self, dkim, want)
@@ -145,14 +145,14 @@ func TestMailgunSignsForASubdomainWithTheKeysAbove(t *testing.T) {
 	}
 }
 
-func TestMailgunGivesAllKeysInPages(t *testing.T) {
-	m := NewMailgun("secret", records{}.lookup)
+func TestMailgunPaginatesKeys(t *testing.T) {
+	m := NewMailgun("secret", fakeDNS{}.lookup)
 	for i := range 25 {
-		mailgun(t, m, "POST", "/v4/domains", "name", fmt.Sprintf("shop%d.test", i))
+		callMailgun(t, m, "POST", "/v4/domains", "name", fmt.Sprintf("shop%d.test", i))
 	}
 	total, next := 0, "/v1/dkim/keys?limit=10"
 	for page := range 4 {
-		_, got := mailgun(t, m, "GET", next)
+		_, got := callMailgun(t, m, "GET", next)
 		n := len(got["items"].([]any))
 		if want := []int{10, 10, 5, 0}[page]; n != want {
 			t.Errorf("page %d has %d keys, want %d", page, n, want)

@@ -28,7 +28,7 @@ type Postmark struct {
 	token      string
 	txt, cname LookupFunc
 	domains    map[int]*postmarkDomain
-	last       int // the ID that was given last
+	lastID     int // the ID that was given last
 }
 
 type postmarkDomain struct {
@@ -47,19 +47,19 @@ type postmarkDomain struct {
 func NewPostmark(token string, txt, cname LookupFunc) *Postmark {
 	return &Postmark{
 		Service: newService(), KeyBits: 1024, RevokedKeyRetention: 7 * 24 * time.Hour, NotFoundStatus: http.StatusUnprocessableEntity,
-		token: token, txt: txt, cname: cname, domains: map[int]*postmarkDomain{}, last: 36734,
+		token: token, txt: txt, cname: cname, domains: map[int]*postmarkDomain{}, lastID: 36734,
 	}
 }
 
 // ServeHTTP implements http.Handler.
-func (p *Postmark) ServeHTTP(w http.ResponseWriter, r *http.Request) { p.serve(w, r, p.answer) }
+func (p *Postmark) ServeHTTP(w http.ResponseWriter, r *http.Request) { p.serve(w, r, p.handle) }
 
 // Send implements Vendor. The domain itself must be verified: whether that covers its subdomains is not documented.
 func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := p.named(from)
-	if p.trouble.AccountClosed || d == nil || !d.verified {
+	d := p.findDomain(from)
+	if p.faults.AccountClosed || d == nil || !d.verified {
 		return nil, fmt.Errorf("postmark: the From address is not a Sender Signature on your account: %s", from)
 	}
 	return d.active.sign(d.name, message)
@@ -69,14 +69,14 @@ func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 func (p *Postmark) AddDomain(domain, returnPath string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.add(domain, returnPath)
+	p.newDomain(domain, returnPath)
 }
 
 // RotateByItself says that somebody asked for a new key on Postmark's pages. The new key signs after its record was found.
 func (p *Postmark) RotateKey(domain string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rotate(p.named(domain))
+	p.startRotation(p.findDomain(domain))
 }
 
 // CheckByItself looks for all records that Postmark waits for. Postmark does so within 48 hours, without a request.
@@ -89,23 +89,23 @@ func (p *Postmark) VerifyAll() {
 	}
 }
 
-func (p *Postmark) answer(r *http.Request, t Faults) reply {
+func (p *Postmark) handle(r *http.Request, faults Faults) reply {
 	path := strings.Split(strings.Trim(strings.ToLower(r.URL.Path), "/"), "/") // the pages write verifyDkim and verifydkim
 	switch {
-	case t.Down:
+	case faults.Down:
 		return postmarkError(http.StatusInternalServerError, 101, "An internal error occurred.")
-	case t.RateLimited:
+	case faults.RateLimited:
 		return reply{status: http.StatusTooManyRequests} // its body is not documented
-	case t.AccountClosed || r.Header.Get("X-Postmark-Account-Token") != p.token:
+	case faults.AccountClosed || r.Header.Get("X-Postmark-Account-Token") != p.token:
 		return postmarkError(http.StatusUnauthorized, 10, "No Account token, or not a valid one.")
 	case r.Header.Get("Accept") != "application/json":
 		return reply{status: http.StatusUnsupportedMediaType}
 	case path[0] != "domains" || len(path) > 3:
 		return reply{status: http.StatusNotFound}
 	case len(path) == 1 && r.Method == http.MethodGet:
-		return p.list(r)
+		return p.listDomains(r)
 	case len(path) == 1 && r.Method == http.MethodPost:
-		return p.create(r)
+		return p.createDomain(r)
 	case len(path) == 1:
 		return reply{status: http.StatusNotFound}
 	}
@@ -114,14 +114,14 @@ func (p *Postmark) answer(r *http.Request, t Faults) reply {
 	if err != nil || d == nil {
 		return postmarkError(p.NotFoundStatus, 510, "This domain was not found.")
 	}
-	return p.one(r, d, strings.Join(path[2:], ""))
+	return p.handleDomain(r, d, strings.Join(path[2:], ""))
 }
 
-func (p *Postmark) one(r *http.Request, d *postmarkDomain, action string) reply {
+func (p *Postmark) handleDomain(r *http.Request, d *postmarkDomain, action string) reply {
 	switch r.Method + " " + action {
 	case "GET ":
 	case "PUT ":
-		return p.edit(r, d)
+		return p.editDomain(r, d)
 	case "DELETE ":
 		delete(p.domains, d.id)
 		return reply{status: http.StatusOK, body: map[string]any{"ErrorCode": 0, "Message": "Domain " + d.name + " removed."}}
@@ -133,8 +133,8 @@ func (p *Postmark) one(r *http.Request, d *postmarkDomain, action string) reply 
 		if d.pending != nil {
 			return postmarkError(http.StatusUnprocessableEntity, 505, "This DKIM is already being renewed.")
 		}
-		p.rotate(d)
-		return reply{status: http.StatusOK, body: p.keys(d)}
+		p.startRotation(d)
+		return reply{status: http.StatusOK, body: p.keyDetails(d)}
 	default:
 		return reply{status: http.StatusNotFound}
 	}
@@ -142,28 +142,28 @@ func (p *Postmark) one(r *http.Request, d *postmarkDomain, action string) reply 
 }
 
 // list gives the domains by name, so those on later pages move when a domain is added. The order is not documented.
-func (p *Postmark) list(r *http.Request) reply {
+func (p *Postmark) listDomains(r *http.Request) reply {
 	count, err := strconv.Atoi(r.URL.Query().Get("count"))
-	offset, err2 := strconv.Atoi(r.URL.Query().Get("offset"))
-	if err != nil || err2 != nil || count < 1 || count > 500 || offset < 0 {
+	offset, offsetErr := strconv.Atoi(r.URL.Query().Get("offset"))
+	if err != nil || offsetErr != nil || count < 1 || count > 500 || offset < 0 {
 		return postmarkError(http.StatusUnprocessableEntity, 500, "'count' (1 to 500) and 'offset' are required.")
 	}
-	all := make([]*postmarkDomain, 0, len(p.domains))
+	domains := make([]*postmarkDomain, 0, len(p.domains))
 	for _, d := range p.domains {
-		all = append(all, d)
+		domains = append(domains, d)
 	}
-	slices.SortFunc(all, func(a, b *postmarkDomain) int { return cmp.Compare(a.name, b.name) })
+	slices.SortFunc(domains, func(a, b *postmarkDomain) int { return cmp.Compare(a.name, b.name) })
 	page := []any{}
-	for _, d := range all[min(offset, len(all)):min(offset+count, len(all))] {
-		page = append(page, summary(d))
+	for _, d := range domains[min(offset, len(domains)):min(offset+count, len(domains))] {
+		page = append(page, postmarkSummary(d))
 	}
-	return reply{status: http.StatusOK, body: map[string]any{"TotalCount": len(all), "Domains": page}}
+	return reply{status: http.StatusOK, body: map[string]any{"TotalCount": len(domains), "Domains": page}}
 }
 
-func (p *Postmark) create(r *http.Request) reply {
-	fields, refused := postmarkFields(r, "Name", "ReturnPathDomain")
-	if refused != nil {
-		return *refused
+func (p *Postmark) createDomain(r *http.Request) reply {
+	fields, errReply := decodePostmarkFields(r, "Name", "ReturnPathDomain")
+	if errReply != nil {
+		return *errReply
 	}
 	name := strings.ToLower(fields["Name"])
 	switch {
@@ -171,23 +171,23 @@ func (p *Postmark) create(r *http.Request) reply {
 		return postmarkError(http.StatusUnprocessableEntity, 514, "Name is a required field to create a Domain.")
 	case len(name) > 255:
 		return postmarkError(http.StatusUnprocessableEntity, 515, "Name field must be less than or equal to 255 characters.")
-	case !hostName.MatchString(name):
+	case !hostNamePattern.MatchString(name):
 		return postmarkError(http.StatusUnprocessableEntity, 516, "Name format is invalid.")
-	case p.named(name) != nil:
+	case p.findDomain(name) != nil:
 		return postmarkError(http.StatusUnprocessableEntity, 512, "Domain already exists.")
 	case !isReturnPath(fields["ReturnPathDomain"], name):
 		return postmarkError(http.StatusUnprocessableEntity, 522, "ReturnPathDomain must be a subdomain of the domain.")
 	}
-	return reply{status: http.StatusOK, body: p.details(p.add(name, fields["ReturnPathDomain"]))}
+	return reply{status: http.StatusOK, body: p.details(p.newDomain(name, fields["ReturnPathDomain"]))}
 }
 
-func (p *Postmark) edit(r *http.Request, d *postmarkDomain) reply {
-	fields, refused := postmarkFields(r, "ReturnPathDomain")
-	if refused != nil {
-		return *refused
+func (p *Postmark) editDomain(r *http.Request, d *postmarkDomain) reply {
+	fields, errReply := decodePostmarkFields(r, "ReturnPathDomain")
+	if errReply != nil {
+		return *errReply
 	}
-	returnPath, given := fields["ReturnPathDomain"]
-	if !given {
+	returnPath, ok := fields["ReturnPathDomain"]
+	if !ok {
 		return postmarkError(http.StatusUnprocessableEntity, 511, "Invalid fields supplied.")
 	}
 	if !isReturnPath(returnPath, d.name) {
@@ -201,23 +201,23 @@ func (p *Postmark) edit(r *http.Request, d *postmarkDomain) reply {
 
 func isReturnPath(host, domain string) bool {
 	host = strings.ToLower(host)
-	return host == "" || hostName.MatchString(host) && strings.HasSuffix(host, "."+domain)
+	return host == "" || hostNamePattern.MatchString(host) && strings.HasSuffix(host, "."+domain)
 }
 
 // postmarkFields reads a body. That Postmark refuses unknown names, and names in another case, is not documented.
-func postmarkFields(r *http.Request, allowed ...string) (map[string]string, *reply) {
+func decodePostmarkFields(r *http.Request, allowed ...string) (map[string]string, *reply) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/json") {
 		return nil, &reply{status: http.StatusUnsupportedMediaType}
 	}
 	var fields map[string]string
 	if err := json.NewDecoder(r.Body).Decode(&fields); err != nil {
-		refused := postmarkError(http.StatusUnprocessableEntity, 402, "Invalid JSON.")
-		return nil, &refused
+		errReply := postmarkError(http.StatusUnprocessableEntity, 402, "Invalid JSON.")
+		return nil, &errReply
 	}
 	for name := range fields {
 		if !slices.Contains(allowed, name) {
-			refused := postmarkError(http.StatusUnprocessableEntity, 403, "Invalid request field(s): '"+name+"'.")
-			return nil, &refused
+			errReply := postmarkError(http.StatusUnprocessableEntity, 403, "Invalid request field(s): '"+name+"'.")
+			return nil, &errReply
 		}
 	}
 	return fields, nil
@@ -230,7 +230,7 @@ func postmarkError(status, code int, message string) reply {
 	}
 }
 
-func (p *Postmark) named(name string) *postmarkDomain {
+func (p *Postmark) findDomain(name string) *postmarkDomain {
 	for _, d := range p.domains {
 		if strings.EqualFold(d.name, name) {
 			return d
@@ -239,16 +239,16 @@ func (p *Postmark) named(name string) *postmarkDomain {
 	return nil
 }
 
-func (p *Postmark) add(name, returnPath string) *postmarkDomain {
-	p.last++
-	d := &postmarkDomain{id: p.last, name: strings.ToLower(name), returnPath: strings.ToLower(returnPath)}
+func (p *Postmark) newDomain(name, returnPath string) *postmarkDomain {
+	p.lastID++
+	d := &postmarkDomain{id: p.lastID, name: strings.ToLower(name), returnPath: strings.ToLower(returnPath)}
 	p.domains[d.id] = d
-	p.rotate(d)
+	p.startRotation(d)
 	return d
 }
 
 // rotate makes a new key, unless one is waiting for its record. Its selector is the time, and never that of the old key.
-func (p *Postmark) rotate(d *postmarkDomain) {
+func (p *Postmark) startRotation(d *postmarkDomain) {
 	if d.pending != nil {
 		return
 	}
@@ -266,8 +266,8 @@ func (p *Postmark) verifyKey(d *postmarkDomain) {
 	if d.pending == nil {
 		return
 	}
-	found := p.resolve(p.txt, "TXT", d.pending.host(d.name))
-	if len(found) != 1 || strings.ReplaceAll(found[0], " ", "") != postmarkText(d.pending) {
+	found := p.resolve(p.txt, "TXT", d.pending.recordName(d.name))
+	if len(found) != 1 || strings.ReplaceAll(found[0], " ", "") != postmarkRecordText(d.pending) {
 		return
 	}
 	if d.active != nil {
@@ -276,7 +276,7 @@ func (p *Postmark) verifyKey(d *postmarkDomain) {
 	d.active, d.pending, d.verified = d.pending, nil, true
 }
 
-const postmarkBounces = "pm.mtasv.net"
+const postmarkBounceTarget = "pm.mtasv.net"
 
 // verifyReturnPath also notices that the record is gone. Whether Postmark does is not documented.
 func (p *Postmark) verifyReturnPath(d *postmarkDomain) {
@@ -284,25 +284,25 @@ func (p *Postmark) verifyReturnPath(d *postmarkDomain) {
 		return
 	}
 	found := p.resolve(p.cname, "CNAME", d.returnPath)
-	d.returnPathFound = len(found) == 1 && strings.EqualFold(strings.TrimSuffix(found[0], "."), postmarkBounces)
+	d.returnPathFound = len(found) == 1 && strings.EqualFold(strings.TrimSuffix(found[0], "."), postmarkBounceTarget)
 }
 
 // postmarkHost and postmarkText are the name and the text of a key's record; "" if there is no such key.
-func postmarkHost(k *dkimKey, d *postmarkDomain) string {
+func postmarkRecordName(k *dkimKey, d *postmarkDomain) string {
 	if k == nil {
 		return ""
 	}
-	return k.host(d.name)
+	return k.recordName(d.name)
 }
 
-func postmarkText(k *dkimKey) string {
+func postmarkRecordText(k *dkimKey) string {
 	if k == nil {
 		return ""
 	}
-	return "k=rsa;p=" + k.public()
+	return "k=rsa;p=" + k.publicKey()
 }
 
-func summary(d *postmarkDomain) map[string]any {
+func postmarkSummary(d *postmarkDomain) map[string]any {
 	return map[string]any{
 		"ID": d.id, "Name": d.name, "SPFVerified": true, "DKIMVerified": d.verified, "WeakDKIM": false,
 		"ReturnPathDomainVerified": d.returnPathFound,
@@ -310,26 +310,26 @@ func summary(d *postmarkDomain) map[string]any {
 }
 
 // keys is the whole reply to a rotation: it has no return path.
-func (p *Postmark) keys(d *postmarkDomain) map[string]any {
+func (p *Postmark) keyDetails(d *postmarkDomain) map[string]any {
 	status := "Verified"
 	if d.pending != nil {
 		status = "Pending"
 	}
 	return map[string]any{
 		"ID": d.id, "Name": d.name, "DKIMVerified": d.verified, "WeakDKIM": false, "DKIMUpdateStatus": status,
-		"DKIMHost": postmarkHost(d.active, d), "DKIMTextValue": postmarkText(d.active),
-		"DKIMPendingHost": postmarkHost(d.pending, d), "DKIMPendingTextValue": postmarkText(d.pending),
-		"DKIMRevokedHost": postmarkHost(d.revoked, d), "DKIMRevokedTextValue": postmarkText(d.revoked),
+		"DKIMHost": postmarkRecordName(d.active, d), "DKIMTextValue": postmarkRecordText(d.active),
+		"DKIMPendingHost": postmarkRecordName(d.pending, d), "DKIMPendingTextValue": postmarkRecordText(d.pending),
+		"DKIMRevokedHost": postmarkRecordName(d.revoked, d), "DKIMRevokedTextValue": postmarkRecordText(d.revoked),
 		"SafeToRemoveRevokedKeyFromDNS": d.revoked != nil && p.Now().Sub(d.revokedAt) >= p.RevokedKeyRetention,
 	}
 }
 
 func (p *Postmark) details(d *postmarkDomain) map[string]any {
-	all := p.keys(d)
-	for name, value := range summary(d) {
-		all[name] = value
+	fields := p.keyDetails(d)
+	for name, value := range postmarkSummary(d) {
+		fields[name] = value
 	}
-	all["SPFHost"], all["SPFTextValue"] = d.name, "v=spf1 a mx include:spf.mtasv.net ~all"
-	all["ReturnPathDomain"], all["ReturnPathDomainCNAMEValue"] = d.returnPath, postmarkBounces
-	return all
+	fields["SPFHost"], fields["SPFTextValue"] = d.name, "v=spf1 a mx include:spf.mtasv.net ~all"
+	fields["ReturnPathDomain"], fields["ReturnPathDomainCNAMEValue"] = d.returnPath, postmarkBounceTarget
+	return fields
 }

@@ -10,19 +10,19 @@ var postmarkHeader = map[string]string{
 	"X-Postmark-Account-Token": "secret", "Accept": "application/json", "Content-Type": "application/json",
 }
 
-func postmark(t *testing.T, p *Postmark, method, path, body string) (int, map[string]any) {
+func callPostmark(t *testing.T, p *Postmark, method, path, body string) (int, map[string]any) {
 	t.Helper()
 	var header []string
 	for name, value := range postmarkHeader {
 		header = append(header, name, value)
 	}
-	return call(t, p, method, path, body, header...)
+	return callVendor(t, p, method, path, body, header...)
 }
 
-func TestPostmarkRefusesWhatItsPagesDoNotAllow(t *testing.T) {
-	p := NewPostmark("secret", records{}.lookup, records{}.lookup)
+func TestPostmarkRejectsInvalidRequests(t *testing.T) {
+	p := NewPostmark("secret", fakeDNS{}.lookup, fakeDNS{}.lookup)
 	p.AddDomain("shop.test", "")
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		method, path, body string
 		status, code       int
 	}{
@@ -48,45 +48,45 @@ func TestPostmarkRefusesWhatItsPagesDoNotAllow(t *testing.T) {
 		{"DELETE", "/domains/36735", "", 200, 0},
 		{"DELETE", "/domains/36735", "", 422, 510},
 	} {
-		status, got := postmark(t, p, c.method, c.path, c.body)
+		status, got := callPostmark(t, p, tt.method, tt.path, tt.body)
 		code, _ := got["ErrorCode"].(float64)
-		if status != c.status || int(code) != c.code {
-			t.Errorf("%s %s %s: %d, %v; want %d and ErrorCode %d", c.method, c.path, c.body, status, got, c.status, c.code)
+		if status != tt.status || int(code) != tt.code {
+			t.Errorf("%s %s %s: %d, %v; want %d and ErrorCode %d", tt.method, tt.path, tt.body, status, got, tt.status, tt.code)
 		}
 	}
-	if status, got := call(t, p, "GET", "/domains?count=1&offset=0", "", "Accept", "application/json"); status != 401 || got["ErrorCode"] != 10.0 {
+	if status, got := callVendor(t, p, "GET", "/domains?count=1&offset=0", "", "Accept", "application/json"); status != 401 || got["ErrorCode"] != 10.0 {
 		t.Errorf("without a token: %d, %v", status, got)
 	}
-	if status, _ := call(t, p, "GET", "/domains?count=1&offset=0", "", "X-Postmark-Account-Token", "secret"); status != 415 {
+	if status, _ := callVendor(t, p, "GET", "/domains?count=1&offset=0", "", "X-Postmark-Account-Token", "secret"); status != 415 {
 		t.Errorf("without Accept: %d", status)
 	}
 }
 
-func TestPostmarkSignsWithANewKeyWhenItsRecordIsFound(t *testing.T) {
-	now, txt, cname := newClock(), records{}, records{}
+func TestPostmarkActivatesKeyOnceRecordFound(t *testing.T) {
+	clk, txt, cname := newFakeClock(), fakeDNS{}, fakeDNS{}
 	p := NewPostmark("secret", txt.lookup, cname.lookup)
-	p.Now = now.now
-	_, d := postmark(t, p, "POST", "/domains/", `{"Name":"shop.test","ReturnPathDomain":"pm-bounces.shop.test"}`)
-	at := fmt.Sprintf("/domains/%v", d["ID"])
-	expect := func(moment string, want map[string]any) {
+	p.Now = clk.now
+	_, d := callPostmark(t, p, "POST", "/domains/", `{"Name":"shop.test","ReturnPathDomain":"pm-bounces.shop.test"}`)
+	path := fmt.Sprintf("/domains/%v", d["ID"])
+	expect := func(stage string, want map[string]any) {
 		t.Helper()
 		for name, value := range want {
 			if d[name] != value {
-				t.Fatalf("%s: %s is %v, want %v", moment, name, d[name], value)
+				t.Fatalf("%s: %s is %v, want %v", stage, name, d[name], value)
 			}
 		}
 	}
 	publish := func() { txt[d["DKIMPendingHost"].(string)] = []string{d["DKIMPendingTextValue"].(string)} }
 	verify := func() {
-		now.advance(time.Minute)
-		_, d = postmark(t, p, "PUT", at+"/verifyDkim", "")
+		clk.advance(time.Minute)
+		_, d = callPostmark(t, p, "PUT", path+"/verifyDkim", "")
 	}
 
 	first := "20261223090000pm._domainkey.shop.test"
 	expect("new", map[string]any{"DKIMHost": "", "DKIMPendingHost": first, "DKIMVerified": false, "DKIMUpdateStatus": "Pending",
 		"ReturnPathDomainCNAMEValue": "pm.mtasv.net", "ReturnPathDomainVerified": false})
 	verify()
-	if _, err := p.Send("shop.test", []byte(message)); err == nil || d["DKIMVerified"] != false {
+	if _, err := p.Send("shop.test", []byte(testMessage)); err == nil || d["DKIMVerified"] != false {
 		t.Fatal("it sends for a domain without a record")
 	}
 	publish()
@@ -95,11 +95,11 @@ func TestPostmarkSignsWithANewKeyWhenItsRecordIsFound(t *testing.T) {
 	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
 		t.Errorf("signed with %s", s)
 	}
-	if _, err := p.Send("news.shop.test", []byte(message)); err == nil {
+	if _, err := p.Send("news.shop.test", []byte(testMessage)); err == nil {
 		t.Error("it sends for a subdomain")
 	}
 
-	_, d = postmark(t, p, "POST", at+"/rotatedkim", "")
+	_, d = callPostmark(t, p, "POST", path+"/rotatedkim", "")
 	second := d["DKIMPendingHost"]
 	expect("rotated", map[string]any{"DKIMHost": first, "DKIMUpdateStatus": "Pending", "DKIMVerified": true, "ReturnPathDomain": nil})
 	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
@@ -111,25 +111,25 @@ func TestPostmarkSignsWithANewKeyWhenItsRecordIsFound(t *testing.T) {
 	if s := mustSign(t, p, "shop.test", txt.lookup); s+"._domainkey.shop.test" != second {
 		t.Errorf("signed with %s, not with the new key", s)
 	}
-	now.advance(p.RevokedKeyRetention)
+	clk.advance(p.RevokedKeyRetention)
 	delete(txt, second.(string))
-	_, d = postmark(t, p, "GET", at, "")
+	_, d = callPostmark(t, p, "GET", path, "")
 	expect("a week later", map[string]any{"DKIMRevokedHost": first, "SafeToRemoveRevokedKeyFromDNS": true, "DKIMVerified": true})
 
 	cname["pm-bounces.shop.test"] = []string{"bounces.platform.test."}
-	_, d = postmark(t, p, "PUT", at+"/verifyReturnPath", "")
+	_, d = callPostmark(t, p, "PUT", path+"/verifyReturnPath", "")
 	expect("wrong return path", map[string]any{"ReturnPathDomainVerified": false})
 	cname["pm-bounces.shop.test"] = []string{"PM.mtasv.net."}
-	_, d = postmark(t, p, "PUT", at+"/verifyreturnpath", "")
+	_, d = callPostmark(t, p, "PUT", path+"/verifyreturnpath", "")
 	expect("return path", map[string]any{"ReturnPathDomainVerified": true})
 }
 
-func TestPostmarkChangesWithoutARequest(t *testing.T) {
-	txt := records{}
-	p := NewPostmark("secret", txt.lookup, records{}.lookup)
+func TestPostmarkBackgroundVerificationAndRotation(t *testing.T) {
+	txt := fakeDNS{}
+	p := NewPostmark("secret", txt.lookup, fakeDNS{}.lookup)
 	p.AddDomain("shop.test", "mail.shop.test")
-	turn := func() string {
-		_, d := postmark(t, p, "GET", "/domains/36735", "")
+	publishAndSign := func() string {
+		_, d := callPostmark(t, p, "GET", "/domains/36735", "")
 		if d["ReturnPathDomain"] != "mail.shop.test" {
 			t.Errorf("the return path is %v", d["ReturnPathDomain"])
 		}
@@ -137,22 +137,22 @@ func TestPostmarkChangesWithoutARequest(t *testing.T) {
 		p.VerifyAll()
 		return mustSign(t, p, "shop.test", txt.lookup)
 	}
-	first := turn()
+	first := publishAndSign()
 	p.RotateKey("shop.test")
-	if second := turn(); second <= first {
+	if second := publishAndSign(); second <= first {
 		t.Errorf("the key did not change: %s, then %s", first, second)
 	}
 }
 
-func TestPostmarkGivesDomainsInPages(t *testing.T) {
-	p := NewPostmark("secret", records{}.lookup, records{}.lookup)
+func TestPostmarkPaginatesDomains(t *testing.T) {
+	p := NewPostmark("secret", fakeDNS{}.lookup, fakeDNS{}.lookup)
 	for i := range 1001 {
 		p.AddDomain(fmt.Sprintf("shop%04d.test", i), "")
 	}
-	for _, c := range []struct{ offset, want int }{{0, 500}, {500, 500}, {1000, 1}, {1500, 0}} {
-		_, got := postmark(t, p, "GET", fmt.Sprintf("/domains?count=500&offset=%d", c.offset), "")
-		if n := len(got["Domains"].([]any)); n != c.want || got["TotalCount"] != 1001.0 {
-			t.Errorf("from %d: %d domains of %v, want %d", c.offset, n, got["TotalCount"], c.want)
+	for _, tt := range []struct{ offset, want int }{{0, 500}, {500, 500}, {1000, 1}, {1500, 0}} {
+		_, got := callPostmark(t, p, "GET", fmt.Sprintf("/domains?count=500&offset=%d", tt.offset), "")
+		if n := len(got["Domains"].([]any)); n != tt.want || got["TotalCount"] != 1001.0 {
+			t.Errorf("from %d: %d domains of %v, want %d", tt.offset, n, got["TotalCount"], tt.want)
 		}
 	}
 }

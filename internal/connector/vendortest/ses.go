@@ -36,21 +36,21 @@ type SES struct {
 	keyID, secret, region string
 	txt                   LookupFunc
 	identities            map[string]*sesIdentity
-	last                  time.Time // when the last request came that was not too early
+	lastRequestAt         time.Time // when the last request came that was not too early
 }
 
 type sesIdentity struct {
-	tags     []sesTag
-	mailFrom map[string]any
-	key      *dkimKey // nil: Easy DKIM, whose records the platform does not have
-	status   string
-	verified bool
-	since    time.Time // when the key was set, or its record was lost
-	next     time.Time // when SES asks DNS again
+	tags      []sesTag
+	mailFrom  map[string]any
+	key       *dkimKey // nil: Easy DKIM, whose records the platform does not have
+	status    string
+	verified  bool
+	since     time.Time // when the key was set, or its record was lost
+	nextCheck time.Time // when SES asks DNS again
 }
 
 // sesPatience is how long SES waits for a record. For the record of an own key that is lost, this is not documented.
-const sesPatience = 72 * time.Hour
+const sesVerificationTimeout = 72 * time.Hour
 
 // NewSES gives an account at Amazon SES without identities, in one region.
 func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
@@ -61,7 +61,7 @@ func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
 }
 
 // ServeHTTP implements http.Handler.
-func (s *SES) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.serve(w, r, s.answer) }
+func (s *SES) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.serve(w, r, s.handle) }
 
 // Send implements Vendor. While SES waits for a key's record, it sends without the domain's signature. Between two own
 // keys, this is not documented.
@@ -72,74 +72,74 @@ func (s *SES) Send(from string, message []byte) ([]byte, error) {
 	for s.identities[domain] == nil && domain != "" {
 		_, domain, _ = strings.Cut(domain, ".") // an identity covers its subdomains
 	}
-	i := s.identities[domain]
-	if i != nil {
-		s.check(domain, i)
+	id := s.identities[domain]
+	if id != nil {
+		s.checkKeyRecord(domain, id)
 	}
-	if s.trouble.AccountClosed || i == nil || !i.verified {
+	if s.faults.AccountClosed || id == nil || !id.verified {
 		return nil, fmt.Errorf("ses: MessageRejected: the identity is not verified: %s", from)
 	}
-	if i.status != "SUCCESS" {
+	if id.status != "SUCCESS" {
 		return message, nil
 	}
-	return i.key.sign(domain, message)
+	return id.key.sign(domain, message)
 }
 
-func (s *SES) answer(r *http.Request, t Faults) reply {
+func (s *SES) handle(r *http.Request, faults Faults) reply {
 	body, err := io.ReadAll(r.Body)
-	early := s.Now().Sub(s.last) < s.MinRequestInterval
+	tooSoon := s.Now().Sub(s.lastRequestAt) < s.MinRequestInterval
 	switch {
-	case t.Down:
+	case faults.Down:
 		return sesError(http.StatusInternalServerError, "InternalFailure", "An internal error occurred.")
-	case err != nil || !s.isSigned(r, body):
+	case err != nil || !s.hasValidSignature(r, body):
 		return sesError(http.StatusForbidden, "InvalidSignatureException", "The request signature does not match.")
-	case t.AccountClosed:
+	case faults.AccountClosed:
 		return sesError(http.StatusForbidden, "UnrecognizedClientException", "The security token included in the request is invalid.")
-	case t.RateLimited || early:
+	case faults.RateLimited || tooSoon:
 		return sesError(http.StatusTooManyRequests, "TooManyRequestsException", "Too many requests have been made to the operation.")
 	}
-	s.last = s.Now()
-	request, names := route(r, 3)
+	s.lastRequestAt = s.Now()
+	request, names := matchRoute(r, 3)
 	switch request {
 	case "GET /v2/email/account":
 		return sesOK(map[string]any{"SendingEnabled": true, "ProductionAccessEnabled": true, "EnforcementStatus": "HEALTHY"})
 	case "GET /v2/email/identities": // older clients
 		size, err := strconv.Atoi(cmp.Or(r.URL.Query().Get("PageSize"), "0"))
 		if err != nil {
-			return sesInvalid
+			return sesBadRequest
 		}
-		return s.list(size, r.URL.Query().Get("NextToken"))
+		return s.listIdentities(size, r.URL.Query().Get("NextToken"))
 	case "POST /v2/email/list-identities":
 		var in struct {
 			PageSize  int
 			NextToken string
 		}
-		if !sesRead(body, &in) {
-			return sesInvalid
+		if !decodeStrict(body, &in) {
+			return sesBadRequest
 		}
-		return s.list(in.PageSize, in.NextToken)
+		return s.listIdentities(in.PageSize, in.NextToken)
 	case "POST /v2/email/identities":
-		return s.create(body)
+		return s.createIdentity(body)
 	case "POST /v2/email/tags":
-		return s.tag(body)
+		return s.tagResource(body)
 	}
 	if len(names) == 0 || s.identities[names[0]] == nil {
 		return sesError(http.StatusNotFound, "NotFoundException", "The email identity does not exist.")
 	}
-	return s.one(request, names[0], body)
+	return s.handleIdentity(request, names[0], body)
 }
 
 type sesTag struct{ Key, Value string }
 
 type sesKey struct{ DomainSigningSelector, DomainSigningPrivateKey string }
 
-func (s *SES) one(request, domain string, body []byte) reply {
-	i := s.identities[domain]
+func (s *SES) handleIdentity(request, domain string, body []byte) reply {
+	id := s.identities[domain]
 	switch request {
 	case "GET /v2/email/identities/*":
-		s.check(domain, i)
+		s.checkKeyRecord(domain, id)
 		return sesOK(map[string]any{
-			"IdentityType": "DOMAIN", "VerifiedForSendingStatus": i.verified, "DkimAttributes": i.dkim(), "MailFromAttributes": i.mailFrom, "Tags": i.tags})
+			"IdentityType": "DOMAIN", "VerifiedForSendingStatus": id.verified, "DkimAttributes": id.dkimAttributes(), "MailFromAttributes": id.mailFrom, "Tags": id.tags})
 	case "DELETE /v2/email/identities/*":
 		delete(s.identities, domain)
 		return sesOK(map[string]any{})
@@ -148,85 +148,85 @@ func (s *SES) one(request, domain string, body []byte) reply {
 			SigningAttributesOrigin string
 			SigningAttributes       sesKey
 		}
-		if !sesRead(body, &in) || in.SigningAttributesOrigin != "EXTERNAL" || !s.setKey(i, in.SigningAttributes) {
-			return sesInvalid
+		if !decodeStrict(body, &in) || in.SigningAttributesOrigin != "EXTERNAL" || !s.setKey(id, in.SigningAttributes) {
+			return sesBadRequest
 		}
-		return sesOK(map[string]any{"DkimStatus": i.status, "DkimTokens": []string{}})
+		return sesOK(map[string]any{"DkimStatus": id.status, "DkimTokens": []string{}})
 	case "PUT /v2/email/identities/*/mail-from":
 		var in struct{ MailFromDomain, BehaviorOnMxFailure string }
-		if !sesRead(body, &in) || in.MailFromDomain != "" && !strings.HasSuffix(in.MailFromDomain, "."+domain) {
-			return sesInvalid
+		if !decodeStrict(body, &in) || in.MailFromDomain != "" && !strings.HasSuffix(in.MailFromDomain, "."+domain) {
+			return sesBadRequest
 		}
-		i.mailFrom = map[string]any{"MailFromDomain": in.MailFromDomain, "MailFromDomainStatus": "PENDING", "BehaviorOnMxFailure": in.BehaviorOnMxFailure}
+		id.mailFrom = map[string]any{"MailFromDomain": in.MailFromDomain, "MailFromDomainStatus": "PENDING", "BehaviorOnMxFailure": in.BehaviorOnMxFailure}
 		return sesOK(map[string]any{})
 	}
 	return sesError(http.StatusNotFound, "UnknownOperationException", "")
 }
 
-func (s *SES) create(body []byte) reply {
+func (s *SES) createIdentity(body []byte) reply {
 	var in struct {
 		EmailIdentity, ConfigurationSetName string
 		Tags                                []sesTag
 		DkimSigningAttributes               *sesKey
 	}
-	i := &sesIdentity{status: "PENDING", tags: []sesTag{}, mailFrom: map[string]any{"BehaviorOnMxFailure": "USE_DEFAULT_VALUE"}}
-	if !sesRead(body, &in) || !hostName.MatchString(in.EmailIdentity) || in.DkimSigningAttributes != nil && !s.setKey(i, *in.DkimSigningAttributes) {
-		return sesInvalid
+	id := &sesIdentity{status: "PENDING", tags: []sesTag{}, mailFrom: map[string]any{"BehaviorOnMxFailure": "USE_DEFAULT_VALUE"}}
+	if !decodeStrict(body, &in) || !hostNamePattern.MatchString(in.EmailIdentity) || in.DkimSigningAttributes != nil && !s.setKey(id, *in.DkimSigningAttributes) {
+		return sesBadRequest
 	}
 	if s.identities[in.EmailIdentity] != nil {
 		return sesError(http.StatusBadRequest, "AlreadyExistsException", "The email identity already exists.")
 	}
-	i.tags = append(i.tags, in.Tags...)
-	s.identities[in.EmailIdentity] = i
-	return sesOK(map[string]any{"IdentityType": "DOMAIN", "VerifiedForSendingStatus": false, "DkimAttributes": i.dkim()})
+	id.tags = append(id.tags, in.Tags...)
+	s.identities[in.EmailIdentity] = id
+	return sesOK(map[string]any{"IdentityType": "DOMAIN", "VerifiedForSendingStatus": false, "DkimAttributes": id.dkimAttributes()})
 }
 
 // tag replaces the tags with the same keys, and keeps the others.
-func (s *SES) tag(body []byte) reply {
+func (s *SES) tagResource(body []byte) reply {
 	var in struct {
 		ResourceArn string
 		Tags        []sesTag
 	}
-	if !sesRead(body, &in) || !strings.HasPrefix(in.ResourceArn, "arn:aws:ses:"+s.region+":") {
-		return sesInvalid
+	if !decodeStrict(body, &in) || !strings.HasPrefix(in.ResourceArn, "arn:aws:ses:"+s.region+":") {
+		return sesBadRequest
 	}
 	_, name, _ := strings.Cut(in.ResourceArn, ":identity/")
-	i := s.identities[name]
-	if i == nil {
+	id := s.identities[name]
+	if id == nil {
 		return sesError(http.StatusNotFound, "NotFoundException", "The resource does not exist.")
 	}
-	i.tags = slices.DeleteFunc(i.tags, func(old sesTag) bool {
-		return slices.ContainsFunc(in.Tags, func(one sesTag) bool { return one.Key == old.Key })
+	id.tags = slices.DeleteFunc(id.tags, func(old sesTag) bool {
+		return slices.ContainsFunc(in.Tags, func(tag sesTag) bool { return tag.Key == old.Key })
 	})
-	i.tags = append(i.tags, in.Tags...)
+	id.tags = append(id.tags, in.Tags...)
 	return sesOK(map[string]any{})
 }
 
 // list gives 100 identities a page if no size is given. That number is not documented.
-func (s *SES) list(size int, token string) reply {
-	from, err := strconv.Atoi(cmp.Or(token, "0"))
-	if err != nil || from < 0 || size < 0 || size > 1000 {
-		return sesInvalid
+func (s *SES) listIdentities(size int, token string) reply {
+	offset, err := strconv.Atoi(cmp.Or(token, "0"))
+	if err != nil || offset < 0 || size < 0 || size > 1000 {
+		return sesBadRequest
 	}
 	n := cmp.Or(size, 100)
 	names, page := slices.Sorted(maps.Keys(s.identities)), []any{}
-	for _, name := range names[min(from, len(names)):min(from+n, len(names))] {
+	for _, name := range names[min(offset, len(names)):min(offset+n, len(names))] {
 		page = append(page, map[string]any{"IdentityType": "DOMAIN", "IdentityName": name, "SendingEnabled": s.identities[name].verified})
 	}
 	out := map[string]any{"EmailIdentities": page}
-	if from+n < len(names) {
-		out["NextToken"] = strconv.Itoa(from + n)
+	if offset+n < len(names) {
+		out["NextToken"] = strconv.Itoa(offset + n)
 	}
 	return sesOK(out)
 }
 
-var sesSelector = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$`)
+var sesSelectorPattern = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$`)
 
 // setKey takes PKCS #1 and PKCS #8, in one line of base64. SES then waits for the
 // key's record, even if the key is the same as before.
-func (s *SES) setKey(i *sesIdentity, in sesKey) bool {
+func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
 	der, err := base64.StdEncoding.Strict().DecodeString(in.DomainSigningPrivateKey)
-	if err != nil || strings.ContainsAny(in.DomainSigningPrivateKey, "\r\n") || !sesSelector.MatchString(in.DomainSigningSelector) {
+	if err != nil || strings.ContainsAny(in.DomainSigningPrivateKey, "\r\n") || !sesSelectorPattern.MatchString(in.DomainSigningSelector) {
 		return false
 	}
 	private, err := x509.ParsePKCS1PrivateKey(der)
@@ -237,43 +237,43 @@ func (s *SES) setKey(i *sesIdentity, in sesKey) bool {
 	if private == nil || private.N.BitLen() < 1024 || private.N.BitLen() > 2048 {
 		return false
 	}
-	i.key, i.status = &dkimKey{selector: in.DomainSigningSelector, private: private}, "PENDING"
-	i.since, i.next = s.Now(), s.Now().Add(s.DNSCheckInterval)
+	id.key, id.status = &dkimKey{selector: in.DomainSigningSelector, private: private}, "PENDING"
+	id.since, id.nextCheck = s.Now(), s.Now().Add(s.DNSCheckInterval)
 	return true
 }
 
 // check asks DNS for the key's record, if it is time. After FAILED, SES asks no more until it gets a key.
-func (s *SES) check(domain string, i *sesIdentity) {
-	if i.key == nil || i.status == "FAILED" || s.Now().Before(i.next) {
+func (s *SES) checkKeyRecord(domain string, id *sesIdentity) {
+	if id.key == nil || id.status == "FAILED" || s.Now().Before(id.nextCheck) {
 		return
 	}
-	i.next = s.Now().Add(s.DNSCheckInterval)
-	switch found := i.key.isIn(s.resolve(s.txt, "TXT", i.key.host(domain))); {
+	id.nextCheck = s.Now().Add(s.DNSCheckInterval)
+	switch found := id.key.isPublishedIn(s.resolve(s.txt, "TXT", id.key.recordName(domain))); {
 	case found:
-		i.status, i.verified = "SUCCESS", true
-	case i.status == "SUCCESS":
-		i.status, i.since = "TEMPORARY_FAILURE", s.Now()
-	case s.Now().Sub(i.since) > sesPatience:
-		i.status, i.verified = "FAILED", false
+		id.status, id.verified = "SUCCESS", true
+	case id.status == "SUCCESS":
+		id.status, id.since = "TEMPORARY_FAILURE", s.Now()
+	case s.Now().Sub(id.since) > sesVerificationTimeout:
+		id.status, id.verified = "FAILED", false
 	}
 }
 
-func (i *sesIdentity) dkim() map[string]any {
+func (id *sesIdentity) dkimAttributes() map[string]any {
 	origin := "EXTERNAL"
-	if i.key == nil {
+	if id.key == nil {
 		origin = "AWS_SES"
 	}
-	return map[string]any{"SigningEnabled": true, "Status": i.status, "SigningAttributesOrigin": origin, "Tokens": []string{}}
+	return map[string]any{"SigningEnabled": true, "Status": id.status, "SigningAttributesOrigin": origin, "Tokens": []string{}}
 }
 
 // sesRead refuses members that the model does not have.
-func sesRead(body []byte, in any) bool {
+func decodeStrict(body []byte, in any) bool {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.DisallowUnknownFields()
 	return d.Decode(in) == nil
 }
 
-var sesInvalid = sesError(http.StatusBadRequest, "BadRequestException", "The input is not valid.")
+var sesBadRequest = sesError(http.StatusBadRequest, "BadRequestException", "The input is not valid.")
 
 func sesOK(body map[string]any) reply { return reply{status: http.StatusOK, body: body} }
 
@@ -281,23 +281,23 @@ func sesError(status int, kind, message string) reply {
 	return reply{status: status, body: map[string]any{"message": message}, header: map[string]string{"X-Amzn-ErrorType": kind}}
 }
 
-var sesAuthorization = regexp.MustCompile(`^AWS4-HMAC-SHA256 .*SignedHeaders=([^,]+), ?Signature=[0-9a-f]{64}$`)
+var sesAuthorizationPattern = regexp.MustCompile(`^AWS4-HMAC-SHA256 .*SignedHeaders=([^,]+), ?Signature=[0-9a-f]{64}$`)
 
 // isSigned signs the request again, and compares. The time is the real one, as the client's is.
-func (s *SES) isSigned(r *http.Request, body []byte) bool {
-	parts := sesAuthorization.FindStringSubmatch(r.Header.Get("Authorization"))
+func (s *SES) hasValidSignature(r *http.Request, body []byte) bool {
+	parts := sesAuthorizationPattern.FindStringSubmatch(r.Header.Get("Authorization"))
 	at, err := time.Parse("20060102T150405Z", r.Header.Get("X-Amz-Date"))
 	if parts == nil || err != nil || time.Since(at).Abs() > 5*time.Minute {
 		return false
 	}
-	again := &http.Request{Method: r.Method, URL: r.URL, Host: r.Host, ContentLength: r.ContentLength, Header: http.Header{}}
+	resigned := &http.Request{Method: r.Method, URL: r.URL, Host: r.Host, ContentLength: r.ContentLength, Header: http.Header{}}
 	for name := range strings.SplitSeq(parts[1], ";") {
 		if value := r.Header.Get(name); value != "" {
-			again.Header.Set(name, value)
+			resigned.Header.Set(name, value)
 		}
 	}
 	hash := sha256.Sum256(body)
-	owner := aws.Credentials{AccessKeyID: s.keyID, SecretAccessKey: s.secret}
-	err = v4.NewSigner().SignHTTP(r.Context(), owner, again, hex.EncodeToString(hash[:]), "ses", s.region, at)
-	return err == nil && again.Header.Get("Authorization") == r.Header.Get("Authorization")
+	credentials := aws.Credentials{AccessKeyID: s.keyID, SecretAccessKey: s.secret}
+	err = v4.NewSigner().SignHTTP(r.Context(), credentials, resigned, hex.EncodeToString(hash[:]), "ses", s.region, at)
+	return err == nil && resigned.Header.Get("Authorization") == r.Header.Get("Authorization")
 }

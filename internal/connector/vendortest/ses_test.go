@@ -18,7 +18,7 @@ import (
 )
 
 // sesClient is Amazon's own client, which signs its requests.
-func sesClient(t *testing.T, s *SES, secret string) *sesv2.Client {
+func newSESClient(t *testing.T, s *SES, secret string) *sesv2.Client {
 	t.Helper()
 	server := httptest.NewServer(s)
 	t.Cleanup(server.Close)
@@ -31,35 +31,35 @@ func sesClient(t *testing.T, s *SES, secret string) *sesv2.Client {
 }
 
 // sesOwnKey gives a key as SES takes it, and the text of its record.
-func sesOwnKey(t *testing.T, selector string) (*types.DkimSigningAttributes, string) {
+func newSESKey(t *testing.T, selector string) (*types.DkimSigningAttributes, string) {
 	t.Helper()
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
 	der := base64.StdEncoding.EncodeToString(x509.MarshalPKCS1PrivateKey(private))
-	return &types.DkimSigningAttributes{DomainSigningSelector: &selector, DomainSigningPrivateKey: &der}, "p=" + (&dkimKey{private: private}).public()
+	return &types.DkimSigningAttributes{DomainSigningSelector: &selector, DomainSigningPrivateKey: &der}, "p=" + (&dkimKey{private: private}).publicKey()
 }
 
-func sesCode(err error) string {
-	var refused interface {
+func awsErrorCode(err error) string {
+	var apiErr interface {
 		error
 		ErrorCode() string
 	}
-	if errors.As(err, &refused) {
-		return refused.ErrorCode()
+	if errors.As(err, &apiErr) {
+		return apiErr.ErrorCode()
 	}
 	return ""
 }
 
-func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
-	now, txt, ctx := newClock(), records{}, t.Context()
+func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
+	clk, txt, ctx := newFakeClock(), fakeDNS{}, t.Context()
 	s := NewSES("AKIDEXAMPLE", "secret", "eu-central-1", txt.lookup)
-	s.Now, s.MinRequestInterval = now.now, 0
-	c := sesClient(t, s, "secret")
+	s.Now, s.MinRequestInterval = clk.now, 0
+	c := newSESClient(t, s, "secret")
 	status := func() types.DkimStatus {
 		t.Helper()
-		now.advance(time.Minute)
+		clk.advance(time.Minute)
 		got, err := c.GetEmailIdentity(ctx, &sesv2.GetEmailIdentityInput{EmailIdentity: aws.String("shop.test")})
 		if err != nil {
 			t.Fatal(err)
@@ -68,14 +68,14 @@ func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
 	}
 	hasSignature := func() bool {
 		t.Helper()
-		sent, err := s.Send("news.shop.test", []byte(message))
+		sent, err := s.Send("news.shop.test", []byte(testMessage))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return strings.Contains(string(sent), "DKIM-Signature")
 	}
 
-	first, record := sesOwnKey(t, "a1")
+	first, record := newSESKey(t, "a1")
 	_, err := c.CreateEmailIdentity(ctx, &sesv2.CreateEmailIdentityInput{
 		EmailIdentity: aws.String("shop.test"), DkimSigningAttributes: first, Tags: []types.Tag{{Key: aws.String("by"), Value: aws.String("test")}}})
 	if err != nil {
@@ -84,7 +84,7 @@ func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
 	if got := status(); got != types.DkimStatusPending {
 		t.Error(got)
 	}
-	if _, err := s.Send("shop.test", []byte(message)); err == nil {
+	if _, err := s.Send("shop.test", []byte(testMessage)); err == nil {
 		t.Error("it sends for an identity that is not verified")
 	}
 	txt["a1._domainkey.shop.test"] = []string{record}
@@ -95,7 +95,7 @@ func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
 		t.Errorf("signed with %s", got)
 	}
 
-	second, record := sesOwnKey(t, "a2")
+	second, record := newSESKey(t, "a2")
 	txt["a2._domainkey.shop.test"] = []string{record}
 	if _, err := c.PutEmailIdentityDkimSigningAttributes(ctx, &sesv2.PutEmailIdentityDkimSigningAttributesInput{
 		EmailIdentity: aws.String("shop.test"), SigningAttributesOrigin: types.DkimSigningAttributesOriginExternal, SigningAttributes: second}); err != nil {
@@ -112,23 +112,23 @@ func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
 	if got := status(); got != types.DkimStatusTemporaryFailure || hasSignature() {
 		t.Errorf("%s after the record was lost", got)
 	}
-	now.advance(sesPatience)
+	clk.advance(sesVerificationTimeout)
 	if got := status(); got != types.DkimStatusFailed {
 		t.Errorf("%s after three days", got)
 	}
 }
 
-func TestSESRefusesWhatItsModelDoesNotAllow(t *testing.T) {
-	now, ctx := newClock(), t.Context()
-	s := NewSES("AKIDEXAMPLE", "secret", "eu-central-1", records{}.lookup)
-	s.Now = now.now
-	c := sesClient(t, s, "secret")
+func TestSESRejectsInvalidRequests(t *testing.T) {
+	clk, ctx := newFakeClock(), t.Context()
+	s := NewSES("AKIDEXAMPLE", "secret", "eu-central-1", fakeDNS{}.lookup)
+	s.Now = clk.now
+	c := newSESClient(t, s, "secret")
 	name := aws.String("shop.test")
 	create := func() error {
 		_, err := c.CreateEmailIdentity(ctx, &sesv2.CreateEmailIdentityInput{EmailIdentity: name})
 		return err
 	}
-	bad, _ := sesOwnKey(t, "a.b")
+	bad, _ := newSESKey(t, "a.b")
 	for i, step := range []struct {
 		do   func() error
 		want string
@@ -161,18 +161,18 @@ func TestSESRefusesWhatItsModelDoesNotAllow(t *testing.T) {
 			return err
 		}, "NotFoundException"},
 		{func() error {
-			_, err := sesClient(t, s, "wrong").GetAccount(ctx, &sesv2.GetAccountInput{})
+			_, err := newSESClient(t, s, "wrong").GetAccount(ctx, &sesv2.GetAccountInput{})
 			return err
 		}, "InvalidSignatureException"},
 	} {
-		now.advance(time.Second)
-		if err := step.do(); sesCode(err) != step.want || (err != nil) != (step.want != "") {
+		clk.advance(time.Second)
+		if err := step.do(); awsErrorCode(err) != step.want || (err != nil) != (step.want != "") {
 			t.Errorf("step %d: %v, want %q", i+1, err, step.want)
 		}
 	}
-	now.advance(time.Second)
+	clk.advance(time.Second)
 	for _, want := range []string{"", "TooManyRequestsException"} {
-		if _, err := c.GetAccount(ctx, &sesv2.GetAccountInput{}); sesCode(err) != want {
+		if _, err := c.GetAccount(ctx, &sesv2.GetAccountInput{}); awsErrorCode(err) != want {
 			t.Errorf("two requests in one second: %v, want %q", err, want)
 		}
 	}

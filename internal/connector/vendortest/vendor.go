@@ -59,21 +59,21 @@ type Service struct {
 	Now         func() time.Time // the vendor's clock
 	NegativeTTL time.Duration    // how long the vendor remembers that a name had no record
 
-	mu      sync.Mutex // guards all below, and all data of the vendor. The exported methods take it
-	trouble Faults
-	calls   []Call
-	missing map[string]time.Time // names without a record, and until when the vendor remembers it
+	mu            sync.Mutex // guards all below, and all data of the vendor. The exported methods take it
+	faults        Faults
+	calls         []Call
+	negativeCache map[string]time.Time // names without a record, and until when the vendor remembers it
 }
 
 func newService() Service {
-	return Service{Now: time.Now, NegativeTTL: time.Minute, missing: map[string]time.Time{}}
+	return Service{Now: time.Now, NegativeTTL: time.Minute, negativeCache: map[string]time.Time{}}
 }
 
 // Set replaces all troubles of the vendor.
-func (s *Service) SetFaults(t Faults) {
+func (s *Service) SetFaults(faults Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.trouble = t
+	s.faults = faults
 }
 
 // Calls are all requests since the vendor was made, also those that it refused.
@@ -91,15 +91,15 @@ type reply struct {
 }
 
 // serve answers a request, with the vendor's troubles.
-func (s *Service) serve(w http.ResponseWriter, r *http.Request, answer func(*http.Request, Faults) reply) {
-	out, t := s.record(r, answer)
-	if t.ReplyDelay > 0 {
+func (s *Service) serve(w http.ResponseWriter, r *http.Request, handle func(*http.Request, Faults) reply) {
+	out, faults := s.recordAndHandle(r, handle)
+	if faults.ReplyDelay > 0 {
 		select {
-		case <-time.After(t.ReplyDelay):
+		case <-time.After(faults.ReplyDelay):
 		case <-r.Context().Done():
 		}
 	}
-	if t.DropRequest || t.DropReply {
+	if faults.DropRequest || faults.DropReply {
 		panic(http.ErrAbortHandler) // the way in which a handler closes its connection
 	}
 	for name, value := range out.header {
@@ -114,32 +114,32 @@ func (s *Service) serve(w http.ResponseWriter, r *http.Request, answer func(*htt
 	_ = json.NewEncoder(w).Encode(out.body) // the client may be gone
 }
 
-func (s *Service) record(r *http.Request, answer func(*http.Request, Faults) reply) (reply, Faults) {
+func (s *Service) recordAndHandle(r *http.Request, handle func(*http.Request, Faults) reply) (reply, Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.calls = append(s.calls, Call{Method: r.Method, Path: r.URL.Path, Query: r.URL.RawQuery, At: s.Now()})
-	if s.trouble.DropRequest {
-		return reply{}, s.trouble
+	if s.faults.DropRequest {
+		return reply{}, s.faults
 	}
-	return answer(r, s.trouble), s.trouble
+	return handle(r, s.faults), s.faults
 }
 
 // resolve asks DNS through a resolver that remembers missing records, as the vendors' resolvers do.
-func (s *Service) resolve(ask LookupFunc, kind, name string) []string {
-	question := kind + " " + strings.ToLower(name)
-	if s.Now().Before(s.missing[question]) {
+func (s *Service) resolve(lookup LookupFunc, recordType, name string) []string {
+	cacheKey := recordType + " " + strings.ToLower(name)
+	if s.Now().Before(s.negativeCache[cacheKey]) {
 		return nil
 	}
-	found, err := ask(name)
+	found, err := lookup(name)
 	var failure *net.DNSError
-	if unknown := errors.As(err, &failure) && !failure.IsNotFound; len(found) == 0 && !unknown {
-		s.missing[question] = s.Now().Add(s.NegativeTTL)
+	if temporary := errors.As(err, &failure) && !failure.IsNotFound; len(found) == 0 && !temporary {
+		s.negativeCache[cacheKey] = s.Now().Add(s.NegativeTTL)
 	}
 	return found
 }
 
 // hostName is a name in small letters that a domain can have.
-var hostName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]*[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$`)
+var hostNamePattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]*[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$`)
 
 // dkimKey is a key that a vendor signs with.
 type dkimKey struct {
@@ -148,7 +148,7 @@ type dkimKey struct {
 	private  *rsa.PrivateKey // if nil, it is made when it is needed, because tests have thousands of domains
 }
 
-func (k *dkimKey) pair() *rsa.PrivateKey {
+func (k *dkimKey) privateKey() *rsa.PrivateKey {
 	if k.private == nil {
 		private, err := rsa.GenerateKey(rand.Reader, k.bits)
 		if err != nil {
@@ -160,11 +160,11 @@ func (k *dkimKey) pair() *rsa.PrivateKey {
 }
 
 // host is the name of the key's record.
-func (k *dkimKey) host(domain string) string { return k.selector + "._domainkey." + domain }
+func (k *dkimKey) recordName(domain string) string { return k.selector + "._domainkey." + domain }
 
 // public is the key as its record has it after "p=".
-func (k *dkimKey) public() string {
-	der, err := x509.MarshalPKIXPublicKey(&k.pair().PublicKey)
+func (k *dkimKey) publicKey() string {
+	der, err := x509.MarshalPKIXPublicKey(&k.privateKey().PublicKey)
 	if err != nil {
 		panic(err) // an RSA key can always be encoded
 	}
@@ -172,35 +172,35 @@ func (k *dkimKey) public() string {
 }
 
 // isIn says whether the only TXT record at the key's name has the key, in whatever text.
-func (k *dkimKey) isIn(records []string) bool {
+func (k *dkimKey) isPublishedIn(records []string) bool {
 	if len(records) != 1 {
 		return false
 	}
 	for tag := range strings.SplitSeq(strings.Join(strings.Fields(records[0]), ""), ";") {
 		if value, found := strings.CutPrefix(tag, "p="); found {
-			return value == k.public()
+			return value == k.publicKey()
 		}
 	}
 	return false
 }
 
 // signed are the header fields that Postmark's guide to DKIM shows in a signature. All stand-ins sign them.
-var signed = []string{"From", "Date", "Subject", "MIME-Version", "Content-Type", "Content-Transfer-Encoding", "To", "Message-ID"}
+var signedFields = []string{"From", "Date", "Subject", "MIME-Version", "Content-Type", "Content-Transfer-Encoding", "To", "Message-ID"}
 
 func (k *dkimKey) sign(domain string, message []byte) ([]byte, error) {
 	var out bytes.Buffer
 	err := dkim.Sign(&out, bytes.NewReader(message), &dkim.SignOptions{
-		Domain: domain, Selector: k.selector, Signer: k.pair(), HeaderKeys: signed,
+		Domain: domain, Selector: k.selector, Signer: k.privateKey(), HeaderKeys: signedFields,
 		HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
 	})
 	return out.Bytes(), err
 }
 
 // route gives a request's method and path, with "*" for the parts of the path whose numbers are given, and those parts.
-func route(r *http.Request, variable ...int) (string, []string) {
+func matchRoute(r *http.Request, wildcards ...int) (string, []string) {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var values []string
-	for _, i := range variable {
+	for _, i := range wildcards {
 		if i < len(parts) {
 			values = append(values, parts[i])
 			parts[i] = "*"

@@ -14,27 +14,27 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-const message = "From: Shop <hello@shop.test>\r\nTo: ann@mail.test\r\nSubject: Hello\r\nMessage-ID: <1@shop.test>\r\n\r\nGood morning!\r\n"
+const testMessage = "From: Shop <hello@shop.test>\r\nTo: ann@mail.test\r\nSubject: Hello\r\nMessage-ID: <1@shop.test>\r\n\r\nGood morning!\r\n"
 
 // records are the DNS of a test: names with the texts or targets of their records.
-type records map[string][]string
+type fakeDNS map[string][]string
 
-func (r records) lookup(name string) ([]string, error) {
-	if len(r[name]) == 0 {
+func (d fakeDNS) lookup(name string) ([]string, error) {
+	if len(d[name]) == 0 {
 		return nil, &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 	}
-	return r[name], nil
+	return d[name], nil
 }
 
 // clock is a time that a test moves on.
-type clock struct{ at time.Time }
+type fakeClock struct{ at time.Time }
 
-func newClock() *clock                   { return &clock{at: time.Date(2026, 12, 23, 9, 0, 0, 0, time.UTC)} }
-func (c *clock) now() time.Time          { return c.at }
-func (c *clock) advance(d time.Duration) { c.at = c.at.Add(d) }
+func newFakeClock() *fakeClock               { return &fakeClock{at: time.Date(2026, 12, 23, 9, 0, 0, 0, time.UTC)} }
+func (c *fakeClock) now() time.Time          { return c.at }
+func (c *fakeClock) advance(d time.Duration) { c.at = c.at.Add(d) }
 
 // call sends a request, and gives the status and the body, if that is JSON.
-func call(t *testing.T, v Vendor, method, path, body string, header ...string) (int, map[string]any) {
+func callVendor(t *testing.T, v Vendor, method, path, body string, header ...string) (int, map[string]any) {
 	t.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	for i := 0; i < len(header); i += 2 {
@@ -54,7 +54,7 @@ func call(t *testing.T, v Vendor, method, path, body string, header ...string) (
 // mustSign sends the message, checks its signature with DNS, and gives the selector.
 func mustSign(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
 	t.Helper()
-	sent, err := v.Send(domain, []byte(message))
+	sent, err := v.Send(domain, []byte(testMessage))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,8 +68,8 @@ func mustSign(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
 	return selector
 }
 
-func TestTroublesOfAVendor(t *testing.T) {
-	p := NewPostmark("secret", records{}.lookup, records{}.lookup)
+func TestFaultInjection(t *testing.T) {
+	p := NewPostmark("secret", fakeDNS{}.lookup, fakeDNS{}.lookup)
 	server := httptest.NewServer(p)
 	defer server.Close()
 	add := func(name string) (int, error) {
@@ -88,11 +88,11 @@ func TestTroublesOfAVendor(t *testing.T) {
 		_, _ = io.Copy(io.Discard, reply.Body)
 		return reply.StatusCode, nil
 	}
-	for _, c := range []struct {
-		name    string
-		trouble Faults
-		status  int // 0: no reply
-		done    bool
+	for _, tt := range []struct {
+		name   string
+		faults Faults
+		status int // 0: no reply
+		added  bool
 	}{
 		{"fine", Faults{}, 200, true},
 		{"slow", Faults{ReplyDelay: time.Minute}, 0, true},
@@ -103,35 +103,35 @@ func TestTroublesOfAVendor(t *testing.T) {
 		{"closed", Faults{AccountClosed: true}, 401, false},
 	} {
 		before := len(p.Calls())
-		p.SetFaults(c.trouble)
-		status, err := add(c.name + ".test")
-		if status != c.status || (err != nil) != (c.status == 0) {
-			t.Errorf("%s: status %d, %v; want %d", c.name, status, err, c.status)
+		p.SetFaults(tt.faults)
+		status, err := add(tt.name + ".test")
+		if status != tt.status || (err != nil) != (tt.status == 0) {
+			t.Errorf("%s: status %d, %v; want %d", tt.name, status, err, tt.status)
 		}
 		p.mu.Lock()
-		done := p.named(c.name+".test") != nil
+		added := p.findDomain(tt.name+".test") != nil
 		p.mu.Unlock()
-		if done != c.done {
-			t.Errorf("%s: the domain was added: %t, want %t", c.name, done, c.done)
+		if added != tt.added {
+			t.Errorf("%s: the domain was added: %t, want %t", tt.name, added, tt.added)
 		}
 		if got := p.Calls()[before:]; len(got) != 1 || got[0].Method != "POST" || got[0].Path != "/domains" {
-			t.Errorf("%s: the log has %v", c.name, got)
+			t.Errorf("%s: the log has %v", tt.name, got)
 		}
 	}
 }
 
-func TestAMissingRecordIsRememberedForAMinute(t *testing.T) {
-	now, fails := newClock(), true
-	dns := records{}
+func TestResolverCachesMissingRecords(t *testing.T) {
+	clk, fails := newFakeClock(), true
+	dns := fakeDNS{}
 	s := newService()
-	s.Now = now.now
-	ask := func(name string) ([]string, error) {
+	s.Now = clk.now
+	lookup := func(name string) ([]string, error) {
 		if fails {
 			return nil, &net.DNSError{Err: "timeout", IsTimeout: true}
 		}
 		return dns.lookup(name)
 	}
-	found := func() bool { return len(s.resolve(ask, "TXT", "a.test")) > 0 }
+	found := func() bool { return len(s.resolve(lookup, "TXT", "a.test")) > 0 }
 	if found() {
 		t.Error("found without DNS")
 	}
@@ -143,7 +143,7 @@ func TestAMissingRecordIsRememberedForAMinute(t *testing.T) {
 	if found() {
 		t.Error("a missing record was forgotten at once")
 	}
-	now.advance(time.Minute)
+	clk.advance(time.Minute)
 	if !found() {
 		t.Error("a missing record is remembered for more than a minute")
 	}
