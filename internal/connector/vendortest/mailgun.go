@@ -15,26 +15,28 @@ import (
 	"time"
 )
 
-// Mailgun signs with keys that the platform imports. If several keys of a domain are active, they take turns.
+// Mailgun is a fake Mailgun account. It signs with keys that the platform imports. If several keys
+// of a domain are active, it uses them in rotation.
 //
-// Sources: the pages "Domains", "Domain Keys", "DKIM Security" and "API Response Codes" of documentation.mailgun.com,
-// the client mailgun-go v5, the recorded replies in the tests of mailgun-ruby, and the older github.com/mailgun/documentation.
+// It is based on the pages "Domains", "Domain Keys", "DKIM Security" and "API Response Codes" of
+// documentation.mailgun.com, the client mailgun-go v5, the recorded replies in the tests of
+// mailgun-ruby, and the older github.com/mailgun/documentation.
 type Mailgun struct {
 	Service
 
 	apiKey  string
 	txt     LookupFunc
-	domains []*mailgunDomain // the oldest first
+	domains []*mailgunDomain // oldest first
 }
 
 type mailgunDomain struct {
 	name      string
 	created   time.Time
-	authority *mailgunDomain // whose keys sign: the domain itself, or the domain above it
+	authority *mailgunDomain // the domain whose keys sign: this one or a parent
 	state     string         // unverified or active
 	spf       string         // unknown, valid or invalid, as of the last check
 	keys      []*mailgunKey
-	numSigned int // how many messages were signed
+	numSigned int // number of messages signed
 }
 
 type mailgunKey struct {
@@ -43,22 +45,24 @@ type mailgunKey struct {
 	valid  string // unknown, valid or invalid, as of the last check
 }
 
-// Limits of one domain. How Mailgun refuses more is not documented.
+// These limits apply to each domain. How Mailgun rejects a request that exceeds them is not
+// documented.
 const (
 	mailgunMaxKeys       = 5
 	mailgunMaxActiveKeys = 3
 )
 
-// NewMailgun gives a Mailgun account without domains.
+// NewMailgun returns an account without domains that accepts the given API key and resolves TXT
+// records with txt.
 func NewMailgun(key string, txt LookupFunc) *Mailgun {
 	return &Mailgun{Service: newService(), apiKey: key, txt: txt}
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP implements [http.Handler].
 func (m *Mailgun) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.serve(w, r, m.handle) }
 
-// Send implements Vendor. If no key is both active and valid, the message has no signature. Not documented: Mailgun
-// could also refuse it.
+// Send implements [Vendor]. If no key is both active and valid, the message is sent unsigned. That
+// is not documented; Mailgun might reject it instead.
 func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -135,7 +139,7 @@ func (m *Mailgun) handleDomain(request string, d *mailgunDomain, selector []stri
 	return mailgunReply(http.StatusNotFound, "not found")
 }
 
-// list gives the newest domains first.
+// listDomains returns a page of domains, newest first.
 func (m *Mailgun) listDomains(form url.Values) reply {
 	limit, skip := parseIntOrDefault(form.Get("limit"), "100"), parseIntOrDefault(form.Get("skip"), "0")
 	if limit < 1 || limit > 1000 || skip < 0 {
@@ -149,7 +153,8 @@ func (m *Mailgun) listDomains(form url.Values) reply {
 	return reply{status: http.StatusOK, body: map[string]any{"total_count": len(items), "items": page}}
 }
 
-// mailgunNumber is -1 if the text is no number.
+// parseIntOrDefault parses text, or fallback if text is empty. It returns -1 if that is not a
+// number.
 func parseIntOrDefault(text, fallback string) int {
 	n, err := strconv.Atoi(cmp.Or(text, fallback))
 	if err != nil {
@@ -166,7 +171,8 @@ var (
 	mailgunDotAtom = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
 )
 
-// create also makes a key of Mailgun's own, which is active. The platform has no record for it.
+// createDomain creates a domain with an active key that Mailgun generates. The platform has no
+// record for that key.
 func (m *Mailgun) createDomain(form url.Values) reply {
 	name, selector := strings.ToLower(form.Get("name")), cmp.Or(form.Get("dkim_selector"), "mx")
 	for field := range form {
@@ -189,7 +195,8 @@ func (m *Mailgun) createDomain(form url.Values) reply {
 	return reply{status: http.StatusOK, body: d.details("Domain DNS records have been created")}
 }
 
-// authority is whose keys sign for a domain. Unless the domain shall have its own, that is the domain above it, if the account has that.
+// findAuthority returns the domain whose keys sign for d. That is a parent domain if the account
+// has one and self is false, and otherwise d.
 func (m *Mailgun) findAuthority(d *mailgunDomain, self bool) *mailgunDomain {
 	for _, parent := range m.domains {
 		if !self && strings.HasSuffix(d.name, "."+parent.name) {
@@ -199,7 +206,7 @@ func (m *Mailgun) findAuthority(d *mailgunDomain, self bool) *mailgunDomain {
 	return d
 }
 
-// keys answers the requests that name a key's domain in a field.
+// handleKeys handles the requests under /v1/dkim/keys, which name the domain in a form field.
 func (m *Mailgun) handleKeys(r *http.Request) reply {
 	d, selector := m.findDomain(r.Form.Get("signing_domain")), r.Form.Get("selector")
 	switch {
@@ -216,7 +223,7 @@ func (m *Mailgun) handleKeys(r *http.Request) reply {
 	return mailgunReply(http.StatusNotFound, "domain key not found")
 }
 
-// allKeys gives ten keys a page if no limit is given. The link to the next page is also there on the last one.
+// listKeys returns a page of keys, ten by default. Even the last page links to a next one.
 func (m *Mailgun) listKeys(form url.Values) reply {
 	limit, offset := parseIntOrDefault(form.Get("limit"), "10"), parseIntOrDefault(form.Get("page"), "0")
 	if limit < 1 || limit > 100 || offset < 0 {
@@ -236,7 +243,8 @@ func (m *Mailgun) listKeys(form url.Values) reply {
 		"paging": map[string]any{"first": "/v1/dkim/keys", "next": "/v1/dkim/keys?" + form.Encode()}}}
 }
 
-// importKey refuses a key whose record is not in DNS. Only the older documentation says so.
+// importKey adds a key to d, unless its record is missing from DNS. Only the older documentation
+// mentions that requirement.
 func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) reply {
 	block, _ := pem.Decode([]byte(form.Get("pem")))
 	switch {
@@ -259,7 +267,8 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 	return reply{status: http.StatusOK, body: k.details(d)}
 }
 
-// activate checks the key's record, and refuses the key if the record is not there. With which status is not documented.
+// setKeyActive activates or deactivates a key. Activation fails if the key's record is missing. The
+// status of that reply is not documented.
 func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) reply {
 	k, message, active := d.findKey(selector), "domain key deactivated", 0
 	if k == nil {
@@ -284,8 +293,9 @@ func (m *Mailgun) checkKeyRecord(d *mailgunDomain, k *mailgunKey) {
 	k.valid = mailgunValidity(k.isPublishedIn(m.resolve(m.txt, "TXT", k.recordName(d.name))))
 }
 
-// verify wants Mailgun's SPF record at the domain, and the records of all active keys, of which there must be one. If one
-// is gone, the domain may no longer send. Whether Mailgun is so strict is not documented.
+// verifyDomain activates d if it has Mailgun's SPF record and at least one active key, and all
+// active keys have records. Otherwise the domain may no longer send. Whether Mailgun is that strict
+// is not documented.
 func (m *Mailgun) verifyDomain(d *mailgunDomain) {
 	spf := slices.DeleteFunc(slices.Clone(m.resolve(m.txt, "TXT", d.name)), func(text string) bool { return !strings.HasPrefix(text, "v=spf1 ") })
 	d.spf = mailgunValidity(len(spf) == 1 && slices.Contains(strings.Fields(spf[0]), "include:mailgun.org"))

@@ -22,7 +22,7 @@ func callMailgun(t *testing.T, m *Mailgun, method, path string, fields ...string
 		"Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("api:secret")), "Content-Type", "application/x-www-form-urlencoded")
 }
 
-// newKey gives a private key as PEM in PKCS #1, and the text of its record.
+// newKey returns a private key in PEM-encoded PKCS #1, and the text of its record.
 func newKey(t *testing.T, bits int) (string, string) {
 	t.Helper()
 	private, err := rsa.GenerateKey(rand.Reader, bits)

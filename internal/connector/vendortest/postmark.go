@@ -11,24 +11,28 @@ import (
 	"time"
 )
 
-// Postmark makes a key of its own for each domain, and signs with it once its record is in DNS.
+// Postmark is a fake Postmark account. It generates a key for each domain, and signs with it once
+// the key's record is in DNS.
 //
-// Sources: the pages "Domains API" and "Overview" (error codes) of postmarkapp.com/developer, the support article
-// "How do I manage domains using the API?", and the recorded replies in the tests of the clients postmark-gem and postmarker.
+// It is based on the pages "Domains API" and "Overview" (error codes) of postmarkapp.com/developer,
+// the support article "How do I manage domains using the API?", and the recorded replies in the
+// tests of the clients postmark-gem and postmarker.
 type Postmark struct {
 	Service
 
-	// Bits is the length of new keys. Postmark's have 1024.
+	// KeyBits is the size of new keys. Postmark uses 1024.
 	KeyBits int
-	// Keep is how long the record of a replaced key is still needed. Not documented: the support articles say "a few days".
+	// RevokedKeyRetention is how long the record of a replaced key is still needed. It is not
+	// documented; the support articles say "a few days".
 	RevokedKeyRetention time.Duration
-	// NotFound is the status for an unknown ID. The list of error codes says 422, the list of statuses says 404.
+	// NotFoundStatus is the HTTP status for an unknown ID. The list of error codes says 422, but
+	// the list of statuses says 404.
 	NotFoundStatus int
 
 	token      string
 	txt, cname LookupFunc
 	domains    map[int]*postmarkDomain
-	lastID     int // the ID that was given last
+	lastID     int // the most recently assigned domain ID
 }
 
 type postmarkDomain struct {
@@ -36,14 +40,15 @@ type postmarkDomain struct {
 	name            string
 	returnPath      string
 	returnPathFound bool
-	verified        bool // a key was found once. This never becomes false again
+	verified        bool // a key record has been found; never reset
 
 	pending, active, revoked *dkimKey // each may be nil
 	revokedAt                time.Time
 }
 
-// NewPostmark gives a Postmark account without domains. cname gives the target of the CNAME record at a name itself.
-// Whether Postmark follows more than one CNAME record is not documented, so a return path must point to it directly.
+// NewPostmark returns an account without domains. The function cname must return the target of the
+// CNAME record at exactly the given name. Whether Postmark follows a chain of CNAME records is not
+// documented, so a return path must point to Postmark directly.
 func NewPostmark(token string, txt, cname LookupFunc) *Postmark {
 	return &Postmark{
 		Service: newService(), KeyBits: 1024, RevokedKeyRetention: 7 * 24 * time.Hour, NotFoundStatus: http.StatusUnprocessableEntity,
@@ -51,10 +56,11 @@ func NewPostmark(token string, txt, cname LookupFunc) *Postmark {
 	}
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP implements [http.Handler].
 func (p *Postmark) ServeHTTP(w http.ResponseWriter, r *http.Request) { p.serve(w, r, p.handle) }
 
-// Send implements Vendor. The domain itself must be verified: whether that covers its subdomains is not documented.
+// Send implements [Vendor]. The domain itself must be verified, because it is not documented
+// whether verification covers subdomains.
 func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,21 +71,24 @@ func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 	return d.active.sign(d.name, message)
 }
 
-// Exists says that somebody added a domain on Postmark's pages, with a return path or "".
+// AddDomain simulates a user adding a domain in Postmark's web interface. The return path may be
+// empty.
 func (p *Postmark) AddDomain(domain, returnPath string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.newDomain(domain, returnPath)
 }
 
-// RotateByItself says that somebody asked for a new key on Postmark's pages. The new key signs after its record was found.
+// RotateKey simulates a user requesting a new key in Postmark's web interface. The new key signs
+// once its record has been found.
 func (p *Postmark) RotateKey(domain string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.startRotation(p.findDomain(domain))
 }
 
-// CheckByItself looks for all records that Postmark waits for. Postmark does so within 48 hours, without a request.
+// VerifyAll simulates Postmark's background check of all pending records, which happens within 48
+// hours.
 func (p *Postmark) VerifyAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,12 +99,12 @@ func (p *Postmark) VerifyAll() {
 }
 
 func (p *Postmark) handle(r *http.Request, faults Faults) reply {
-	path := strings.Split(strings.Trim(strings.ToLower(r.URL.Path), "/"), "/") // the pages write verifyDkim and verifydkim
+	path := strings.Split(strings.Trim(strings.ToLower(r.URL.Path), "/"), "/") // the documentation has both verifyDkim and verifydkim
 	switch {
 	case faults.Down:
 		return postmarkError(http.StatusInternalServerError, 101, "An internal error occurred.")
 	case faults.RateLimited:
-		return reply{status: http.StatusTooManyRequests} // its body is not documented
+		return reply{status: http.StatusTooManyRequests} // the body is not documented
 	case faults.AccountClosed || r.Header.Get("X-Postmark-Account-Token") != p.token:
 		return postmarkError(http.StatusUnauthorized, 10, "No Account token, or not a valid one.")
 	case r.Header.Get("Accept") != "application/json":
@@ -141,7 +150,8 @@ func (p *Postmark) handleDomain(r *http.Request, d *postmarkDomain, action strin
 	return reply{status: http.StatusOK, body: p.details(d)}
 }
 
-// list gives the domains by name, so those on later pages move when a domain is added. The order is not documented.
+// listDomains returns a page of domains sorted by name, so adding a domain shifts later pages. The
+// real order is not documented.
 func (p *Postmark) listDomains(r *http.Request) reply {
 	count, err := strconv.Atoi(r.URL.Query().Get("count"))
 	offset, offsetErr := strconv.Atoi(r.URL.Query().Get("offset"))
@@ -204,7 +214,8 @@ func isReturnPath(host, domain string) bool {
 	return host == "" || hostNamePattern.MatchString(host) && strings.HasSuffix(host, "."+domain)
 }
 
-// postmarkFields reads a body. That Postmark refuses unknown names, and names in another case, is not documented.
+// decodePostmarkFields decodes a request body, or returns the error reply. It rejects field names
+// that are unknown or differ in case, although that is not documented.
 func decodePostmarkFields(r *http.Request, allowed ...string) (map[string]string, *reply) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/json") {
 		return nil, &reply{status: http.StatusUnsupportedMediaType}
@@ -247,7 +258,8 @@ func (p *Postmark) newDomain(name, returnPath string) *postmarkDomain {
 	return d
 }
 
-// rotate makes a new key, unless one is waiting for its record. Its selector is the time, and never that of the old key.
+// startRotation generates a new key, unless one is already pending. Its selector is a timestamp,
+// and always differs from that of the active key.
 func (p *Postmark) startRotation(d *postmarkDomain) {
 	if d.pending != nil {
 		return
@@ -260,8 +272,9 @@ func (p *Postmark) startRotation(d *postmarkDomain) {
 	d.pending = &dkimKey{selector: selector(), bits: p.KeyBits}
 }
 
-// verifyKey begins to sign with the new key if its record is in DNS. The record must have exactly Postmark's text, but
-// for spaces, and no other TXT record may be there. Whether Postmark is so strict is not documented.
+// verifyKey activates the pending key if its record is in DNS. The record must match Postmark's
+// text exactly except for spaces, and must be the only TXT record at its name. Whether Postmark is
+// that strict is not documented.
 func (p *Postmark) verifyKey(d *postmarkDomain) {
 	if d.pending == nil {
 		return
@@ -278,7 +291,8 @@ func (p *Postmark) verifyKey(d *postmarkDomain) {
 
 const postmarkBounceTarget = "pm.mtasv.net"
 
-// verifyReturnPath also notices that the record is gone. Whether Postmark does is not documented.
+// verifyReturnPath checks the CNAME record of the return path. It also notices if the record has
+// been removed. Whether Postmark does is not documented.
 func (p *Postmark) verifyReturnPath(d *postmarkDomain) {
 	if d.returnPath == "" {
 		return
@@ -287,7 +301,7 @@ func (p *Postmark) verifyReturnPath(d *postmarkDomain) {
 	d.returnPathFound = len(found) == 1 && strings.EqualFold(strings.TrimSuffix(found[0], "."), postmarkBounceTarget)
 }
 
-// postmarkHost and postmarkText are the name and the text of a key's record; "" if there is no such key.
+// postmarkRecordName returns the name of k's record, or "" if k is nil.
 func postmarkRecordName(k *dkimKey, d *postmarkDomain) string {
 	if k == nil {
 		return ""
@@ -309,7 +323,8 @@ func postmarkSummary(d *postmarkDomain) map[string]any {
 	}
 }
 
-// keys is the whole reply to a rotation: it has no return path.
+// keyDetails returns the DKIM fields of d. They are the whole reply to a rotation, which omits the
+// return path.
 func (p *Postmark) keyDetails(d *postmarkDomain) map[string]any {
 	status := "Verified"
 	if d.pending != nil {

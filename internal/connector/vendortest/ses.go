@@ -23,36 +23,39 @@ import (
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 )
 
-// SES signs with one key for each identity, which the platform gives it. It has the rules of testdata/ses/ses.py, and
-// also sends. It asks DNS when a request or a message comes, not in between.
+// SES is a fake Amazon SES account. It signs with one key per identity, which the platform
+// supplies. It follows the same rules as testdata/ses/ses.py, and can also send mail. It queries
+// DNS only while handling a request or a message.
 //
-// Sources: the API model of Amazon SES v2, and the pages "Bring your own DKIM" and "Quotas" of its guide.
+// It is based on the API model of Amazon SES v2, and the pages "Bring your own DKIM" and "Quotas"
+// of its guide.
 type SES struct {
 	Service
 
-	MinRequestInterval time.Duration // the least time between two requests. Amazon allows one a second
-	DNSCheckInterval   time.Duration // how often SES asks DNS. Not documented
+	MinRequestInterval time.Duration // Amazon allows one request per second
+	DNSCheckInterval   time.Duration // the real interval is not documented
 
 	keyID, secret, region string
 	txt                   LookupFunc
 	identities            map[string]*sesIdentity
-	lastRequestAt         time.Time // when the last request came that was not too early
+	lastRequestAt         time.Time // time of the last request that was not throttled
 }
 
 type sesIdentity struct {
 	tags      []sesTag
 	mailFrom  map[string]any
-	key       *dkimKey // nil: Easy DKIM, whose records the platform does not have
+	key       *dkimKey // nil for Easy DKIM, whose records the platform does not have
 	status    string
 	verified  bool
-	since     time.Time // when the key was set, or its record was lost
-	nextCheck time.Time // when SES asks DNS again
+	since     time.Time // when the key was set or its record disappeared
+	nextCheck time.Time // when SES next queries DNS
 }
 
-// sesPatience is how long SES waits for a record. For the record of an own key that is lost, this is not documented.
+// sesVerificationTimeout is how long SES waits for a key's record. It is not documented whether
+// that also applies when the record of an imported key disappears.
 const sesVerificationTimeout = 72 * time.Hour
 
-// NewSES gives an account at Amazon SES without identities, in one region.
+// NewSES returns an account without identities in the given region.
 func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
 	return &SES{
 		Service: newService(), MinRequestInterval: time.Second, DNSCheckInterval: 30 * time.Second,
@@ -60,11 +63,11 @@ func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
 	}
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP implements [http.Handler].
 func (s *SES) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.serve(w, r, s.handle) }
 
-// Send implements Vendor. While SES waits for a key's record, it sends without the domain's signature. Between two own
-// keys, this is not documented.
+// Send implements [Vendor]. While SES waits for a key's record, it sends without the domain's
+// signature. That is not documented for a switch between two imported keys.
 func (s *SES) Send(from string, message []byte) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +106,8 @@ func (s *SES) handle(r *http.Request, faults Faults) reply {
 	switch request {
 	case "GET /v2/email/account":
 		return sesOK(map[string]any{"SendingEnabled": true, "ProductionAccessEnabled": true, "EnforcementStatus": "HEALTHY"})
-	case "GET /v2/email/identities": // older clients
+	case "GET /v2/email/identities":
+		// Older clients use this route.
 		size, err := strconv.Atoi(cmp.Or(r.URL.Query().Get("PageSize"), "0"))
 		if err != nil {
 			return sesBadRequest
@@ -181,7 +185,7 @@ func (s *SES) createIdentity(body []byte) reply {
 	return sesOK(map[string]any{"IdentityType": "DOMAIN", "VerifiedForSendingStatus": false, "DkimAttributes": id.dkimAttributes()})
 }
 
-// tag replaces the tags with the same keys, and keeps the others.
+// tagResource replaces the tags that have the same keys, and keeps the others.
 func (s *SES) tagResource(body []byte) reply {
 	var in struct {
 		ResourceArn string
@@ -202,7 +206,7 @@ func (s *SES) tagResource(body []byte) reply {
 	return sesOK(map[string]any{})
 }
 
-// list gives 100 identities a page if no size is given. That number is not documented.
+// listIdentities returns a page of identities. The default size of 100 is not documented.
 func (s *SES) listIdentities(size int, token string) reply {
 	offset, err := strconv.Atoi(cmp.Or(token, "0"))
 	if err != nil || offset < 0 || size < 0 || size > 1000 {
@@ -222,8 +226,8 @@ func (s *SES) listIdentities(size int, token string) reply {
 
 var sesSelectorPattern = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$`)
 
-// setKey takes PKCS #1 and PKCS #8, in one line of base64. SES then waits for the
-// key's record, even if the key is the same as before.
+// setKey installs a key in PKCS #1 or PKCS #8, encoded as one line of base64, and reports whether
+// it is valid. SES then waits for the key's record, even if the key has not changed.
 func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
 	der, err := base64.StdEncoding.Strict().DecodeString(in.DomainSigningPrivateKey)
 	if err != nil || strings.ContainsAny(in.DomainSigningPrivateKey, "\r\n") || !sesSelectorPattern.MatchString(in.DomainSigningSelector) {
@@ -242,7 +246,8 @@ func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
 	return true
 }
 
-// check asks DNS for the key's record, if it is time. After FAILED, SES asks no more until it gets a key.
+// checkKeyRecord looks up the key's record if a check is due. After the status FAILED, SES stops
+// checking until it receives a key.
 func (s *SES) checkKeyRecord(domain string, id *sesIdentity) {
 	if id.key == nil || id.status == "FAILED" || s.Now().Before(id.nextCheck) {
 		return
@@ -266,7 +271,8 @@ func (id *sesIdentity) dkimAttributes() map[string]any {
 	return map[string]any{"SigningEnabled": true, "Status": id.status, "SigningAttributesOrigin": origin, "Tokens": []string{}}
 }
 
-// sesRead refuses members that the model does not have.
+// decodeStrict decodes JSON into in, and reports whether that succeeded. It rejects fields that the
+// API model does not have.
 func decodeStrict(body []byte, in any) bool {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.DisallowUnknownFields()
@@ -283,7 +289,8 @@ func sesError(status int, kind, message string) reply {
 
 var sesAuthorizationPattern = regexp.MustCompile(`^AWS4-HMAC-SHA256 .*SignedHeaders=([^,]+), ?Signature=[0-9a-f]{64}$`)
 
-// isSigned signs the request again, and compares. The time is the real one, as the client's is.
+// hasValidSignature verifies a request's AWS signature by signing it again. It uses the real time,
+// as the client does.
 func (s *SES) hasValidSignature(r *http.Request, body []byte) bool {
 	parts := sesAuthorizationPattern.FindStringSubmatch(r.Header.Get("Authorization"))
 	at, err := time.Parse("20060102T150405Z", r.Header.Get("X-Amz-Date"))

@@ -17,7 +17,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sesv2/types"
 )
 
-// sesClient is Amazon's own client, which signs its requests.
+// newSESClient returns a client of the AWS SDK that sends signed requests to s.
 func newSESClient(t *testing.T, s *SES, secret string) *sesv2.Client {
 	t.Helper()
 	server := httptest.NewServer(s)
@@ -30,7 +30,7 @@ func newSESClient(t *testing.T, s *SES, secret string) *sesv2.Client {
 	})
 }
 
-// sesOwnKey gives a key as SES takes it, and the text of its record.
+// newSESKey returns a new key in the format that SES requires, and the text of its record.
 func newSESKey(t *testing.T, selector string) (*types.DkimSigningAttributes, string) {
 	t.Helper()
 	private, err := rsa.GenerateKey(rand.Reader, 2048)

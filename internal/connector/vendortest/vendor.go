@@ -1,8 +1,10 @@
-// Package vendortest has stand-ins for mail vendors. Only tests may import it.
+// Package vendortest provides fake mail vendors for tests: [SES], [Mailgun] and [Postmark]. Each
+// implements [Vendor]. Only tests may import the package.
 //
-// They were written from the vendors' published documentation alone, by somebody who had not seen the connector that
-// calls them. No real account was tried. Each stand-in refuses what the documentation does not allow. Where the
-// documentation says nothing, the stand-in does what is harder for the caller, and a comment says "not documented".
+// The fakes were written from the vendors' published documentation alone, by an author who had not
+// seen the connector. They have not been compared with real accounts. Each fake rejects requests
+// that the documentation does not allow. Where the documentation is silent, the fake does whatever
+// is harder for the caller, and a comment notes that the behavior is not documented.
 package vendortest
 
 import (
@@ -24,73 +26,76 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// Vendor is a stand-in for a mail vendor.
+// A Vendor is a fake mail vendor.
 type Vendor interface {
-	http.Handler // its API, as the vendor documents it
+	http.Handler // serves the vendor's documented API
 
-	// Send gives a message as the vendor would send it now From: a domain, with its DKIM signature.
-	// It is an error if the vendor would refuse the message.
+	// Send returns message as the vendor would now send it from the given domain, with any DKIM
+	// signature. It returns an error if the vendor would reject the message.
 	Send(from string, message []byte) ([]byte, error)
 }
 
-// Lookup asks DNS for the records of one type at a name, which has no final dot. Each TXT record is one string.
-// A name without such records gives no strings, with or without an error.
+// A LookupFunc returns the DNS records of one type at a name, which has no trailing dot. Each TXT
+// record is one string. For a name without such records it returns no strings, with or without an
+// error.
 type LookupFunc func(name string) ([]string, error)
 
-// Trouble is what can go wrong at a vendor. The zero value is a vendor without problems. Cut and Lost need a real
-// HTTP server, such as httptest.NewServer gives.
+// Faults selects the failures that a fake vendor simulates. The zero value means none. DropRequest
+// and DropReply need a real HTTP server, such as that of [httptest.NewServer].
 type Faults struct {
-	ReplyDelay    time.Duration // it does what is asked at once, and replies so much later
-	RateLimited   bool          // it has had too many requests
-	Down          bool          // it replies that it has an internal error, and does nothing
-	DropRequest   bool          // it closes each connection without a reply, and does nothing
-	DropReply     bool          // it does what is asked, and then closes the connection without a reply
-	AccountClosed bool          // it has closed the account: it refuses all requests and all mail
+	ReplyDelay    time.Duration // handle the request at once, but delay the reply
+	RateLimited   bool          // reply with status 429
+	Down          bool          // reply with an internal error, and do nothing
+	DropRequest   bool          // close the connection without handling the request
+	DropReply     bool          // handle the request, then close the connection without a reply
+	AccountClosed bool          // reject all requests and all mail
 }
 
-// Call is a request that a vendor got.
+// A Call is a request that a vendor received.
 type Call struct {
 	Method, Path, Query string
 	At                  time.Time
 }
 
-// Service is what all stand-ins have in common. Change its exported fields only before the first request.
+// Service holds the state that all fake vendors share. Its exported fields must not be changed
+// after the first request.
 type Service struct {
 	Now         func() time.Time // the vendor's clock
-	NegativeTTL time.Duration    // how long the vendor remembers that a name had no record
+	NegativeTTL time.Duration    // how long the vendor caches the absence of a record
 
-	mu            sync.Mutex // guards all below, and all data of the vendor. The exported methods take it
+	// mu guards the fields below and all data of the embedding vendor. Exported methods acquire it.
+	mu            sync.Mutex
 	faults        Faults
 	calls         []Call
-	negativeCache map[string]time.Time // names without a record, and until when the vendor remembers it
+	negativeCache map[string]time.Time // expiry of each cached absence, by record type and name
 }
 
 func newService() Service {
 	return Service{Now: time.Now, NegativeTTL: time.Minute, negativeCache: map[string]time.Time{}}
 }
 
-// Set replaces all troubles of the vendor.
+// SetFaults replaces the failures that the vendor simulates.
 func (s *Service) SetFaults(faults Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.faults = faults
 }
 
-// Calls are all requests since the vendor was made, also those that it refused.
+// Calls returns all requests that the vendor has received, including rejected ones.
 func (s *Service) Calls() []Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.calls)
 }
 
-// reply is what a vendor answers to a request.
+// A reply is a vendor's response to a request.
 type reply struct {
 	status int
-	body   map[string]any    // JSON; nil for an empty body
+	body   map[string]any    // encoded as JSON; nil for an empty body
 	header map[string]string // may be nil
 }
 
-// serve answers a request, with the vendor's troubles.
+// serve passes a request to handle and writes the reply, applying the configured faults.
 func (s *Service) serve(w http.ResponseWriter, r *http.Request, handle func(*http.Request, Faults) reply) {
 	out, faults := s.recordAndHandle(r, handle)
 	if faults.ReplyDelay > 0 {
@@ -100,7 +105,7 @@ func (s *Service) serve(w http.ResponseWriter, r *http.Request, handle func(*htt
 		}
 	}
 	if faults.DropRequest || faults.DropReply {
-		panic(http.ErrAbortHandler) // the way in which a handler closes its connection
+		panic(http.ErrAbortHandler) // makes net/http close the connection
 	}
 	for name, value := range out.header {
 		w.Header().Set(name, value)
@@ -111,7 +116,7 @@ func (s *Service) serve(w http.ResponseWriter, r *http.Request, handle func(*htt
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(out.status)
-	_ = json.NewEncoder(w).Encode(out.body) // the client may be gone
+	_ = json.NewEncoder(w).Encode(out.body) // the client may have disconnected
 }
 
 func (s *Service) recordAndHandle(r *http.Request, handle func(*http.Request, Faults) reply) (reply, Faults) {
@@ -124,7 +129,7 @@ func (s *Service) recordAndHandle(r *http.Request, handle func(*http.Request, Fa
 	return handle(r, s.faults), s.faults
 }
 
-// resolve asks DNS through a resolver that remembers missing records, as the vendors' resolvers do.
+// resolve looks up a name with negative caching, as the vendors' resolvers do.
 func (s *Service) resolve(lookup LookupFunc, recordType, name string) []string {
 	cacheKey := recordType + " " + strings.ToLower(name)
 	if s.Now().Before(s.negativeCache[cacheKey]) {
@@ -138,31 +143,31 @@ func (s *Service) resolve(lookup LookupFunc, recordType, name string) []string {
 	return found
 }
 
-// hostName is a name in small letters that a domain can have.
+// hostNamePattern matches a valid lower-case domain name.
 var hostNamePattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]*[a-z0-9])?\.)+[a-z][a-z0-9-]*[a-z0-9]$`)
 
-// dkimKey is a key that a vendor signs with.
+// A dkimKey is a key with which a vendor signs.
 type dkimKey struct {
 	selector string
 	bits     int
-	private  *rsa.PrivateKey // if nil, it is made when it is needed, because tests have thousands of domains
+	private  *rsa.PrivateKey // generated on first use, because tests have thousands of domains
 }
 
 func (k *dkimKey) privateKey() *rsa.PrivateKey {
 	if k.private == nil {
 		private, err := rsa.GenerateKey(rand.Reader, k.bits)
 		if err != nil {
-			panic(err) // a test asked for a length that no key has
+			panic(err) // the test requested an invalid key size
 		}
 		k.private = private
 	}
 	return k.private
 }
 
-// host is the name of the key's record.
+// recordName returns the name of the key's TXT record.
 func (k *dkimKey) recordName(domain string) string { return k.selector + "._domainkey." + domain }
 
-// public is the key as its record has it after "p=".
+// publicKey returns the p= value of the key's record.
 func (k *dkimKey) publicKey() string {
 	der, err := x509.MarshalPKIXPublicKey(&k.privateKey().PublicKey)
 	if err != nil {
@@ -171,7 +176,7 @@ func (k *dkimKey) publicKey() string {
 	return base64.StdEncoding.EncodeToString(der)
 }
 
-// isIn says whether the only TXT record at the key's name has the key, in whatever text.
+// isPublishedIn reports whether records consists of one TXT record whose p= tag is this key.
 func (k *dkimKey) isPublishedIn(records []string) bool {
 	if len(records) != 1 {
 		return false
@@ -184,7 +189,8 @@ func (k *dkimKey) isPublishedIn(records []string) bool {
 	return false
 }
 
-// signed are the header fields that Postmark's guide to DKIM shows in a signature. All stand-ins sign them.
+// signedFields lists the header fields that all fakes sign. It is taken from Postmark's guide to
+// DKIM.
 var signedFields = []string{"From", "Date", "Subject", "MIME-Version", "Content-Type", "Content-Transfer-Encoding", "To", "Message-ID"}
 
 func (k *dkimKey) sign(domain string, message []byte) ([]byte, error) {
@@ -196,7 +202,8 @@ func (k *dkimKey) sign(domain string, message []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// route gives a request's method and path, with "*" for the parts of the path whose numbers are given, and those parts.
+// matchRoute returns the method and path of r, with the path segments at the indexes in wildcards
+// replaced by "*". It also returns the replaced segments.
 func matchRoute(r *http.Request, wildcards ...int) (string, []string) {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var values []string

@@ -16,7 +16,7 @@ import (
 
 const testMessage = "From: Shop <hello@shop.test>\r\nTo: ann@mail.test\r\nSubject: Hello\r\nMessage-ID: <1@shop.test>\r\n\r\nGood morning!\r\n"
 
-// records are the DNS of a test: names with the texts or targets of their records.
+// fakeDNS maps names to the texts or targets of their records.
 type fakeDNS map[string][]string
 
 func (d fakeDNS) lookup(name string) ([]string, error) {
@@ -26,14 +26,14 @@ func (d fakeDNS) lookup(name string) ([]string, error) {
 	return d[name], nil
 }
 
-// clock is a time that a test moves on.
+// A fakeClock advances only when a test tells it to.
 type fakeClock struct{ at time.Time }
 
 func newFakeClock() *fakeClock               { return &fakeClock{at: time.Date(2026, 12, 23, 9, 0, 0, 0, time.UTC)} }
 func (c *fakeClock) now() time.Time          { return c.at }
 func (c *fakeClock) advance(d time.Duration) { c.at = c.at.Add(d) }
 
-// call sends a request, and gives the status and the body, if that is JSON.
+// callVendor sends a request to v, and returns the status and the fields of a JSON reply.
 func callVendor(t *testing.T, v Vendor, method, path, body string, header ...string) (int, map[string]any) {
 	t.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
@@ -51,7 +51,7 @@ func callVendor(t *testing.T, v Vendor, method, path, body string, header ...str
 	return w.Code, fields
 }
 
-// mustSign sends the message, checks its signature with DNS, and gives the selector.
+// mustSign sends the test message through v, verifies its signature, and returns the selector.
 func mustSign(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
 	t.Helper()
 	sent, err := v.Send(domain, []byte(testMessage))
@@ -91,7 +91,7 @@ func TestFaultInjection(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		faults Faults
-		status int // 0: no reply
+		status int // 0 if no reply is expected
 		added  bool
 	}{
 		{"fine", Faults{}, 200, true},
