@@ -186,7 +186,7 @@ func (m *Mailgun) createDomain(form url.Values) reply {
 	case m.findDomain(name) != nil:
 		return mailgunReply(http.StatusBadRequest, "This domain name is already taken")
 	case form.Get("use_automatic_sender_security") == "true":
-		return mailgunReply(http.StatusNotImplemented, "this stand-in has no Automatic Sender Security")
+		return mailgunReply(http.StatusNotImplemented, "this fake does not support Automatic Sender Security")
 	}
 	d := &mailgunDomain{name: name, created: m.Now(), state: "unverified", spf: "unknown"}
 	d.keys = []*mailgunKey{{dkimKey: dkimKey{selector: selector, bits: 1024}, active: true, valid: "unknown"}}

@@ -41,7 +41,7 @@ func TestMailgunAlternatesActiveKeys(t *testing.T) {
 		t.Helper()
 		status, got := callMailgun(t, m, method, path, fields...)
 		if status != want {
-			t.Fatalf("%s %s: %d, %v; want %d", method, path, status, got, want)
+			t.Fatalf("%s %s = %d, %v; want status %d", method, path, status, got, want)
 		}
 		clk.advance(time.Minute)
 		return got
@@ -63,27 +63,27 @@ func TestMailgunAlternatesActiveKeys(t *testing.T) {
 		expect(200, "PUT", "/v4/domains/shop.test/keys/"+selector+"/activate")
 	}
 	if s := state(); s != "unverified" {
-		t.Errorf("%v, although Mailgun's own key has no record", s)
+		t.Errorf("state while Mailgun's own key has no record = %v, want unverified", s)
 	}
 	if _, err := m.Send("shop.test", []byte(testMessage)); err == nil {
-		t.Error("it sends for a domain that is not verified")
+		t.Error("Send for an unverified domain succeeded, want an error")
 	}
 	expect(200, "PUT", "/v4/domains/shop.test/keys/mx/deactivate")
 	if s := state(); s != "active" {
-		t.Fatal(s)
+		t.Fatalf("state after deactivating Mailgun's key = %v, want active", s)
 	}
 	if a, b := mustSign(t, m, "shop.test", txt.lookup), mustSign(t, m, "shop.test", txt.lookup); a == b {
-		t.Errorf("two active keys, and both messages are signed with %s", a)
+		t.Errorf("both messages were signed with %s, want the two active keys to alternate", a)
 	}
 	expect(200, "PUT", "/v4/domains/shop.test/keys/a1/deactivate")
 	for range 3 {
 		if s := mustSign(t, m, "shop.test", txt.lookup); s != "a2" {
-			t.Errorf("signed with %s, which is not active", s)
+			t.Errorf("selector after deactivating a1 = %s, want a2", s)
 		}
 	}
 	expect(200, "DELETE", "/v1/dkim/keys?signing_domain=shop.test&selector=a1")
 	if got := expect(200, "GET", "/v4/domains/shop.test/keys")["items"].([]any); len(got) != 2 {
-		t.Errorf("%d keys, want Mailgun's and a2: %v", len(got), got)
+		t.Errorf("the domain has %d keys, want Mailgun's and a2: %v", len(got), got)
 	}
 }
 
@@ -120,11 +120,11 @@ func TestMailgunRejectsInvalidRequests(t *testing.T) {
 		{404, "POST", "/v4/domains/shop.test/verify", nil},
 	} {
 		if status, got := callMailgun(t, m, tt.method, tt.path, tt.fields...); status != tt.status {
-			t.Errorf("%s %s %.60v: %d, %v; want %d", tt.method, tt.path, tt.fields, status, got, tt.status)
+			t.Errorf("%s %s %.60v = %d, %v; want status %d", tt.method, tt.path, tt.fields, status, got, tt.status)
 		}
 	}
 	if status, _ := callVendor(t, m, "GET", "/v4/domains", ""); status != 401 {
-		t.Errorf("without a key: %d", status)
+		t.Errorf("status without an API key = %d, want 401", status)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestMailgunSubdomainInheritsParentKeys(t *testing.T) {
 		_, got := callMailgun(t, m, "GET", "/v4/domains/news.shop.test")
 		dkim := got["sending_dns_records"].([]any)[1].(map[string]any)["name"]
 		if want := []string{"mx._domainkey.shop.test", "mx._domainkey.news.shop.test"}[i]; dkim != want {
-			t.Errorf("self=%q: the record is %v, want %s", self, dkim, want)
+			t.Errorf("self=%q: DKIM record name = %v, want %s", self, dkim, want)
 		}
 	}
 }
@@ -160,6 +160,6 @@ func TestMailgunPaginatesKeys(t *testing.T) {
 		total, next = total+n, got["paging"].(map[string]any)["next"].(string)
 	}
 	if total != 25 {
-		t.Errorf("%d keys of 25", total)
+		t.Errorf("listed %d keys in total, want 25", total)
 	}
 }

@@ -51,14 +51,14 @@ func TestPostmarkRejectsInvalidRequests(t *testing.T) {
 		status, got := callPostmark(t, p, tt.method, tt.path, tt.body)
 		code, _ := got["ErrorCode"].(float64)
 		if status != tt.status || int(code) != tt.code {
-			t.Errorf("%s %s %s: %d, %v; want %d and ErrorCode %d", tt.method, tt.path, tt.body, status, got, tt.status, tt.code)
+			t.Errorf("%s %s %s = %d, %v; want status %d and ErrorCode %d", tt.method, tt.path, tt.body, status, got, tt.status, tt.code)
 		}
 	}
 	if status, got := callVendor(t, p, "GET", "/domains?count=1&offset=0", "", "Accept", "application/json"); status != 401 || got["ErrorCode"] != 10.0 {
-		t.Errorf("without a token: %d, %v", status, got)
+		t.Errorf("reply without a token = %d, %v; want status 401 and ErrorCode 10", status, got)
 	}
 	if status, _ := callVendor(t, p, "GET", "/domains?count=1&offset=0", "", "X-Postmark-Account-Token", "secret"); status != 415 {
-		t.Errorf("without Accept: %d", status)
+		t.Errorf("status without an Accept header = %d, want 415", status)
 	}
 }
 
@@ -87,29 +87,29 @@ func TestPostmarkActivatesKeyOnceRecordFound(t *testing.T) {
 		"ReturnPathDomainCNAMEValue": "pm.mtasv.net", "ReturnPathDomainVerified": false})
 	verify()
 	if _, err := p.Send("shop.test", []byte(testMessage)); err == nil || d["DKIMVerified"] != false {
-		t.Fatal("it sends for a domain without a record")
+		t.Fatal("the domain is verified or can send without a record, want neither")
 	}
 	publish()
 	verify()
 	expect("found", map[string]any{"DKIMHost": first, "DKIMPendingHost": "", "DKIMVerified": true, "DKIMUpdateStatus": "Verified"})
 	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
-		t.Errorf("signed with %s", s)
+		t.Errorf("selector = %s, want 20261223090000pm", s)
 	}
 	if _, err := p.Send("news.shop.test", []byte(testMessage)); err == nil {
-		t.Error("it sends for a subdomain")
+		t.Error("Send for a subdomain succeeded, want an error")
 	}
 
 	_, d = callPostmark(t, p, "POST", path+"/rotatedkim", "")
 	second := d["DKIMPendingHost"]
 	expect("rotated", map[string]any{"DKIMHost": first, "DKIMUpdateStatus": "Pending", "DKIMVerified": true, "ReturnPathDomain": nil})
 	if s := mustSign(t, p, "shop.test", txt.lookup); s != "20261223090000pm" {
-		t.Errorf("signed with %s before the new record was found", s)
+		t.Errorf("selector before the new record was found = %s, want 20261223090000pm", s)
 	}
 	publish()
 	verify()
-	expect("turned", map[string]any{"DKIMHost": second, "DKIMRevokedHost": first, "SafeToRemoveRevokedKeyFromDNS": false})
+	expect("new key found", map[string]any{"DKIMHost": second, "DKIMRevokedHost": first, "SafeToRemoveRevokedKeyFromDNS": false})
 	if s := mustSign(t, p, "shop.test", txt.lookup); s+"._domainkey.shop.test" != second {
-		t.Errorf("signed with %s, not with the new key", s)
+		t.Errorf("selector after the rotation = %s, want that of the new key", s)
 	}
 	clk.advance(p.RevokedKeyRetention)
 	delete(txt, second.(string))
@@ -131,7 +131,7 @@ func TestPostmarkBackgroundVerificationAndRotation(t *testing.T) {
 	publishAndSign := func() string {
 		_, d := callPostmark(t, p, "GET", "/domains/36735", "")
 		if d["ReturnPathDomain"] != "mail.shop.test" {
-			t.Errorf("the return path is %v", d["ReturnPathDomain"])
+			t.Errorf("ReturnPathDomain = %v, want mail.shop.test", d["ReturnPathDomain"])
 		}
 		txt[d["DKIMPendingHost"].(string)] = []string{d["DKIMPendingTextValue"].(string)}
 		p.VerifyAll()
@@ -140,7 +140,7 @@ func TestPostmarkBackgroundVerificationAndRotation(t *testing.T) {
 	first := publishAndSign()
 	p.RotateKey("shop.test")
 	if second := publishAndSign(); second <= first {
-		t.Errorf("the key did not change: %s, then %s", first, second)
+		t.Errorf("selector before the rotation = %s and after = %s, want a later one", first, second)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestPostmarkPaginatesDomains(t *testing.T) {
 	for _, tt := range []struct{ offset, want int }{{0, 500}, {500, 500}, {1000, 1}, {1500, 0}} {
 		_, got := callPostmark(t, p, "GET", fmt.Sprintf("/domains?count=500&offset=%d", tt.offset), "")
 		if n := len(got["Domains"].([]any)); n != tt.want || got["TotalCount"] != 1001.0 {
-			t.Errorf("from %d: %d domains of %v, want %d", tt.offset, n, got["TotalCount"], tt.want)
+			t.Errorf("offset %d: got %d domains with TotalCount %v, want %d of 1001", tt.offset, n, got["TotalCount"], tt.want)
 		}
 	}
 }

@@ -82,17 +82,17 @@ func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := status(); got != types.DkimStatusPending {
-		t.Error(got)
+		t.Errorf("status without a record = %s, want PENDING", got)
 	}
 	if _, err := s.Send("shop.test", []byte(testMessage)); err == nil {
-		t.Error("it sends for an identity that is not verified")
+		t.Error("Send for an unverified identity succeeded, want an error")
 	}
 	txt["a1._domainkey.shop.test"] = []string{record}
 	if got := status(); got != types.DkimStatusSuccess {
-		t.Error(got)
+		t.Errorf("status with the record = %s, want SUCCESS", got)
 	}
 	if got := mustSign(t, s, "shop.test", txt.lookup); got != "a1" || !hasSignature() {
-		t.Errorf("signed with %s", got)
+		t.Errorf("selector = %s, want a1 for both the domain and its subdomain", got)
 	}
 
 	second, record := newSESKey(t, "a2")
@@ -102,19 +102,19 @@ func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
 		t.Fatal(err)
 	}
 	if hasSignature() {
-		t.Error("it signs before it has asked DNS for the new key")
+		t.Error("mail is signed before the new key's record was checked, want it unsigned")
 	}
 	if status(); mustSign(t, s, "shop.test", txt.lookup) != "a2" {
-		t.Error("it does not sign with the new key")
+		t.Error("mail is not signed with the new key, want selector a2")
 	}
 
 	delete(txt, "a2._domainkey.shop.test")
 	if got := status(); got != types.DkimStatusTemporaryFailure || hasSignature() {
-		t.Errorf("%s after the record was lost", got)
+		t.Errorf("status after the record was deleted = %s, want TEMPORARY_FAILURE and unsigned mail", got)
 	}
 	clk.advance(sesVerificationTimeout)
 	if got := status(); got != types.DkimStatusFailed {
-		t.Errorf("%s after three days", got)
+		t.Errorf("status after three days = %s, want FAILED", got)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestSESRejectsInvalidRequests(t *testing.T) {
 		{func() error {
 			got, err := c.ListEmailIdentities(ctx, &sesv2.ListEmailIdentitiesInput{PageSize: aws.Int32(1000)})
 			if err == nil && len(got.EmailIdentities) != 1 {
-				t.Errorf("the list has %d identities", len(got.EmailIdentities))
+				t.Errorf("listed %d identities, want 1", len(got.EmailIdentities))
 			}
 			return err
 		}, ""},
@@ -167,13 +167,13 @@ func TestSESRejectsInvalidRequests(t *testing.T) {
 	} {
 		clk.advance(time.Second)
 		if err := step.do(); awsErrorCode(err) != step.want || (err != nil) != (step.want != "") {
-			t.Errorf("step %d: %v, want %q", i+1, err, step.want)
+			t.Errorf("step %d: error = %v, want code %q", i+1, err, step.want)
 		}
 	}
 	clk.advance(time.Second)
 	for _, want := range []string{"", "TooManyRequestsException"} {
 		if _, err := c.GetAccount(ctx, &sesv2.GetAccountInput{}); awsErrorCode(err) != want {
-			t.Errorf("two requests in one second: %v, want %q", err, want)
+			t.Errorf("two requests in one second: error = %v, want code %q", err, want)
 		}
 	}
 }

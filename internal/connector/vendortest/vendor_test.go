@@ -45,7 +45,7 @@ func callVendor(t *testing.T, v Vendor, method, path, body string, header ...str
 	fields := map[string]any{}
 	if w.Header().Get("Content-Type") == "application/json" {
 		if err := json.Unmarshal(w.Body.Bytes(), &fields); err != nil {
-			t.Fatalf("%s %s: %v in %s", method, path, err, w.Body)
+			t.Fatalf("%s %s: decoding reply: %v in %s", method, path, err, w.Body)
 		}
 	}
 	return w.Code, fields
@@ -112,10 +112,10 @@ func TestFaultInjection(t *testing.T) {
 		added := p.findDomain(tt.name+".test") != nil
 		p.mu.Unlock()
 		if added != tt.added {
-			t.Errorf("%s: the domain was added: %t, want %t", tt.name, added, tt.added)
+			t.Errorf("%s: domain added = %t, want %t", tt.name, added, tt.added)
 		}
 		if got := p.Calls()[before:]; len(got) != 1 || got[0].Method != "POST" || got[0].Path != "/domains" {
-			t.Errorf("%s: the log has %v", tt.name, got)
+			t.Errorf("%s: recorded calls = %v, want one POST /domains", tt.name, got)
 		}
 	}
 }
@@ -133,18 +133,18 @@ func TestResolverCachesMissingRecords(t *testing.T) {
 	}
 	found := func() bool { return len(s.resolve(lookup, "TXT", "a.test")) > 0 }
 	if found() {
-		t.Error("found without DNS")
+		t.Error("resolve found a record during a DNS timeout, want none")
 	}
 	fails = false
 	if found() {
-		t.Error("found before there is a record")
+		t.Error("resolve found a record before it was published, want none")
 	}
 	dns["a.test"] = []string{"hello"}
 	if found() {
-		t.Error("a missing record was forgotten at once")
+		t.Error("resolve found the new record at once, want its absence to be cached")
 	}
 	clk.advance(time.Minute)
 	if !found() {
-		t.Error("a missing record is remembered for more than a minute")
+		t.Error("resolve found no record after a minute, want the cached absence to expire")
 	}
 }
