@@ -13,68 +13,68 @@ import (
 // everything works without the script.
 
 // question is such a page.
-type question struct {
-	Back        choice // what it is about
+type confirmPage struct {
+	Back        pageLink // what it is about
 	Title       string
-	Effects     [][]piece // what follows
-	Fields      []field
+	Effects     [][]textPart // what follows
+	Fields      []formField
 	SubmitLabel string // the change, as a verb; empty: it is not possible now, and Then says why
 	IsDangerous bool
-	CancelLabel string // how to leave
-	Related     choice // a related change
-	ErrorText   string // why the form came back
+	CancelLabel string   // how to leave
+	Related     pageLink // a related change
+	ErrorText   string   // why the form came back
 	Path        string
 }
 
 // field is an input of a form.
-type field struct {
+type formField struct {
 	Name, Label, Hint, Value, Placeholder string
 	Required                              bool
-	Options                               []option // a choice of one
-	Suggestions                           []option // what people may type
-	LiveSearch                            bool     // the list follows what is typed
-	IsCheckbox                            bool     // yes or no
+	Options                               []formOption // a choice of one
+	Suggestions                           []formOption // what people may type
+	LiveSearch                            bool         // the list follows what is typed
+	IsCheckbox                            bool         // yes or no
 }
 
-type option struct {
+type formOption struct {
 	Value, Text, Hint string
 	Selected          bool
 }
 
 // action is one change.
 type action struct {
-	may func(*visit) bool
+	allowed func(*request) bool
 	// ask says what follows; nil: the change needs no question.
-	ask func(*visit) (question, error)
-	do  func(*visit) error
+	confirm func(*request) (confirmPage, error)
+	run     func(*request) error
 }
 
 // actions are the changes by their path below /domains/{domain}, /tenants/{tenant}, /rotations/{id}, /audit/{id} and /new.
 var actions = map[string]action{
-	"domains/link":     {(*visit).helps, nil, (*visit).makeLink},
-	"domains/unlink":   {(*visit).changes, askUnlink, doUnlink},
-	"domains/rotate":   {(*visit).changes, askRotate, doRotate},
-	"domains/replace":  {(*visit).changes, askReplace, doReplace},
-	"domains/back":     {(*visit).changes, askBack, doBack},
-	"domains/revoke":   {(*visit).changes, askRevoke, doRevoke},
-	"domains/move":     {(*visit).admin, askMove, doMove},
-	"domains/leave":    {(*visit).changes, askLeave, doLeave},
-	"domains/restore":  {(*visit).changes, nil, doRestore},
-	"tenants/suspend":  {(*visit).admin, askSuspend, doSuspend},
-	"tenants/resume":   {(*visit).admin, askResume, doResume},
-	"rotations/pause":  {(*visit).changes, nil, doPause},
-	"rotations/resume": {(*visit).changes, nil, doContinue},
-	"rotations/abort":  {(*visit).changes, askAbort, doAbort},
-	"rotations/back":   {(*visit).changes, askRollBack, doRollBack},
-	"audit/undo":       {(*visit).changes, askUndo, doUndo},
-	"new/domain":       {(*visit).changes, askDomain, doDomain},
-	"new/tenant":       {(*visit).admin, askTenant, doTenant},
-	"new/token":        {(*visit).admin, askToken, doToken},
-	"new/rotation":     {(*visit).changes, askRotation, doRotation},
+	"domains/link":     {(*request).canSupport, nil, (*request).runCreateLink},
+	"domains/unlink":   {(*request).canEdit, confirmRevokeLinks, runRevokeLinks},
+	"domains/rotate":   {(*request).canEdit, confirmRotate, runRotate},
+	"domains/replace":  {(*request).canEdit, confirmEmergencyRotate, runEmergencyRotate},
+	"domains/back":     {(*request).canEdit, confirmRollBackKey, runRollBackKey},
+	"domains/revoke":   {(*request).canEdit, confirmRevokeKey, runRevokeKey},
+	"domains/move":     {(*request).isAdmin, confirmTransfer, runTransfer},
+	"domains/leave":    {(*request).canEdit, confirmRemoveDomain, runRemoveDomain},
+	"domains/restore":  {(*request).canEdit, nil, runRestoreDomain},
+	"tenants/suspend":  {(*request).isAdmin, confirmSuspendTenant, runSuspendTenant},
+	"tenants/resume":   {(*request).isAdmin, confirmResumeTenant, runResumeTenant},
+	"rotations/pause":  {(*request).canEdit, nil, runPauseRotation},
+	"rotations/resume": {(*request).canEdit, nil, runResumeRotation},
+	"rotations/abort":  {(*request).canEdit, confirmAbortRotation, runAbortRotation},
+	"rotations/back":   {(*request).canEdit, confirmRollBackRotation, runRollBackRotation},
+	"audit/undo":       {(*request).canEdit, confirmUndo, runUndo},
+	"new/domain":       {(*request).canEdit, confirmAddDomain, runAddDomain},
+	"new/tenant":       {(*request).isAdmin, confirmAddTenant, runAddTenant},
+	"new/token":        {(*request).isAdmin, confirmAddToken, runAddToken},
+	"new/rotation":     {(*request).canEdit, confirmStartRotation, runStartRotation},
 }
 
 // notices say what was done, after the form led to another page.
-var notices = map[string]string{
+var successNotices = map[string]string{
 	"rotated":   "The next key signs from now on.",
 	"replaced":  "The key is being replaced. This page shows the progress.",
 	"back":      "The previous key signs again.",
@@ -96,15 +96,15 @@ var notices = map[string]string{
 }
 
 // action finds the change that a path names. path is that of the thing that it changes.
-func (v *visit) action() (a action, path string, err error) {
-	full := strings.TrimPrefix(v.r.URL.EscapedPath(), "/")
+func (req *request) findAction() (a action, path string, err error) {
+	full := strings.TrimPrefix(req.r.URL.EscapedPath(), "/")
 	kind, rest, _ := strings.Cut(full, "/")
-	verb := v.r.PathValue("action")
+	verb := req.r.PathValue("action")
 	a, ok := actions[kind+"/"+verb]
 	if !ok {
 		return a, "", &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Detail: "there is no such page"}
 	}
-	if !a.may(v) {
+	if !a.allowed(req) {
 		return a, "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden}
 	}
 	path = "/" + kind + "/" + strings.TrimSuffix(rest, "/"+verb)
@@ -115,117 +115,119 @@ func (v *visit) action() (a action, path string, err error) {
 }
 
 // ask shows what follows from a change.
-func (v *visit) ask() error {
-	if verb := v.r.PathValue("action"); verb == "check" { // the page after a check, loaded again
-		return v.backToDomain(nil, "")
+func (req *request) serveConfirmPage() error {
+	if verb := req.r.PathValue("action"); verb == "check" { // the page after a check, loaded again
+		return req.redirectToDomain(nil, "")
 	}
-	a, path, err := v.action()
+	a, path, err := req.findAction()
 	if err != nil {
 		return err
 	}
-	if a.ask == nil {
-		return v.goTo(path, "")
+	if a.confirm == nil {
+		return req.redirect(path, "")
 	}
-	return v.question(a, http.StatusOK, "")
+	return req.renderConfirmPage(a, http.StatusOK, "")
 }
 
-func (v *visit) question(a action, status int, why string) error {
-	q, err := a.ask(v)
+func (req *request) renderConfirmPage(a action, status int, errorText string) error {
+	p, err := a.confirm(req)
 	if err != nil {
 		return err
 	}
-	q.ErrorText, q.Path, q.CancelLabel = why, v.r.URL.Path, cmp.Or(q.CancelLabel, "Leave it as it is")
-	q.Fields = append(q.Fields, field{Name: "sure"})
-	for i := range q.Fields {
-		f := &q.Fields[i]
-		if given, ok := v.r.Form[f.Name]; ok {
-			f.Value = given[0]
+	p.ErrorText, p.Path, p.CancelLabel = errorText, req.r.URL.Path, cmp.Or(p.CancelLabel, "Leave it as it is")
+	p.Fields = append(p.Fields, formField{Name: "sure"})
+	for i := range p.Fields {
+		f := &p.Fields[i]
+		if values, ok := req.r.Form[f.Name]; ok {
+			f.Value = values[0]
 		}
 		for j := range f.Options {
 			f.Options[j].Selected = f.Options[j].Value == f.Value
 		}
 	}
-	v.reply(status, v.partOf(), "ask", q)
+	req.renderStatus(status, req.actionSection(), "ask", p)
 	return nil
 }
 
 // partOf is the part of the console that a change belongs to.
-func (v *visit) partOf() string {
-	kind, _, _ := strings.Cut(strings.TrimPrefix(v.r.URL.Path, "/"), "/")
+func (req *request) actionSection() string {
+	kind, _, _ := strings.Cut(strings.TrimPrefix(req.r.URL.Path, "/"), "/")
 	if kind == "new" {
-		kind = map[string]string{"domain": "domains", "tenant": "tenants", "rotation": "rotations"}[v.r.PathValue("action")]
+		kind = map[string]string{"domain": "domains", "tenant": "tenants", "rotation": "rotations"}[req.r.PathValue("action")]
 	}
 	return "/" + kind
 }
 
 // act carries out a change. If the API refuses it, the question comes back with the reason and what was typed.
-func (v *visit) act() error {
-	a, _, err := v.action()
+func (req *request) serveAction() error {
+	a, _, err := req.findAction()
 	if err != nil {
 		return err
 	}
-	err = a.do(v)
-	p, refused := errors.AsType[*api.Problem](err)
-	if !refused || a.ask == nil {
+	err = a.run(req)
+	p, isProblem := errors.AsType[*api.Problem](err)
+	if !isProblem || a.confirm == nil {
 		return err
 	}
 	switch p.Code {
 	case api.CodeConfirmationRequired: // the same form asks again, and has the numbers that somebody agrees to
-		numbers, _, _ := strings.Cut(p.Detail, "\n")
-		v.r.Form.Set("sure", numbers)
-		return v.question(a, p.Status, v.sentence(p.Detail))
+		summary, _, _ := strings.Cut(p.Detail, "\n")
+		req.r.Form.Set("sure", summary)
+		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
 	case api.CodeConflict, api.CodeTooEarly, api.CodeInvalid, api.CodePreconditionFailed:
-		return v.question(a, p.Status, v.sentence(p.Detail))
+		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
 	}
 	return err
 }
 
-func (v *visit) value(name string) string { return strings.TrimSpace(v.r.PostFormValue(name)) }
-
-// why is the reason that an audit keeps.
-func why(needed bool) field {
-	return field{Name: "reason", Label: "Why?", Hint: either(needed, "For the history", "For the history, if you like"), Required: needed}
+func (req *request) formValue(name string) string {
+	return strings.TrimSpace(req.r.PostFormValue(name))
 }
 
-func (v *visit) because() api.Option { return api.WithReason(v.value("reason")) }
+// why is the reason that an audit keeps.
+func reasonField(required bool) formField {
+	return formField{Name: "reason", Label: "Why?", Hint: ifElse(required, "For the history", "For the history, if you like"), Required: required}
+}
+
+func (req *request) reasonOption() api.Option { return api.WithReason(req.formValue("reason")) }
 
 // tenantField is a field for a tenant, with a list of those that fit what is typed. Without the list, an ID can be typed.
-func (v *visit) tenantField(label, hint string, needed bool) field {
-	f := field{Name: "tenant", Label: label, Hint: hint, Required: needed, LiveSearch: true, Value: v.r.FormValue("tenant")}
+func (req *request) tenantField(label, hint string, required bool) formField {
+	f := formField{Name: "tenant", Label: label, Hint: hint, Required: required, LiveSearch: true, Value: req.r.FormValue("tenant")}
 	var found api.SearchResults
 	if f.Value == "" {
-		all, _ := v.TenantPage(v.ctx, "", 20)
-		found.Tenants = all.Items
+		list, _ := req.TenantPage(req.ctx, "", 20)
+		found.Tenants = list.Items
 	} else {
-		found, _ = v.Client.Search(v.ctx, f.Value)
+		found, _ = req.Client.Search(req.ctx, f.Value)
 	}
 	known := false
 	for _, t := range found.Tenants {
-		f.Suggestions = append(f.Suggestions, option{Value: t.ID, Text: t.Name, Hint: t.ID})
+		f.Suggestions = append(f.Suggestions, formOption{Value: t.ID, Text: t.Name, Hint: t.ID})
 		known = known || t.ID == f.Value
 	}
 	// Who typed a name gets those that it may mean.
-	if sent := v.r.Method == http.MethodPost; sent && f.Value != "" && !known && 0 < len(f.Suggestions) && len(f.Suggestions) < 6 {
-		f.Options = append(f.Suggestions, option{Text: "Another one", Hint: "You can type again"})
+	if submitted := req.r.Method == http.MethodPost; submitted && f.Value != "" && !known && 0 < len(f.Suggestions) && len(f.Suggestions) < 6 {
+		f.Options = append(f.Suggestions, formOption{Text: "Another one", Hint: "You can type again"})
 	}
 	return f
 }
 
 // tenantOf is the tenant that a form names; empty: none. If it is mistyped, the question comes back.
-func (v *visit) tenantOf() (string, error) {
-	id := v.value("tenant")
+func (req *request) formTenant() (string, error) {
+	id := req.formValue("tenant")
 	if id == "" {
 		return "", nil
 	}
-	_, err := v.Tenant(v.ctx, id)
+	_, err := req.Tenant(req.ctx, id)
 	if api.HasCode(err, api.CodeNotFound) {
-		err = &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "there is no tenant " + short(id) + ": choose one from the list, or add it first"}
+		err = &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "there is no tenant " + truncate(id) + ": choose one from the list, or add it first"}
 	}
 	return id, err
 }
 
 // linkPage shows a set-up link that was just made.
-type linkPage struct {
+type setupLinkPage struct {
 	api.SetupLink
 	Domain, Path string
 	MailtoURL    string // the address of a new e-mail

@@ -8,14 +8,14 @@ import (
 )
 
 // brokenPage answers a question of support staff: whose DNS broke since yesterday? Customers call on the day after.
-type brokenPage struct {
-	Rows      []brokenRow
+type dnsFailuresPage struct {
+	Rows      []dnsFailureRow
 	Truncated bool // there were more changes than the page reads
 }
 
 // brokenRow is the latest change for the worse of one domain.
-type brokenRow struct {
-	change
+type dnsFailureRow struct {
+	eventRow
 	Path       string
 	RepairedAt *time.Time // nil: the domain's DNS has not been whole since
 	Badge      badge      // how the domain is now, as on all other pages
@@ -23,46 +23,46 @@ type brokenRow struct {
 }
 
 // maxBroken is how many parts of the audit the page reads, with a thousand changes each at most.
-const maxBroken = 10
+const maxDNSFailurePages = 10
 
 // broken reads what authd saw in customers' DNS, from the latest change back to the beginning of yesterday.
-func (v *visit) broken() error {
-	const part = 1000
-	filter := api.AuditFilter{Type: "domain.*", Actor: "dns-checks", Since: midnight(v.now).AddDate(0, 0, -1)}
-	var seen []api.Event
+func (req *request) serveDNSFailures() error {
+	const pageSize = 1000
+	filter := api.AuditFilter{Type: "domain.*", Actor: "dns-checks", Since: startOfDay(req.now).AddDate(0, 0, -1)}
+	var events []api.Event
 	var before uint64
-	p := brokenPage{Truncated: true}
-	for range maxBroken {
-		list, err := v.LatestAudit(v.ctx, filter, before, part)
+	p := dnsFailuresPage{Truncated: true}
+	for range maxDNSFailurePages {
+		list, err := req.LatestAudit(req.ctx, filter, before, pageSize)
 		if err != nil {
 			return err
 		}
-		if seen = append(seen, list.Items...); list.Next == nil {
+		if events = append(events, list.Items...); list.Next == nil {
 			p.Truncated = false
 			break
 		}
 		before = *list.Next
 	}
-	p.Rows = brokenSince(v.now, seen)
-	if err := v.brokenNow(p.Rows); err != nil {
+	p.Rows = findDNSFailures(req.now, events)
+	if err := req.addCurrentStatus(p.Rows); err != nil {
 		return err
 	}
-	return v.show("/domains", "broken", p)
+	return req.render("/domains", "broken", p)
 }
 
 // brokenNow says how the domains are that have not been repaired. An event names only a few records, and others may be gone since.
-func (v *visit) brokenNow(rows []brokenRow) error {
-	list, err := first(v.Client.Domains(v.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxListedDomains)
+func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
+	list, err := collectUpTo(req.Client.Domains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxListedDomains)
 	if err != nil {
 		return err
 	}
-	now := map[string]*api.Domain{}
+	byID := map[string]*api.Domain{}
 	for i := range list {
-		now[list[i].ID] = &list[i]
+		byID[list[i].ID] = &list[i]
 	}
 	for i := range rows {
-		if d := now[rows[i].ID]; d != nil {
-			rows[i].Badge, rows[i].Message = stateOf(*d), troubleWith(d, v.now)
+		if d := byID[rows[i].ID]; d != nil {
+			rows[i].Badge, rows[i].Message = domainBadge(*d), describeDomainProblem(d, req.now)
 		} else {
 			rows[i].Badge = badge{"off", "Removed"}
 		}
@@ -71,19 +71,19 @@ func (v *visit) brokenNow(rows []brokenRow) error {
 }
 
 // brokenSince finds the domains whose DNS broke, in changes of which the latest is the first.
-func brokenSince(now time.Time, seen []api.Event) (rows []brokenRow) {
+func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 	listed, repaired := map[string]bool{}, map[string]*time.Time{}
-	for _, e := range seen {
+	for _, e := range events {
 		var d api.DomainEvent
 		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {
 			continue
 		}
-		switch broke := d.Unresolvable || len(d.Missing)+len(d.Wrong) > 0; {
+		switch failed := d.Unresolvable || len(d.Missing)+len(d.Wrong) > 0; {
 		case d.State == "pending": // the customer is still adding the records
-		case broke && e.Type != "domain.verified":
+		case failed && e.Type != "domain.verified":
 			listed[e.DomainID] = true
-			rows = append(rows, brokenRow{change: changeOf(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
-		case !broke:
+			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
+		case !failed:
 			repaired[e.DomainID] = &e.Time // the earliest one after the change for the worse
 		}
 	}

@@ -18,7 +18,7 @@ type consoleFrame struct {
 	CurrentSection   string // the part of the console, for the bar
 	CSRFToken        string // for each form
 	TimeZone         *time.Location
-	Sections         []part
+	Sections         []section
 	TokenDescription string // whose token it is, and what it may do
 	SearchQuery      string // what was looked for
 	Notice           string // what the form before did
@@ -27,167 +27,167 @@ type consoleFrame struct {
 }
 
 // part is one part of the console.
-type part struct{ Path, Name string }
+type section struct{ Path, Name string }
 
 // Register implements [webui.Site].
 func (h *Handler) Register(mux *http.ServeMux) {
 	h.registerLogin(mux)
-	for pattern, show := range map[string]func(*visit) error{
-		"GET /{$}":                       (*visit).overview,
-		"GET /search":                    (*visit).search,
-		"GET /explain":                   (*visit).explain,
-		"GET /domains":                   (*visit).domains,
-		"GET /broken":                    (*visit).broken,
-		"GET /domains.csv":               (*visit).exportDomains,
-		"GET /domains/{domain}":          (*visit).domain,
-		"GET /domains/{domain}/history":  (*visit).history,
-		"GET /pools/{pool}":              (*visit).pool,
-		"GET /tenants":                   (*visit).tenants,
-		"GET /tenants/{tenant}":          (*visit).tenant,
-		"GET /rotations":                 (*visit).rotations,
-		"GET /rotations/{id}":            (*visit).rotation,
-		"GET /rotations/{id}/domains":    (*visit).rotationDomains,
-		"GET /cluster":                   (*visit).cluster,
-		"GET /audit":                     (*visit).audit,
-		"GET /webhooks":                  (*visit).webhooks,
-		"GET /webhooks/{id}":             (*visit).webhook,
-		"POST /webhooks/{id}/test":       (*visit).testWebhook,
-		"POST /webhooks/{id}/replay":     (*visit).replayWebhook,
-		"POST /domains/{domain}/check":   (*visit).check,
-		"POST /registrar":                (*visit).registrar,
-		"GET /domains/{domain}/{action}": (*visit).ask,
+	for pattern, serve := range map[string]func(*request) error{
+		"GET /{$}":                       (*request).serveOverview,
+		"GET /search":                    (*request).serveSearch,
+		"GET /explain":                   (*request).serveExplain,
+		"GET /domains":                   (*request).serveDomains,
+		"GET /broken":                    (*request).serveDNSFailures,
+		"GET /domains.csv":               (*request).serveDomainsCSV,
+		"GET /domains/{domain}":          (*request).serveDomain,
+		"GET /domains/{domain}/history":  (*request).serveHistory,
+		"GET /pools/{pool}":              (*request).servePool,
+		"GET /tenants":                   (*request).serveTenants,
+		"GET /tenants/{tenant}":          (*request).serveTenant,
+		"GET /rotations":                 (*request).serveRotations,
+		"GET /rotations/{id}":            (*request).serveRotation,
+		"GET /rotations/{id}/domains":    (*request).serveRotationDomains,
+		"GET /cluster":                   (*request).serveCluster,
+		"GET /audit":                     (*request).serveAudit,
+		"GET /webhooks":                  (*request).serveWebhooks,
+		"GET /webhooks/{id}":             (*request).serveWebhook,
+		"POST /webhooks/{id}/test":       (*request).serveTestWebhook,
+		"POST /webhooks/{id}/replay":     (*request).serveReplayWebhook,
+		"POST /domains/{domain}/check":   (*request).serveDNSCheck,
+		"POST /registrar":                (*request).serveRegistrar,
+		"GET /domains/{domain}/{action}": (*request).serveConfirmPage,
 	} {
-		mux.HandleFunc(pattern, h.staff(show))
+		mux.HandleFunc(pattern, h.requireLogin(serve))
 	}
-	for _, to := range []string{"/domains/{domain}/{action}", "/tenants/{tenant}/{action}", "/rotations/{id}/{action}", "/audit/{id}/{action}", "/new/{action}"} {
-		if !strings.HasPrefix(to, "/domains/") {
-			mux.HandleFunc("GET "+to, h.staff((*visit).ask))
+	for _, pattern := range []string{"/domains/{domain}/{action}", "/tenants/{tenant}/{action}", "/rotations/{id}/{action}", "/audit/{id}/{action}", "/new/{action}"} {
+		if !strings.HasPrefix(pattern, "/domains/") {
+			mux.HandleFunc("GET "+pattern, h.requireLogin((*request).serveConfirmPage))
 		}
-		mux.HandleFunc("POST "+to, h.staff((*visit).act))
+		mux.HandleFunc("POST "+pattern, h.requireLogin((*request).serveAction))
 	}
 }
 
 // visit is one request of somebody who is signed in.
-type visit struct {
+type request struct {
 	*api.Client
 	h     *Handler
 	w     http.ResponseWriter
 	r     *http.Request
 	ctx   context.Context
-	who   api.Token
+	token api.Token
 	frame consoleFrame
 	now   time.Time // in the time zone of the browser
 }
 
 // staff shows a page to those who are signed in, and leads others to the log-in.
-func (h *Handler) staff(show func(*visit) error) http.HandlerFunc {
+func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		s, err := h.session(r)
+		s, err := h.sessionFromRequest(r)
 		if err != nil {
-			if !errors.Is(err, errSession) {
+			if !errors.Is(err, errInvalidSession) {
 				h.config.Logger.Warn("no session of the console can be opened", "error", err)
 			}
-			h.toLogin(w, r, "")
+			h.redirectToLogin(w, r, "")
 			return
 		}
-		if r.Method != http.MethodGet && fromElsewhere(r) {
-			h.refuseForm(w, r)
+		if r.Method != http.MethodGet && isCrossOrigin(r) {
+			h.rejectForm(w, r)
 			return
 		}
-		v := &visit{Client: h.client(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(zoneOf(r))}
-		if v.who, err = v.CurrentToken(v.ctx); api.HasCode(err, api.CodeUnauthorized) {
-			endSession(w, r)
-			h.toLogin(w, r, "ended")
+		req := &request{Client: h.client(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		if req.token, err = req.CurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
+			clearSessionCookie(w, r)
+			h.redirectToLogin(w, r, "ended")
 			return
 		}
-		if r.Method != http.MethodGet && !s.sameForm(r) {
-			h.refuseForm(w, r)
+		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
+			h.rejectForm(w, r)
 			return
 		}
-		v.frame = consoleFrame{CSRFToken: s.csrf, TimeZone: v.now.Location(), TokenDescription: whose(v.who), Notice: notices[r.FormValue("done")]}
-		for _, p := range parts {
-			if p.may(v) {
-				v.frame.Sections = append(v.frame.Sections, p.part)
+		req.frame = consoleFrame{CSRFToken: s.csrfToken, TimeZone: req.now.Location(), TokenDescription: describeToken(req.token), Notice: successNotices[r.FormValue("done")]}
+		for _, sec := range sections {
+			if sec.allowed(req) {
+				req.frame.Sections = append(req.frame.Sections, sec.section)
 			}
 		}
 		if err == nil {
-			err = show(v)
+			err = serve(req)
 		}
 		if err != nil {
-			v.fail(err)
+			req.renderError(err)
 		}
 	}
 }
 
 // zoneOf is the time zone of a browser, which static/console.js keeps in a cookie; UTC: there is none, because the browser runs no scripts.
-func zoneOf(r *http.Request) *time.Location {
+func browserTimeZone(r *http.Request) *time.Location {
 	c, err := r.Cookie("zone")
 	if err != nil || c.Value == "Local" { // that would be the node's
 		return time.UTC
 	}
-	zone, err := time.LoadLocation(c.Value)
+	loc, err := time.LoadLocation(c.Value)
 	if err != nil {
 		return time.UTC
 	}
-	return zone
+	return loc
 }
 
 // toLogin leads to the log-in, and then back to the page. A browser that has just signed in and shows no
 // cookie did not keep it.
-func (h *Handler) toLogin(w http.ResponseWriter, r *http.Request, why string) {
+func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason string) {
 	query := url.Values{}
 	if r.URL.Query().Get("in") != "" {
-		why = "kept"
+		reason = "kept"
 	}
-	if why != "" {
-		query.Set(why, "1")
+	if reason != "" {
+		query.Set(reason, "1")
 	}
 	if r.Method == http.MethodGet && r.URL.Path != "/" {
 		query.Set("next", r.URL.RequestURI())
 	}
-	address := url.URL{Path: "/login", RawQuery: query.Encode()}
-	http.Redirect(w, r, address.String(), http.StatusSeeOther)
+	target := url.URL{Path: "/login", RawQuery: query.Encode()}
+	http.Redirect(w, r, target.String(), http.StatusSeeOther)
 }
 
 // == What a token may do ==
 
-func (v *visit) admin() bool { return v.who.Scope == "admin" }
+func (req *request) isAdmin() bool { return req.token.Scope == "admin" }
 
 // ownTenant is the tenant of a tenant's token; empty: it is another token.
-func (v *visit) ownTenant() string {
-	id, _ := strings.CutPrefix(v.who.Scope, "tenant:")
-	if id == v.who.Scope {
+func (req *request) ownTenant() string {
+	id, _ := strings.CutPrefix(req.token.Scope, "tenant:")
+	if id == req.token.Scope {
 		return ""
 	}
 	return id
 }
 
 // reads says whether the token may look at the whole platform.
-func (v *visit) reads() bool {
-	return v.admin() || v.who.Scope == "read" || v.who.Scope == "support"
+func (req *request) canReadAll() bool {
+	return req.isAdmin() || req.token.Scope == "read" || req.token.Scope == "support"
 }
 
 // helps says whether the token may have authd check customers' DNS, and make set-up links.
-func (v *visit) helps() bool { return v.changes() || v.who.Scope == "support" }
+func (req *request) canSupport() bool { return req.canEdit() || req.token.Scope == "support" }
 
 // changes says whether the token may change its domains.
-func (v *visit) changes() bool { return v.admin() || v.ownTenant() != "" }
+func (req *request) canEdit() bool { return req.isAdmin() || req.ownTenant() != "" }
 
 // parts are those of the console, with who may see each.
-var parts = []struct {
-	part
-	may func(*visit) bool
+var sections = []struct {
+	section
+	allowed func(*request) bool
 }{
-	{part{"/", "Overview"}, func(v *visit) bool { return v.reads() || v.changes() }},
-	{part{"/domains", "Domains"}, func(v *visit) bool { return v.reads() || v.changes() }},
-	{part{"/tenants", "Tenants"}, (*visit).reads},
-	{part{"/rotations", "Rotations"}, func(v *visit) bool { return v.reads() || v.changes() }},
-	{part{"/cluster", "Cluster"}, (*visit).reads},
-	{part{"/audit", "Audit"}, (*visit).helps},
+	{section{"/", "Overview"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
+	{section{"/domains", "Domains"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
+	{section{"/tenants", "Tenants"}, (*request).canReadAll},
+	{section{"/rotations", "Rotations"}, func(req *request) bool { return req.canReadAll() || req.canEdit() }},
+	{section{"/cluster", "Cluster"}, (*request).canReadAll},
+	{section{"/audit", "Audit"}, (*request).canSupport},
 }
 
 // whose says whose token it is, and what it may do.
-func whose(t api.Token) string {
+func describeToken(t api.Token) string {
 	name := t.Note
 	if name == "" {
 		name = "token " + t.ID
@@ -212,63 +212,63 @@ func whose(t api.Token) string {
 }
 
 // show writes a page of the console.
-func (v *visit) show(part, name string, data any) error {
-	v.reply(http.StatusOK, part, name, data)
+func (req *request) render(sectionPath, name string, data any) error {
+	req.renderStatus(http.StatusOK, sectionPath, name, data)
 	return nil
 }
 
-func (v *visit) reply(status int, part, name string, data any) {
-	v.frame.CurrentSection = part
-	v.h.show(v.w, status, name, webui.Brand(v.ctx, v.Client), &v.frame, data)
+func (req *request) renderStatus(status int, sectionPath, name string, data any) {
+	req.frame.CurrentSection = sectionPath
+	req.h.render(req.w, status, name, webui.Brand(req.ctx, req.Client), &req.frame, data)
 }
 
 // showResult says what a check found. Only good news looks good.
-func (v *visit) showResult(good bool, text string) {
-	if good {
-		v.frame.Notice = text
+func (req *request) setCheckResult(ok bool, text string) {
+	if ok {
+		req.frame.Notice = text
 	} else {
-		v.frame.Warning = text
+		req.frame.Warning = text
 	}
 }
 
 // goTo ends a form: the browser gets a page that it can load again. A path may have parts of an address that
 // somebody else wrote.
-func (v *visit) goTo(path string, done string) error {
-	if done != "" {
-		path += "?done=" + done
+func (req *request) redirect(path string, notice string) error {
+	if notice != "" {
+		path += "?done=" + notice
 	}
-	http.Redirect(v.w, v.r, localPath(path), http.StatusSeeOther)
+	http.Redirect(req.w, req.r, localPath(path), http.StatusSeeOther)
 	return nil
 }
 
 // trouble is a page that says why there is no other.
-type trouble struct {
+type errorPage struct {
 	Title, Text string
-	Choices     []choice // where there are several things of a name
+	Choices     []pageLink // where there are several things of a name
 }
 
-type choice struct{ Path, Text string }
+type pageLink struct{ Path, Text string }
 
 // fail says in words what went wrong.
-func (v *visit) fail(err error) {
-	p, refused := errors.AsType[*api.Problem](err)
-	if !refused {
-		v.h.config.Logger.Error("a page of the console could not ask the API", "page", v.r.Pattern, "error", err)
-		v.reply(http.StatusBadGateway, "", "trouble", trouble{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
+func (req *request) renderError(err error) {
+	p, isProblem := errors.AsType[*api.Problem](err)
+	if !isProblem {
+		req.h.config.Logger.Error("a page of the console could not ask the API", "page", req.r.Pattern, "error", err)
+		req.renderStatus(http.StatusBadGateway, "", "trouble", errorPage{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
 		return
 	}
-	out := trouble{Title: "That did not work", Text: v.sentence(p.Detail)}
+	out := errorPage{Title: "That did not work", Text: req.formatSentence(p.Detail)}
 	switch p.Code {
 	case api.CodeForbidden:
 		out.Title = "Your token does not allow this"
-		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", v.frame.TokenDescription)
+		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", req.frame.TokenDescription)
 	case api.CodeNotFound:
 		out.Title = "There is nothing here"
 	case api.CodeAmbiguous:
 		out.Title, out.Text = "Several domains have this name", "Several tenants have added this name. Choose a domain:"
 		for _, id := range p.Conflicts {
-			if d, err := v.Domain(v.ctx, id); err == nil {
-				out.Choices = append(out.Choices, choice{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, stateOf(d).Label)})
+			if d, err := req.Domain(req.ctx, id); err == nil {
+				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})
 			}
 		}
 	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:
@@ -280,5 +280,5 @@ func (v *visit) fail(err error) {
 	case api.CodeTooManyRequests:
 		out.Title = "This node is overloaded"
 	}
-	v.reply(p.Status, "", "trouble", out)
+	req.renderStatus(p.Status, "", "trouble", out)
 }

@@ -35,30 +35,30 @@ func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
 }
 
 // signedIn makes a request of somebody whose token the fake API knows, and gives the secret of their forms.
-func signedIn(t *testing.T, h *Handler, method, path string, body io.Reader) (r *http.Request, csrf string) {
+func newLoggedInRequest(t *testing.T, h *Handler, method, path string, body io.Reader) (r *http.Request, csrf string) {
 	t.Helper()
-	cookie, err := h.seal(sessionKey, "authd_x", sessionTime)
+	cookie, err := h.sealCookie(sessionKeyPurpose, "authd_x", sessionTTL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := h.sessionIn(cookie)
+	s, err := h.parseSession(cookie)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r = httptest.NewRequest(method, "https://setup.acme.example"+path, body)
-	r.AddCookie(&http.Cookie{Name: secureCookie, Value: cookie})
-	return r, s.csrf
+	r.AddCookie(&http.Cookie{Name: secureCookieName, Value: cookie})
+	return r, s.csrfToken
 }
 
 // asStaff is the page that an admin gets; with a form: after they sent it.
-func asStaff(t *testing.T, answers map[string]any, path, zone string, form url.Values) *html.Node {
+func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string, form url.Values) *html.Node {
 	t.Helper()
-	answers["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
-	h, body, method := newConsole(t, &webuitest.FakeAPI{Responses: answers}), &bytes.Buffer{}, "GET"
+	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
+	h, body, method := newConsole(t, &webuitest.FakeAPI{Responses: responses}), &bytes.Buffer{}, "GET"
 	if form != nil {
 		method = "POST"
 	}
-	r, csrf := signedIn(t, h, method, path, body)
+	r, csrf := newLoggedInRequest(t, h, method, path, body)
 	if form != nil {
 		form.Set("csrf", csrf)
 		body.WriteString(form.Encode())
@@ -73,9 +73,9 @@ func asStaff(t *testing.T, answers map[string]any, path, zone string, form url.V
 	return webuitest.Parse(t, w.Body.String())
 }
 
-func TestTheConsoleHasTheTimesOfTheBrowser(t *testing.T) {
+func TestPagesUseBrowserTimeZone(t *testing.T) {
 	added := time.Date(2026, 12, 17, 23, 30, 0, 0, time.UTC)
-	answers := map[string]any{"GET /v1/audit": api.AuditPage{Items: []api.Event{{Seq: 1, Time: added, Type: "tenant.added", Data: []byte(`{"id":"acme"}`)}}}}
+	responses := map[string]any{"GET /v1/audit": api.AuditPage{Items: []api.Event{{Seq: 1, Time: added, Type: "tenant.added", Data: []byte(`{"id":"acme"}`)}}}}
 	for zone, want := range map[string][2]string{
 		"":              {"17 Dec, 23:30", "All times are UTC."},
 		"Europe/Berlin": {"18 Dec, 00:30", "Times are local (Europe/Berlin)."},
@@ -83,7 +83,7 @@ func TestTheConsoleHasTheTimesOfTheBrowser(t *testing.T) {
 		"Local":         {"17 Dec, 23:30", "All times are UTC."}, // that would be the node's
 		"../passwd":     {"17 Dec, 23:30", "All times are UTC."},
 	} {
-		page := asStaff(t, answers, "/audit", zone, nil)
+		page := pageAsAdmin(t, responses, "/audit", zone, nil)
 		times := webuitest.FindAll(page, func(n *html.Node) bool { return n.Data == "time" })
 		if text := webuitest.Text(page); len(times) != 1 || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) || webuitest.Attr(times[0], "title") != "2026-12-17 23:30:00 UTC" {
 			t.Errorf("zone %q: want %q:\n%s", zone, want, text)
@@ -91,33 +91,33 @@ func TestTheConsoleHasTheTimesOfTheBrowser(t *testing.T) {
 	}
 }
 
-func TestDaysOfTheAuditAreThoseOfTheBrowser(t *testing.T) {
+func TestAuditFilterUsesBrowserTimeZone(t *testing.T) {
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := auditFilter(url.Values{"from": {"2026-12-18"}, "to": {"2026-12-18"}}, berlin)
+	f, err := parseAuditFilter(url.Values{"from": {"2026-12-18"}, "to": {"2026-12-18"}}, berlin)
 	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" || webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
 		t.Errorf("the day is from %s to %s, %v", f.Since, f.Until, err)
 	}
 }
 
-func TestSentencesOfTheAPIHaveTheTimesOfTheBrowser(t *testing.T) {
+func TestLocalizeTimes(t *testing.T) {
 	now := webuitest.Now().In(time.FixedZone("", 3600))
 	for text, want := range map[string]string{
 		"Silent since 2026-12-18T14:32:30Z.": "Silent since 18 Dec 2026, 15:32.",
 		"Since 2026-12-18.":                  "Since 2026-12-18.",
 		"At 2026-99-18T14:32:30Z":            "At 2026-99-18T14:32:30Z",
 	} {
-		if got := timed(now, text); got != want {
+		if got := localizeTimes(now, text); got != want {
 			t.Errorf("%q became %q, want %q", text, got, want)
 		}
 	}
 }
 
 // Nobody knows thousands of IDs by heart.
-func TestATenantIsFoundByAPartOfItsName(t *testing.T) {
-	answers := map[string]any{
+func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
+	responses := map[string]any{
 		"GET /v1/tenants":          api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
 		"GET /v1/search":           api.SearchResults{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
 		"GET /v1/pools":            api.PoolList{Items: []api.Pool{{ID: "default"}}},
@@ -126,8 +126,8 @@ func TestATenantIsFoundByAPartOfItsName(t *testing.T) {
 		"GET /v1/domains/x/grants": api.GrantList{},
 	}
 	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/move"} {
-		offers := func(root *html.Node, element, kind string) (list []string) {
-			for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return n.Data == element && webuitest.Attr(n, "type") == kind }) {
+		offeredTenants := func(root *html.Node, element, inputType string) (list []string) {
+			for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return n.Data == element && webuitest.Attr(n, "type") == inputType }) {
 				if id := webuitest.Attr(n, "value"); strings.HasPrefix(id, "7") {
 					list = append(list, id)
 				}
@@ -135,22 +135,22 @@ func TestATenantIsFoundByAPartOfItsName(t *testing.T) {
 			return list
 		}
 		for query, want := range map[string][]string{"": {"7000"}, "?tenant=corne": {"7731", "7732"}} {
-			if got := offers(asStaff(t, answers, path+query, "", nil), "option", ""); !slices.Equal(got, want) {
+			if got := offeredTenants(pageAsAdmin(t, responses, path+query, "", nil), "option", ""); !slices.Equal(got, want) {
 				t.Errorf("%s%s offers the tenants %v, want %v", path, query, got, want)
 			}
 		}
 		// Without the script, too.
-		page := asStaff(t, answers, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
-		if got, text := offers(page, "input", "radio"), webuitest.Text(page); !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
+		page := pageAsAdmin(t, responses, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
+		if got, text := offeredTenants(page, "input", "radio"), webuitest.Text(page); !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
 			t.Errorf("%s, after a part of a name was sent, offers %v:\n%s", path, got, text)
 		}
 	}
 }
 
 // A hand that wants to check DNS must not suspend a tenant.
-func TestDangerousChangesStandApart(t *testing.T) {
+func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 	retired := webuitest.Now().Add(-time.Hour)
-	answers := map[string]any{
+	responses := map[string]any{
 		"GET /v1/domains":            api.DomainList{},
 		"GET /v1/tenants/acme":       api.Tenant{ID: "acme", Name: "Acme"},
 		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: "verified", Keys: []api.Key{{Selector: "k1", Stage: "retired", RetiredAt: &retired}}},
@@ -163,21 +163,21 @@ func TestDangerousChangesStandApart(t *testing.T) {
 		"/domains/x":    "/domains/x/replace /domains/x/revoke?key=k1 /domains/x/unlink /domains/x/move /domains/x/leave /tenants/acme/suspend",
 		"/rotations/r":  "/rotations/r/abort /rotations/r/back",
 	} {
-		page := asStaff(t, answers, path, "", nil)
+		page := pageAsAdmin(t, responses, path, "", nil)
 		links := func(root *html.Node) (list []string) {
 			for _, a := range webuitest.FindAll(root, func(n *html.Node) bool { return n.Data == "a" }) {
 				list = append(list, webuitest.Attr(a, "href"))
 			}
 			return list
 		}
-		apart := webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "id") == "danger" })
-		if len(apart) != 1 || strings.Join(links(apart[0]), " ") != want {
+		dangerZone := webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "id") == "danger" })
+		if len(dangerZone) != 1 || strings.Join(links(dangerZone[0]), " ") != want {
 			t.Fatalf("%s: want %s apart:\n%s", path, want, webuitest.Text(page))
 		}
 		if text := webuitest.Text(page); path == "/domains/x" && !strings.Contains(text, "planted") {
 			t.Errorf("%s does not list the domain's grant:\n%s", path, text)
 		}
-		apart[0].Parent.RemoveChild(apart[0])
+		dangerZone[0].Parent.RemoveChild(dangerZone[0])
 		for _, link := range links(page) {
 			if slices.Contains(strings.Fields(want), link) {
 				t.Errorf("%s has %s among the daily buttons", path, link)
@@ -186,10 +186,10 @@ func TestDangerousChangesStandApart(t *testing.T) {
 	}
 }
 
-func TestATokenIsNotLedToWebhooksThatItMayNotSee(t *testing.T) {
+func TestWebhookIssueLinkRespectsScope(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "/webhooks/x", "read": "/cluster", "support": "/cluster"} {
-		v := &visit{who: api.Token{Scope: scope}}
-		if got := v.todosOf([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
+		req := &request{token: api.Token{Scope: scope}}
+		if got := req.issueTodos([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
 			t.Errorf("%s: %+v, want %s", scope, got, want)
 		}
 	}

@@ -25,20 +25,20 @@ type domainPage struct {
 	ShowTXTKeys          bool
 	VerificationDisabled bool   // authd does not look at the customer's DNS
 	PoolPath             string // empty: the token may not see the pool
-	Keys                 keyPicture
+	Keys                 keyChart
 	RotationDays         int // for which a key signs
 	Rows                 []recordRow
-	Servers              []serverRow
+	Servers              []keyHolderRow
 	ServersCaveat        string // why Servers may lack some; empty: it has all
 	Grants               []api.Grant
 	Tenant               api.Tenant
-	History              []change
+	History              []eventRow
 	NumEvents            int
 	CanEdit              bool // the token may change the domain
 	CanSupport           bool // it may help the customer
 	IsAdmin              bool
 	CanRollBack          bool
-	DangerLinks          []choice // changes that can stop mail, or that nobody can undo
+	DangerLinks          []pageLink // changes that can stop mail, or that nobody can undo
 }
 
 type recordRow struct {
@@ -47,18 +47,18 @@ type recordRow struct {
 }
 
 // rowOf is a record as staff read it. One that is missing needs no advice: the row says what to add.
-func rowOf(r api.Record) recordRow {
+func newRecordRow(r api.Record) recordRow {
 	if r.Type != "TXT" {
-		r.Value, r.Answer = typed(r.Value), typed(r.Answer)
+		r.Value, r.Answer = trimDot(r.Value), trimDot(r.Answer)
 	}
 	if r.Fix == "add" {
 		r.Advice = ""
 	}
-	return recordRow{r, recordMark(&r)}
+	return recordRow{r, recordBadge(&r)}
 }
 
 // serverRow is a mail server that has a key of the domain.
-type serverRow struct {
+type keyHolderRow struct {
 	Name, Address string
 	Selector      string
 	FetchedAt     time.Time
@@ -68,120 +68,120 @@ type serverRow struct {
 
 // serversTime is how long the page waits for the nodes to say who fetched keys. A node that is off would
 // hold it up for longer.
-const serversTime = 700 * time.Millisecond
+const keyUsageTimeout = 700 * time.Millisecond
 
-func (v *visit) domain() error { return v.showDomain(nil) }
+func (req *request) serveDomain() error { return req.renderDomain(nil) }
 
 // check does a DNS check now, and shows what it found.
-func (v *visit) check() error {
-	seen, err := v.VerifyDomain(v.ctx, v.r.PathValue("domain"))
+func (req *request) serveDNSCheck() error {
+	result, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain"))
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUpstreamDNSFailure {
-		v.frame.Alert = v.sentence(p.Detail)
-		return v.showDomain(&api.Domain{DNSCheck: &api.DNSCheck{At: &v.now, UnreachableSince: &v.now}})
+		req.frame.Alert = req.formatSentence(p.Detail)
+		return req.renderDomain(&api.Domain{DNSCheck: &api.DNSCheck{At: &req.now, UnreachableSince: &req.now}})
 	}
 	if err != nil {
 		return err
 	}
-	v.showResult(seen.Complete, v.sentence(seen.Detail))
-	return v.showDomain(&seen.Domain)
+	req.setCheckResult(result.Complete, req.formatSentence(result.Detail))
+	return req.renderDomain(&result.Domain)
 }
 
 // showDomain shows a domain. seen has the records as a DNS check found them a moment ago.
-func (v *visit) showDomain(seen *api.Domain) error {
-	d, err := v.Domain(v.ctx, v.r.PathValue("domain"))
+func (req *request) renderDomain(observed *api.Domain) error {
+	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}
 	switch {
-	case seen == nil:
-	case silentSince(seen) == nil:
-		d.Records, d.Notes = seen.Records, seen.Notes
-	case silentSince(&d) == nil: // the leader has not checked yet
-		d.DNSCheck = seen.DNSCheck
+	case observed == nil:
+	case unreachableSince(observed) == nil:
+		d.Records, d.Notes = observed.Records, observed.Notes
+	case unreachableSince(&d) == nil: // the leader has not checked yet
+		d.DNSCheck = observed.DNSCheck
 	}
-	line, err := v.DomainTimeline(v.ctx, d.ID)
+	timeline, err := req.DomainTimeline(req.ctx, d.ID)
 	if err != nil {
 		return err
 	}
-	tenant, err := v.Client.Tenant(v.ctx, d.Tenant)
+	tenant, err := req.Client.Tenant(req.ctx, d.Tenant)
 	if err != nil {
 		return err
 	}
-	signs := (d.State == "verified" || d.State == "degraded") && !tenant.Suspended
-	known := v.names()
+	canSign := (d.State == "verified" || d.State == "degraded") && !tenant.Suspended
+	names := req.loadTokenNames()
 	p := domainPage{
-		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPath(d.Domain, d.Tenant), Badge: stateOf(d), ShowTXTKeys: d.UsesTXTKeys, Keys: drawKeys(line, signs, v.now),
-		RotationDays: int(durationOf(line.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(line.Changes),
-		CanEdit: v.changes(), CanSupport: v.helps(), IsAdmin: v.admin(),
+		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPath(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
+		RotationDays: int(parseDurationOrZero(timeline.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
+		CanEdit: req.canEdit(), CanSupport: req.canSupport(), IsAdmin: req.isAdmin(),
 	}
-	p.VerificationDisabled, p.PoolPath = d.Mail != nil && d.Mail.VerificationDisabled && seen == nil, v.poolPath(d.Pool)
+	p.VerificationDisabled, p.PoolPath = d.Mail != nil && d.Mail.VerificationDisabled && observed == nil, req.poolPath(d.Pool)
 	for _, r := range d.CustomerRecords() {
 		if r.Type == "TXT" {
 			r.Value = webui.TruncateValue(r.Value)
 		}
-		row := rowOf(r)
-		if silentSince(&d) != nil {
+		row := newRecordRow(r)
+		if unreachableSince(&d) != nil {
 			row.Badge, row.Advice = badge{"wait", "Not known"}, ""
 		} else if p.VerificationDisabled {
 			row.Badge = badge{"wait", "Not checked"}
 		}
 		p.Rows = append(p.Rows, row)
 	}
-	if p.Grants, err = v.Grants(v.ctx, d.ID); err != nil {
+	if p.Grants, err = req.Grants(req.ctx, d.ID); err != nil {
 		return err
 	}
-	p.Servers, p.ServersCaveat = v.servers(d, known)
-	p.Summary = p.summary(v.now)
+	p.Servers, p.ServersCaveat = req.keyHolders(d, names)
+	p.Summary = p.summarize(req.now)
 	if c := compromiseOf(&d); c != nil {
-		p.Summary = strings.TrimSpace(describeCompromise(c, v.now) + " " + p.Summary)
+		p.Summary = strings.TrimSpace(describeCompromise(c, req.now) + " " + p.Summary)
 	}
 	p.CanRollBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
-		return k.Stage == "retired" && k.RetiredAt != nil && v.now.Before(k.RetiredAt.Add(durationOf(line.Policy.RollbackPeriod)))
+		return k.Stage == "retired" && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackPeriod)))
 	})
 	if p.CanEdit && d.State != "leaving" {
-		p.DangerLinks = p.dangers()
+		p.DangerLinks = p.dangerLinks()
 	}
-	for _, e := range slices.Backward(line.Changes) {
+	for _, e := range slices.Backward(timeline.Changes) {
 		if len(p.History) == 8 {
 			break
 		}
-		p.History = append(p.History, changeOf(v.now, e, known))
+		p.History = append(p.History, newEventRow(req.now, e, names))
 	}
-	return v.show("/domains", "domain", p)
+	return req.render("/domains", "domain", p)
 }
 
-func (p *domainPage) dangers() []choice {
-	list := []choice{{p.Path + "/replace", "Replace a stolen key…"}}
+func (p *domainPage) dangerLinks() []pageLink {
+	list := []pageLink{{p.Path + "/replace", "Replace a stolen key…"}}
 	for _, k := range p.Domain.Keys {
 		if k.Stage == "retired" {
-			list = append(list, choice{address(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke the key " + k.Selector + "…"})
+			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke the key " + k.Selector + "…"})
 		}
 	}
-	list = append(list, choice{p.Path + "/unlink", "Revoke its set-up links…"})
+	list = append(list, pageLink{p.Path + "/unlink", "Revoke its set-up links…"})
 	if p.IsAdmin {
-		list = append(list, choice{p.Path + "/move", "Move it to another tenant…"})
+		list = append(list, pageLink{p.Path + "/move", "Move it to another tenant…"})
 	}
-	list = append(list, choice{p.Path + "/leave", "Remove " + p.Domain.Domain + "…"})
+	list = append(list, pageLink{p.Path + "/leave", "Remove " + p.Domain.Domain + "…"})
 	if p.IsAdmin && !p.Tenant.Suspended {
-		list = append(list, choice{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend " + p.Tenant.Name + ", with all its domains…"})
+		list = append(list, pageLink{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend " + p.Tenant.Name + ", with all its domains…"})
 	}
 	return list
 }
 
 // summary says what there is to do, and what comes next.
-func (p *domainPage) summary(now time.Time) string {
+func (p *domainPage) summarize(now time.Time) string {
 	d := &p.Domain
 	if p.Tenant.Suspended && d.State != "leaving" {
 		return "The tenant " + p.Tenant.Name + " is suspended, so mail from this domain is not signed."
 	}
 	switch d.State {
 	case "pending":
-		return strings.TrimSpace(cmp.Or(troubleWith(d, now), "The customer has not added the records yet.") + " " + removal(d, now))
+		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + removalNotice(d, now))
 	case "lost":
-		return troubleWith(d, now) + " So mail is no longer signed. It is signed again when the records are right."
+		return describeDomainProblem(d, now) + " So mail is no longer signed. It is signed again when the records are right."
 	case "degraded":
-		text := troubleWith(d, now) + " Receivers cannot check the mail."
-		if silentSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" }) {
+		text := describeDomainProblem(d, now) + " Receivers cannot check the mail."
+		if unreachableSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" }) {
 			text += " After three days, it is no longer signed."
 		}
 		return text
@@ -189,30 +189,30 @@ func (p *domainPage) summary(now time.Time) string {
 		if d.DeleteAt == nil {
 			return "Its mail is no longer signed."
 		}
-		return "Its mail is no longer signed. You can restore it until " + when(now, *d.DeleteAt) + "."
+		return "Its mail is no longer signed. You can restore it until " + formatDayOrTime(now, *d.DeleteAt) + "."
 	}
-	if silentSince(d) != nil {
-		return troubleWith(d, now) + " Receivers cannot check the mail while that lasts."
+	if unreachableSince(d) != nil {
+		return describeDomainProblem(d, now) + " Receivers cannot check the mail while that lasts."
 	}
-	if problem := timed(now, p.problem()); problem != "" {
+	if problem := localizeTimes(now, p.mailProblem()); problem != "" {
 		return problem
 	}
 	if d.Mail != nil && d.Mail.VerificationDisabled {
 		return "Mail can be signed. authd does not check this customer’s DNS, so nobody knows whether receivers can verify it."
 	}
-	if received := d.DMARCResults.FailureMessage(); received != "" {
-		return received
+	if failure := d.DMARCResults.FailureMessage(); failure != "" {
+		return failure
 	}
-	wrong := troubleWith(d, now)
-	switch n := lacks(*d); {
+	dnsProblem := describeDomainProblem(d, now)
+	switch n := countMissingKeyRecords(*d); {
 	case d.NeedsRecord != nil:
 		return "The next key waits. The customer has to add the record of " + strings.Join(d.NeedsRecord.Records, " or ") + " first. The key that signs stays."
 	case n > 0 && !p.ShowTXTKeys:
-		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for the next keys " + either(n == 1, "is", "are") + " missing, so rotation is limited."
+		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for the next keys " + ifElse(n == 1, "is", "are") + " missing, so rotation is limited."
 	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasUnconfirmedFailure() }):
-		return "Mail can be signed. The customer’s DNS has changed, and authd checks again before it acts. " + wrong
-	case wrong != "":
-		return "Mail can be signed. " + wrong
+		return "Mail can be signed. The customer’s DNS has changed, and authd checks again before it acts. " + dnsProblem
+	case dnsProblem != "":
+		return "Mail can be signed. " + dnsProblem
 	case len(d.Keys) == 0:
 		return "Its first key is being made."
 	case compromiseOf(d) != nil:
@@ -220,19 +220,19 @@ func (p *domainPage) summary(now time.Time) string {
 	}
 	for _, k := range d.Keys {
 		if k.Stage == "retired" && k.DueAt != nil && k.DueAt.After(now) {
-			return "Nothing to do. The old key ends " + onDay(now, *k.DueAt) + "."
+			return "Nothing to do. The old key ends " + formatOnDay(now, *k.DueAt) + "."
 		}
 	}
 	for _, k := range d.Keys {
 		if k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now) {
-			return "Nothing to do. The next key signs from " + when(now, *k.DueAt) + "."
+			return "Nothing to do. The next key signs from " + formatDayOrTime(now, *k.DueAt) + "."
 		}
 	}
 	return "Nothing to do."
 }
 
 // problem says why mail cannot be sent, and what to do; empty: it can.
-func (p *domainPage) problem() string {
+func (p *domainPage) mailProblem() string {
 	if p.Mail == nil || p.Mail.Problem == nil {
 		return ""
 	}
@@ -240,15 +240,15 @@ func (p *domainPage) problem() string {
 }
 
 // removal says when a domain that waits for its customer ends; empty: it stays.
-func removal(d *api.Domain, now time.Time) string {
+func removalNotice(d *api.Domain, now time.Time) string {
 	if d.State != "pending" || d.DeleteAt == nil {
 		return ""
 	}
-	return "Without its records, authd removes the domain " + onDay(now, *d.DeleteAt) + "."
+	return "Without its records, authd removes the domain " + formatOnDay(now, *d.DeleteAt) + "."
 }
 
-func either(is bool, yes, no string) string {
-	if is {
+func ifElse(cond bool, yes, no string) string {
+	if cond {
 		return yes
 	}
 	return no
@@ -256,47 +256,47 @@ func either(is bool, yes, no string) string {
 
 // servers are the mail servers that have a key of a domain, each with the latest key that it is known to have fetched. unsure says why there may
 // be others, or later keys; empty: there are none.
-func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure string) {
-	ctx, cancel := context.WithTimeout(v.ctx, serversTime)
+func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolderRow, caveat string) {
+	ctx, cancel := context.WithTimeout(req.ctx, keyUsageTimeout)
 	defer cancel()
-	pages := make([]api.KeyDetail, len(d.Keys))
-	failed := make([]error, len(d.Keys))
-	var all sync.WaitGroup
+	details := make([]api.KeyDetail, len(d.Keys))
+	errs := make([]error, len(d.Keys))
+	var wg sync.WaitGroup
 	for i, k := range d.Keys {
 		if k.Stage == "active" || k.Stage == "retired" {
-			all.Go(func() { pages[i], failed[i] = v.Key(ctx, d.ID, k.Selector) })
+			wg.Go(func() { details[i], errs[i] = req.Key(ctx, d.ID, k.Selector) })
 		}
 	}
-	all.Wait()
-	latest := map[api.Signer]serverRow{}
+	wg.Wait()
+	latest := map[api.Signer]keyHolderRow{}
 	var missing []string
-	later := false // a mail server may have fetched the current key, and nobody knows
-	for i, page := range pages {
-		if failed[i] != nil {
+	mayHaveNewerKey := false // a mail server may have fetched the current key, and nobody knows
+	for i, detail := range details {
+		if errs[i] != nil {
 			missing = append(missing, "some nodes")
 		}
-		missing = append(missing, page.Usage.UnreachableNodes...)
-		if failed[i] != nil || page.Usage.SignersIncomplete {
-			unsure = "a node lost count, as after a crash"
-			later = later || d.Keys[i].Stage == "active"
+		missing = append(missing, detail.Usage.UnreachableNodes...)
+		if errs[i] != nil || detail.Usage.SignersIncomplete {
+			caveat = "a node lost count, as after a crash"
+			mayHaveNewerKey = mayHaveNewerKey || d.Keys[i].Stage == "active"
 		}
 	}
-	for _, page := range pages {
-		for _, s := range page.Usage.Signers {
-			old := page.Stage == "retired"
+	for _, detail := range details {
+		for _, s := range detail.Usage.Signers {
+			isRetired := detail.Stage == "retired"
 			if s.FetchedAt == nil || s.Name == "" && s.FetchedAt.Before(latest[s.Signer].FetchedAt) {
 				continue
 			}
-			if _, there := latest[s.Signer]; s.Name != "" && (!s.MayUseKey() || there && !old) {
+			if _, listed := latest[s.Signer]; s.Name != "" && (!s.MayUseKey() || listed && !isRetired) {
 				continue // the server says which key it uses; what it fetched comes after that
 			}
-			row := serverRow{Name: either(s.Name != "", s.Name, known.of(s.Token)), Address: s.Address, Selector: page.Selector, FetchedAt: *s.FetchedAt, Badge: badge{"good", "Current key"}}
-			if old {
+			row := keyHolderRow{Name: ifElse(s.Name != "", s.Name, names.actorName(s.Token)), Address: s.Address, Selector: detail.Selector, FetchedAt: *s.FetchedAt, Badge: badge{"good", "Current key"}}
+			if isRetired {
 				row.Badge = badge{"wait", "Old key"}
-				if page.DueAt != nil && page.DueAt.After(v.now) {
-					row.Note = "It ends " + onDay(v.now, *page.DueAt)
+				if detail.DueAt != nil && detail.DueAt.After(req.now) {
+					row.Note = "It ends " + formatOnDay(req.now, *detail.DueAt)
 				}
-				if later {
+				if mayHaveNewerKey {
 					row.Badge, row.Note = badge{"wait", "Not known"}, "It may have a later key"
 				}
 			}
@@ -306,34 +306,34 @@ func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure str
 	for _, row := range latest {
 		rows = append(rows, row)
 	}
-	slices.SortFunc(rows, func(a, b serverRow) int { return strings.Compare(a.Name+a.Address, b.Name+b.Address) })
+	slices.SortFunc(rows, func(a, b keyHolderRow) int { return strings.Compare(a.Name+a.Address, b.Name+b.Address) })
 	if len(missing) > 0 {
 		slices.Sort(missing)
-		unsure = listOf(slices.Compact(missing)) + " did not say who fetched keys"
+		caveat = joinWithAnd(slices.Compact(missing)) + " did not say who fetched keys"
 	}
-	return rows, unsure
+	return rows, caveat
 }
 
 // historyPage is all that is remembered of a domain.
 type historyPage struct {
 	Name, Path string
-	Events     []change
+	Events     []eventRow
 	Complete   bool
 }
 
-func (v *visit) history() error {
-	line, err := v.DomainTimeline(v.ctx, v.r.PathValue("domain"))
+func (req *request) serveHistory() error {
+	timeline, err := req.DomainTimeline(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
 		return err
 	}
-	known := v.names()
-	p := historyPage{Name: line.Domain, Path: "/domains/" + line.ID, Complete: line.Complete}
-	for _, e := range slices.Backward(line.Changes) {
+	names := req.loadTokenNames()
+	p := historyPage{Name: timeline.Domain, Path: "/domains/" + timeline.ID, Complete: timeline.Complete}
+	for _, e := range slices.Backward(timeline.Changes) {
 		if len(p.Events) == 1000 {
 			p.Complete = false
 			break
 		}
-		p.Events = append(p.Events, changeOf(v.now, e, known))
+		p.Events = append(p.Events, newEventRow(req.now, e, names))
 	}
-	return v.show("/domains", "history", p)
+	return req.render("/domains", "history", p)
 }

@@ -20,7 +20,7 @@ type explainPage struct {
 }
 
 // whoMust are those who can end a problem.
-var whoMust = map[string]string{
+var responsibleNames = map[string]string{
 	"customer": "The customer", "operator": "The operator of authd", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything",
 }
 
@@ -40,34 +40,34 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 }
 
 // explain asks the customer's DNS, all nodes and others on the way of a message. So it may take some seconds.
-func (v *visit) explain() error {
-	from := v.r.FormValue("from")
-	v.frame.SearchQuery = from
-	explained, err := v.Client.Explain(v.ctx, from, v.r.FormValue("tenant"), nil)
+func (req *request) serveExplain() error {
+	from := req.r.FormValue("from")
+	req.frame.SearchQuery = from
+	explanation, err := req.Client.Explain(req.ctx, from, req.r.FormValue("tenant"), nil)
 	if err != nil {
 		return err
 	}
-	for i := range explained.Steps {
-		explained.Steps[i].Message = timed(v.now, explained.Steps[i].Message)
+	for i := range explanation.Steps {
+		explanation.Steps[i].Message = localizeTimes(req.now, explanation.Steps[i].Message)
 	}
-	p := explainPage{Explanation: explained, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explained.ID}
+	p := explainPage{Explanation: explanation, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explanation.ID}
 	for i := range p.Compromised {
 		p.Title = "Forged mail from " + from + " may verify"
-		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], v.now))
+		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], req.now))
 	}
 	if p.Problem != nil {
-		p.Problem.Message = timed(v.now, p.Problem.Message)
-		p.Title, p.ResponsibleName = "Mail from "+from+" fails", whoMust[p.Problem.Responsible]
+		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
+		p.Title, p.ResponsibleName = "Mail from "+from+" fails", responsibleNames[p.Problem.Responsible]
 		switch p.State {
 		case api.MailUnknown:
 			p.Title = "Nobody knows whether mail from " + from + " works"
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
-		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == "customer" && v.helps()
-		p.OfferAddDomain, p.OfferAuditLink = p.ID == "" && v.changes(), p.ID == "" && v.helps()
+		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == "customer" && req.canSupport()
+		p.OfferAddDomain, p.OfferAuditLink = p.ID == "" && req.canEdit(), p.ID == "" && req.canSupport()
 	}
-	return v.show("/domains", "explain", p)
+	return req.render("/domains", "explain", p)
 }
 
 // explainPath is the address of that page.
@@ -76,5 +76,5 @@ func explainPath(from, tenant string) string {
 	if tenant != "" {
 		query.Set("tenant", tenant)
 	}
-	return address("/explain", query)
+	return urlWithQuery("/explain", query)
 }

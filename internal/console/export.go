@@ -14,8 +14,8 @@ import (
 const maxListedDomains = 20_000
 
 // exportDomains sends all domains that match the request's filter as a CSV file.
-func (v *visit) exportDomains() error {
-	list, err := first(v.Client.Domains(v.ctx, v.wantedDomains()), maxListedDomains+1)
+func (req *request) serveDomainsCSV() error {
+	list, err := collectUpTo(req.Client.Domains(req.ctx, req.domainFilter()), maxListedDomains+1)
 	if err != nil {
 		return err
 	}
@@ -28,11 +28,11 @@ func (v *visit) exportDomains() error {
 	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"})
 	for i := range list {
 		d := &list[i]
-		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, either(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, troubleWith(d, v.now)})
+		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, ifElse(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, describeDomainProblem(d, req.now)})
 	}
 	w.Flush() // writing to a bytes.Buffer cannot fail
-	v.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
-	v.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
-	_, _ = v.w.Write(out.Bytes()) // the browser is gone
+	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	req.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
+	_, _ = req.w.Write(out.Bytes()) // the browser is gone
 	return nil
 }

@@ -7,17 +7,17 @@ import (
 )
 
 // The status of a record follows bad news late. Staff who open the domain's page see the news.
-func TestARecordThatHasChangedIsNotShownAsFound(t *testing.T) {
+func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 	for fix, want := range map[string]string{"": "Found", "wait": "Found", "add": "Changed", "name": "Changed"} {
-		if got := recordMark(&api.Record{Status: "found", Fix: fix}).Label; got != want {
+		if got := recordBadge(&api.Record{Status: "found", Fix: fix}).Label; got != want {
 			t.Errorf("found before, to fix now %q: %s, want %s", fix, got, want)
 		}
 	}
 }
 
 // Domains that a rotation leaves out never get a new key.
-func TestTheBarOfARotationDoesNotCountWhatWasLeftOut(t *testing.T) {
-	if got := stagesOf(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
+func TestRotationProgressExcludesSkippedDomains(t *testing.T) {
+	if got := stageRows(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
 		t.Errorf("no domain has a new key, and the bar shows %d of %d", got.Value, got.Max)
 	}
 }

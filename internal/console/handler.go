@@ -41,9 +41,9 @@ type Config struct {
 
 // A Handler is the console, as a [webui.Site]. It is safe for concurrent use.
 type Handler struct {
-	config    Config
-	templates webui.Templates
-	tries     tries // login attempts at the provider
+	config       Config
+	templates    webui.Templates
+	loginLimiter loginLimiter // login attempts at the provider
 }
 
 // New returns a console. Pass it to [webui.NewHandler] to serve it.
@@ -54,7 +54,7 @@ func New(c Config) (*Handler, error) {
 	if c.DeriveKey == nil || c.SessionEnded == nil || c.EndSession == nil {
 		return nil, errors.New("create console: Key, Ended and End are required")
 	}
-	templates, err := webui.ParseTemplates(templateFiles, functions)
+	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {
 		return nil, fmt.Errorf("create console: %w", err)
 	}
@@ -71,7 +71,7 @@ const confirmThreshold = 10
 // unless the form in r confirms that change.
 func (h *Handler) client(r *http.Request, token string) *api.Client {
 	confirm := func(effect string) error {
-		if numbers, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != numbers {
+		if summary, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != summary {
 			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Detail: effect}
 		}
 		return nil
@@ -87,7 +87,7 @@ type page struct {
 }
 
 // show renders the named template. frame is nil if the visitor is not logged in.
-func (h *Handler) show(w http.ResponseWriter, status int, name string, brand api.Appearance, frame *consoleFrame, data any) {
+func (h *Handler) render(w http.ResponseWriter, status int, name string, brand api.Appearance, frame *consoleFrame, data any) {
 	now := h.config.Now()
 	if frame != nil {
 		now = now.In(frame.TimeZone)

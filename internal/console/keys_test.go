@@ -8,18 +8,18 @@ import (
 )
 
 // A key can be active in a domain for which nobody signs: its records are not there yet, or its tenant is suspended.
-func TestAKeySignsOnlyIfItsDomainDoes(t *testing.T) {
+func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
-	began := now.Add(-30 * 24 * time.Hour)
-	line := api.Timeline{At: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: "active", CreatedAt: began, ActivatedAt: &began}}}
-	for signs, want := range map[bool][2]string{true: {"Signs now", "Signs until the next key can"}, false: {"Does not sign yet", "Signs when the domain can"}} {
-		row := drawKeys(line, signs, now).Rows[0]
-		says := ""
+	activated := now.Add(-30 * 24 * time.Hour)
+	timeline := api.Timeline{At: now, Keys: []api.Key{{Selector: "k1", Algorithm: "rsa2048", Stage: "active", CreatedAt: activated, ActivatedAt: &activated}}}
+	for canSign, want := range map[bool][2]string{true: {"Signs now", "Signs until the next key can"}, false: {"Does not sign yet", "Signs when the domain can"}} {
+		row := newKeyChart(timeline, canSign, now).Rows[0]
+		labels := ""
 		for _, b := range row.Bars {
-			says += b.Label
+			labels += b.Label
 		}
-		if says != want[0] || row.NextStep != want[1] {
-			t.Errorf("signs %v: %q, next %q", signs, says, row.NextStep)
+		if labels != want[0] || row.NextStep != want[1] {
+			t.Errorf("signs %v: %q, next %q", canSign, labels, row.NextStep)
 		}
 	}
 }

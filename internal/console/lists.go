@@ -12,13 +12,13 @@ import (
 	"authd/internal/i18n"
 )
 
-const listLength = 100
+const listPageSize = 100
 
 // domainsPage is a part of a list of domains.
 type domainsPage struct {
 	Title           string
 	Rows            []domainRow
-	StateFilters    []choiceOf
+	StateFilters    []filterLink
 	NextURL         string // the next page; empty: this is the last
 	Tenant          string
 	Pool            string
@@ -37,26 +37,26 @@ type domainRow struct {
 }
 
 // choiceOf is a filter.
-type choiceOf struct {
+type filterLink struct {
 	Path, Name string
 	Count      string
 	Current    bool
 }
 
-func (v *visit) rowsOf(list []api.Domain) (rows []domainRow) {
+func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 	for _, d := range list {
-		added := d.CreatedAt.In(v.now.Location()).Format("2 Jan 2006")
-		trouble := troubleWith(&d, v.now)
+		added := d.CreatedAt.In(req.now.Location()).Format("2 Jan 2006")
+		problem := describeDomainProblem(&d, req.now)
 		if c := compromiseOf(&d); c != nil {
-			trouble = timed(v.now, c.Message) + " " + trouble
+			problem = localizeTimes(req.now, c.Message) + " " + problem
 		}
-		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, stateOf(d), strings.TrimSpace(trouble + " " + removal(&d, v.now))})
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, domainBadge(d), strings.TrimSpace(problem + " " + removalNotice(&d, req.now))})
 	}
 	return rows
 }
 
 // domainStates are the filters of the list.
-var domainStates = []struct {
+var domainStateFilters = []struct {
 	state, name, title string
 	count              func(api.DomainCounts) int
 }{
@@ -73,10 +73,10 @@ var domainStates = []struct {
 }
 
 // wantedDomains reads which domains an address wants.
-func (v *visit) wantedDomains() api.DomainFilter {
-	query := v.r.URL.Query()
+func (req *request) domainFilter() api.DomainFilter {
+	query := req.r.URL.Query()
 	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), IncludeDNSChecks: true}
-	switch inState := query.Get("state"); inState {
+	switch state := query.Get("state"); state {
 	case "troubled":
 		filter.NeedsAttention = true
 	case "incomplete":
@@ -84,64 +84,64 @@ func (v *visit) wantedDomains() api.DomainFilter {
 	case "mistaken":
 		filter.Misconfigured = true
 	case "waiting":
-		filter.PendingBefore = v.now.Add(-7 * 24 * time.Hour)
+		filter.PendingBefore = req.now.Add(-7 * 24 * time.Hour)
 	default:
-		filter.State = inState
+		filter.State = state
 	}
 	return filter
 }
 
-func (v *visit) domains() error {
-	query := v.r.URL.Query()
-	filter, inState := v.wantedDomains(), query.Get("state")
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: v.changes()}
+func (req *request) serveDomains() error {
+	query := req.r.URL.Query()
+	filter, state := req.domainFilter(), query.Get("state")
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEdit()}
 	query.Del("cursor")
-	p.CSVURL = address("/domains.csv", query)
+	p.CSVURL = urlWithQuery("/domains.csv", query)
 	counts := api.Overview{}
 	if p.Tenant == "" && p.Pool == "" {
 		var err error
-		if counts, err = v.Client.Overview(v.ctx); err != nil {
+		if counts, err = req.Client.Overview(req.ctx); err != nil {
 			return err
 		}
 	}
-	for _, s := range domainStates {
-		if s.state == inState {
+	for _, s := range domainStateFilters {
+		if s.state == state {
 			p.Title = s.title
 		}
-		at := url.Values{}
+		params := url.Values{}
 		for name, value := range map[string]string{"state": s.state, "tenant": p.Tenant, "pool": p.Pool} {
 			if value != "" {
-				at.Set(name, value)
+				params.Set(name, value)
 			}
 		}
-		one := choiceOf{Path: address("/domains", at), Name: s.name, Current: s.state == inState}
+		link := filterLink{Path: urlWithQuery("/domains", params), Name: s.name, Current: s.state == state}
 		if p.Tenant == "" && p.Pool == "" {
-			one.Count = i18n.FormatNumber(s.count(counts.Domains))
+			link.Count = i18n.FormatNumber(s.count(counts.Domains))
 		}
-		p.StateFilters = append(p.StateFilters, one)
+		p.StateFilters = append(p.StateFilters, link)
 	}
-	list, err := v.DomainPage(v.ctx, filter, query.Get("cursor"), listLength)
+	list, err := req.DomainPage(req.ctx, filter, query.Get("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}
-	if list.Next == "" && query.Get("cursor") == "" && inState != "pending" && inState != "waiting" && inState != "troubled" { // long lists have an order of their own
+	if list.Next == "" && query.Get("cursor") == "" && state != "pending" && state != "waiting" && state != "troubled" { // long lists have an order of their own
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
-	if p.Rows = v.rowsOf(list.Items); list.Next != "" {
+	if p.Rows = req.domainRows(list.Items); list.Next != "" {
 		query.Set("cursor", list.Next)
-		p.NextURL, p.EmptyButHasMore = address("/domains", query), len(list.Items) == 0
+		p.NextURL, p.EmptyButHasMore = urlWithQuery("/domains", query), len(list.Items) == 0
 	}
 	switch {
 	case p.Tenant != "":
 		p.Title += " of " + p.Tenant
 	case p.Pool != "":
 		p.Title += " in pool " + p.Pool
-		p.PoolPath = v.poolPath(p.Pool)
+		p.PoolPath = req.poolPath(p.Pool)
 	}
-	return v.show("/domains", "domains", p)
+	return req.render("/domains", "domains", p)
 }
 
-func address(path string, query url.Values) string {
+func urlWithQuery(path string, query url.Values) string {
 	if len(query) == 0 {
 		return path
 	}
@@ -158,24 +158,24 @@ type searchPage struct {
 	CanViewAudit bool // the token may see the audit
 }
 
-func (v *visit) search() error {
-	text := strings.TrimSpace(v.r.FormValue("q"))
+func (req *request) serveSearch() error {
+	text := strings.TrimSpace(req.r.FormValue("q"))
 	if text == "" {
-		return v.goTo("/domains", "")
+		return req.redirect("/domains", "")
 	}
 	if strings.Contains(text, "@") {
-		http.Redirect(v.w, v.r, explainPath(text, ""), http.StatusSeeOther)
+		http.Redirect(req.w, req.r, explainPath(text, ""), http.StatusSeeOther)
 		return nil
 	}
-	v.frame.SearchQuery = text
-	found, err := v.Client.Search(v.ctx, text)
+	req.frame.SearchQuery = text
+	found, err := req.Client.Search(req.ctx, text)
 	if err != nil {
 		return err
 	}
 	if len(found.Domains) == 1 && len(found.Tenants) == 0 {
-		return v.goTo("/domains/"+found.Domains[0].ID, "")
+		return req.redirect("/domains/"+found.Domains[0].ID, "")
 	}
-	return v.show("/domains", "search", searchPage{text, v.rowsOf(found.Domains), found.Tenants, found.HasMore, v.changes(), v.helps()})
+	return req.render("/domains", "search", searchPage{text, req.domainRows(found.Domains), found.Tenants, found.HasMore, req.canEdit(), req.canSupport()})
 }
 
 type tenantsPage struct {
@@ -184,16 +184,16 @@ type tenantsPage struct {
 	IsAdmin bool
 }
 
-func (v *visit) tenants() error {
-	list, err := v.TenantPage(v.ctx, v.r.FormValue("cursor"), listLength)
+func (req *request) serveTenants() error {
+	list, err := req.TenantPage(req.ctx, req.r.FormValue("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}
-	p := tenantsPage{Rows: list.Items, IsAdmin: v.admin()}
+	p := tenantsPage{Rows: list.Items, IsAdmin: req.isAdmin()}
 	if list.Next != "" {
-		p.NextURL = address("/tenants", url.Values{"cursor": {list.Next}})
+		p.NextURL = urlWithQuery("/tenants", url.Values{"cursor": {list.Next}})
 	}
-	return v.show("/tenants", "tenants", p)
+	return req.render("/tenants", "tenants", p)
 }
 
 type tenantPage struct {
@@ -202,30 +202,30 @@ type tenantPage struct {
 	HasMore     bool
 	IsAdmin     bool
 	CanEdit     bool
-	DangerLinks []choice
+	DangerLinks []pageLink
 }
 
-func (v *visit) tenant() error {
-	t, err := v.Client.Tenant(v.ctx, v.r.PathValue("tenant"))
+func (req *request) serveTenant() error {
+	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
 	if err != nil {
 		return err
 	}
-	list, err := v.DomainPage(v.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
+	list, err := req.DomainPage(req.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
 	if err != nil {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: v.rowsOf(list.Items), HasMore: list.Next != "", IsAdmin: v.admin(), CanEdit: v.changes()}
+	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.Next != "", IsAdmin: req.isAdmin(), CanEdit: req.canEdit()}
 	if p.IsAdmin && !t.Suspended {
-		p.DangerLinks = []choice{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
+		p.DangerLinks = []pageLink{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
 	}
-	return v.show("/tenants", "tenant", p)
+	return req.render("/tenants", "tenant", p)
 }
 
 // first takes so many items of a list.
-func first[T any](list iter.Seq2[T, error], most int) (items []T, err error) {
-	for item, err := range list {
-		if err != nil || len(items) == most {
+func collectUpTo[T any](seq iter.Seq2[T, error], limit int) (items []T, err error) {
+	for item, err := range seq {
+		if err != nil || len(items) == limit {
 			return items, err
 		}
 		items = append(items, item)
@@ -234,11 +234,11 @@ func first[T any](list iter.Seq2[T, error], most int) (items []T, err error) {
 }
 
 // badQuery is a part of an address that nobody gets from our own pages.
-func badQuery(name, text string) error {
-	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "the address of this page has a wrong " + name + ": " + short(text)}
+func badParamError(name, text string) error {
+	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "the address of this page has a wrong " + name + ": " + truncate(text)}
 }
 
-func short(text string) string {
+func truncate(text string) string {
 	if len(text) > 60 {
 		return text[:60] + "…"
 	}

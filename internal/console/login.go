@@ -22,7 +22,7 @@ type loginForm struct {
 func (h *Handler) registerLogin(mux *http.ServeMux) {
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
 		form := loginForm{NextPath: localPath(r.FormValue("next"))}
-		if _, err := h.session(r); err == nil && r.FormValue("ended") == "" {
+		if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("ended") == "" {
 			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
 			return
 		}
@@ -32,38 +32,38 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 		case r.FormValue("kept") != "":
 			form.ErrorText = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
 		}
-		h.showLogin(w, r, http.StatusOK, form)
+		h.renderLogin(w, r, http.StatusOK, form)
 	})
-	mux.HandleFunc("POST /login", h.login)
-	mux.HandleFunc("GET /login/{code}", h.loginOnce)
+	mux.HandleFunc("POST /login", h.serveLogin)
+	mux.HandleFunc("GET /login/{code}", h.serveLoginCode)
 	if h.config.Provider != nil {
-		mux.HandleFunc("GET /login/account", h.toProvider)
-		mux.HandleFunc("GET /login/return", h.fromProvider)
+		mux.HandleFunc("GET /login/account", h.serveProviderLogin)
+		mux.HandleFunc("GET /login/return", h.serveProviderCallback)
 	}
-	mux.HandleFunc("POST /logout", h.logout)
+	mux.HandleFunc("POST /logout", h.serveLogout)
 }
 
-func (h *Handler) logout(w http.ResponseWriter, r *http.Request) {
-	s, err := h.session(r)
-	if err == nil && !s.sameForm(r) {
-		h.refuseForm(w, r)
+func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
+	s, err := h.sessionFromRequest(r)
+	if err == nil && !s.hasValidCSRFToken(r) {
+		h.rejectForm(w, r)
 		return
 	}
-	endSession(w, r)
+	clearSessionCookie(w, r)
 	if err == nil {
-		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTime))
+		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
 	}
-	if err != nil && !errors.Is(err, errSession) {
+	if err != nil && !errors.Is(err, errInvalidSession) {
 		h.config.Logger.Warn("somebody has logged out, and the nodes don't know it", "error", err)
-		h.showLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
+		h.renderLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
 		return
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }
 
-func (h *Handler) showLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
+func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
-	h.show(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
+	h.render(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
 }
 
 // localPath is a path of these pages, or the first page: nobody leads an operator elsewhere with it.
@@ -76,33 +76,33 @@ func localPath(next string) string {
 	return u.RequestURI()
 }
 
-func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
-	if fromElsewhere(r) {
-		h.refuseForm(w, r)
+func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
+	if isCrossOrigin(r) {
+		h.rejectForm(w, r)
 		return
 	}
 	form := loginForm{NextPath: localPath(r.PostFormValue("next"))}
-	refuse := func(status int, format string, args ...any) {
+	reject := func(status int, format string, args ...any) {
 		form.ErrorText = fmt.Sprintf(format, args...)
-		h.showLogin(w, r, status, form)
+		h.renderLogin(w, r, status, form)
 	}
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	if token == "" {
-		refuse(http.StatusUnprocessableEntity, "Paste your token first.")
+		reject(http.StatusUnprocessableEntity, "Paste your token first.")
 		return
 	}
 	// Nobody has to wait after a wrong token: it has 256 random bits, so guessing is hopeless, and colleagues may have the same address.
 	_, err := h.client(r, token).CurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
-		refuse(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
+		reject(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
 		return
 	}
 	if err == nil {
-		err = h.begin(w, r, token)
+		err = h.startSession(w, r, token)
 	}
 	if err != nil {
 		h.config.Logger.Warn("nobody can sign in to the console", "error", err)
-		refuse(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
+		reject(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
 		return
 	}
 	next, _ := url.Parse(form.NextPath) // localPath made it
@@ -113,52 +113,52 @@ func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
 }
 
 // begin gives the browser a session.
-func (h *Handler) begin(w http.ResponseWriter, r *http.Request, token string) error {
-	sealed, err := h.seal(sessionKey, token, sessionTime)
+func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token string) error {
+	sealed, err := h.sealCookie(sessionKeyPurpose, token, sessionTTL)
 	if err != nil {
 		return err
 	}
-	c := cookieFor(r)
-	c.Value, c.MaxAge = sealed, int(sessionTime/time.Second)
+	c := sessionCookie(r)
+	c.Value, c.MaxAge = sealed, int(sessionTTL/time.Second)
 	http.SetCookie(w, &c)
 	return nil
 }
 
-func endSession(w http.ResponseWriter, r *http.Request) {
-	c := cookieFor(r)
+func clearSessionCookie(w http.ResponseWriter, r *http.Request) {
+	c := sessionCookie(r)
 	c.MaxAge = -1
 	http.SetCookie(w, &c)
 }
 
 // loginOnce is for authd dev, which prints an address that works once. The page leads on by itself: if this
 // were a redirect from another site's page, the browser would not send the new cookie.
-func (h *Handler) loginOnce(w http.ResponseWriter, r *http.Request) {
-	if h.config.RedeemLoginCode == nil || !guesser(r.RemoteAddr).Addr().IsLoopback() {
+func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
+	if h.config.RedeemLoginCode == nil || !sourcePrefix(r.RemoteAddr).Addr().IsLoopback() {
 		http.NotFound(w, r)
 		return
 	}
 	token, ok := h.config.RedeemLoginCode(r.PathValue("code"))
 	if ok {
-		ok = h.begin(w, r, token) == nil
+		ok = h.startSession(w, r, token) == nil
 	}
-	if _, err := h.session(r); !ok && errors.Is(err, errSession) {
-		h.showLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This address has been used, and it works only once. Sign in with a token."})
+	if _, err := h.sessionFromRequest(r); !ok && errors.Is(err, errInvalidSession) {
+		h.renderLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This address has been used, and it works only once. Sign in with a token."})
 		return
 	}
-	h.leadIn(w, r, "/")
+	h.renderLoggedIn(w, r, "/")
 }
 
 // leadIn shows a page that leads on by itself.
-func (h *Handler) leadIn(w http.ResponseWriter, r *http.Request, next string) {
+func (h *Handler) renderLoggedIn(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.show(w, http.StatusOK, "in", webui.Brand(r.Context(), h.client(r, "")), nil, nil)
+	h.render(w, http.StatusOK, "in", webui.Brand(r.Context(), h.client(r, "")), nil, nil)
 }
 
 // fromElsewhere says whether another site's page sent a form.
-func fromElsewhere(r *http.Request) bool {
+func isCrossOrigin(r *http.Request) bool {
 	return new(http.CrossOriginProtection).Check(r) != nil
 }
 
-func (h *Handler) refuseForm(w http.ResponseWriter, r *http.Request) {
-	h.showLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
+func (h *Handler) rejectForm(w http.ResponseWriter, r *http.Request) {
+	h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
 }

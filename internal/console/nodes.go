@@ -17,9 +17,9 @@ type nodeRow struct {
 }
 
 // farBehind is how many changes a node may lack without being behind: some are always under way.
-const farBehind = 100
+const maxNormalLag = 100
 
-func nodeOf(n api.Member, c api.Cluster) nodeRow {
+func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	row := nodeRow{Member: n, DNSBadge: badge{"good", "Answers"}, DataBadge: badge{"", "Up to date"}}
 	newest := c.Index
 	for _, other := range c.Nodes {
@@ -35,49 +35,49 @@ func nodeOf(n api.Member, c api.Cluster) nodeRow {
 	case !n.Serving:
 		row.DNSBadge = badge{"bad", "Does not answer"}
 	}
-	if n.AppliedIndex > 0 && newest > n.AppliedIndex+farBehind {
+	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLag {
 		row.DataBadge, row.Note = badge{"warn", "Behind"}, i18n.FormatCount(int(newest-n.AppliedIndex), "change")
 	}
 	return row
 }
 
 // wrongMarks say how urgent something is.
-var wrongMarks = map[string]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
+var urgencyBadges = map[string]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
 
 // wrongPages are where staff see more of something, by its code.
-var wrongPages = map[string]string{
+var issuePagePrefixes = map[string]string{
 	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
 }
 
 // wrong lists what is wrong with the platform.
-func (v *visit) wrong() ([]api.Issue, error) {
-	list, err := v.Client.Issues(v.ctx)
+func (req *request) listIssues() ([]api.Issue, error) {
+	list, err := req.Client.Issues(req.ctx)
 	for i := range list.Items {
-		list.Items[i].Message = timed(v.now, list.Items[i].Message)
+		list.Items[i].Message = localizeTimes(req.now, list.Items[i].Message)
 	}
 	return list.Items, err
 }
 
 // todosOf is what is wrong with the platform, but for what it has never had.
-func (v *visit) todosOf(wrong []api.Issue) (list []todo) {
-	for _, w := range wrong {
-		if w.Urgency != api.UrgencyLater {
+func (req *request) issueTodos(issues []api.Issue) (list []todoItem) {
+	for _, issue := range issues {
+		if issue.Urgency != api.UrgencyLater {
 			path := "/cluster"
-			if page := wrongPages[w.Code]; page != "" && (w.Code != "webhook" || v.changes()) { // others may not see webhooks
-				path = strings.TrimSuffix(page+w.Subject, "/")
+			if prefix := issuePagePrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEdit()) { // others may not see webhooks
+				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}
-			list = append(list, todo{Badge: wrongMarks[w.Urgency], Name: cmp.Or(w.Subject, "The platform"), Path: path, Text: w.Message + " " + w.Remedy, ActionLabel: "See it", ActionURL: path})
+			list = append(list, todoItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "The platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "See it", ActionURL: path})
 		}
 	}
 	return list
 }
 
 // standing is how a row of a table stands, if the list of what is wrong has it.
-func standing(wrong []api.Issue, of string, mark badge, text string) (badge, string) {
-	for _, w := range wrong {
-		if w.Subject == of && of != "" {
-			return wrongMarks[w.Urgency], w.Message
+func issueStatus(issues []api.Issue, subject string, defaultBadge badge, defaultText string) (badge, string) {
+	for _, issue := range issues {
+		if issue.Subject == subject && subject != "" {
+			return urgencyBadges[issue.Urgency], issue.Message
 		}
 	}
-	return mark, text
+	return defaultBadge, defaultText
 }

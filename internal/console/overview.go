@@ -15,7 +15,7 @@ import (
 type overviewPage struct {
 	Title            string
 	Text             string
-	Todo             []todo
+	Todo             []todoItem
 	MoreURL          string // a list with the rest; empty: this is all
 	Domains          api.DomainCounts
 	Rotations        []rotationRow
@@ -30,7 +30,7 @@ type overviewPage struct {
 }
 
 // todo is one thing that needs attention.
-type todo struct {
+type todoItem struct {
 	Badge       badge
 	Name        string
 	Path        string
@@ -40,94 +40,94 @@ type todo struct {
 	IsPost      bool
 }
 
-func (v *visit) overview() error {
-	if !v.reads() && !v.changes() {
-		return v.show("", "trouble", trouble{Title: "This token is for machines", Text: "You are signed in with " + v.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
+func (req *request) serveOverview() error {
+	if !req.canReadAll() && !req.canEdit() {
+		return req.render("", "trouble", errorPage{Title: "This token is for machines", Text: "You are signed in with " + req.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
 	}
-	all, err := v.Client.Overview(v.ctx)
+	overview, err := req.Client.Overview(req.ctx)
 	if err != nil {
 		return err
 	}
-	p := overviewPage{Domains: all.Domains, CanEdit: v.changes(), CanViewAudit: v.helps()}
-	for _, c := range all.Compromised {
+	p := overviewPage{Domains: overview.Domains, CanEdit: req.canEdit(), CanViewAudit: req.canSupport()}
+	for _, c := range overview.Compromised {
 		path := "/domains/" + c.ID
-		p.Todo = append(p.Todo, todo{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, v.now), ActionLabel: "See it", ActionURL: path})
+		p.Todo = append(p.Todo, todoItem{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, req.now), ActionLabel: "See it", ActionURL: path})
 	}
-	for _, d := range all.NeedsAttention {
-		p.Todo = append(p.Todo, v.todoOf(d))
+	for _, d := range overview.NeedsAttention {
+		p.Todo = append(p.Todo, req.domainTodo(d))
 	}
-	if all.HasMore {
+	if overview.HasMore {
 		p.MoreURL = "/domains?state=troubled"
 	}
-	if v.reads() {
-		c, err := v.Client.Cluster(v.ctx)
+	if req.canReadAll() {
+		c, err := req.Client.Cluster(req.ctx)
 		if err != nil {
 			return err
 		}
 		p.Leader = c.Leader
-		wrong, err := v.wrong()
+		issues, err := req.listIssues()
 		if err != nil {
 			return err
 		}
-		for _, w := range wrong {
-			if w.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled { // otherwise it is a demonstration
-				p.LowUrgencyIssues = append(p.LowUrgencyIssues, w.Message+" "+w.Remedy)
+		for _, issue := range issues {
+			if issue.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled { // otherwise it is a demonstration
+				p.LowUrgencyIssues = append(p.LowUrgencyIssues, issue.Message+" "+issue.Remedy)
 			}
 		}
 		for _, n := range c.Nodes {
-			row := nodeOf(n, c)
+			row := newNodeRow(n, c)
 			row.Address = "" // the page of the cluster has it
 			p.Nodes = append(p.Nodes, row)
 		}
-		p.Todo = append(p.Todo, v.todosOf(wrong)...)
-		servers, err := v.Signers(v.ctx)
+		p.Todo = append(p.Todo, req.issueTodos(issues)...)
+		signers, err := req.Signers(req.ctx)
 		if err != nil {
 			return err
 		}
-		for _, one := range servers.Vendors {
-			row := vendorRow{Vendor: one}
+		for _, vendor := range signers.Vendors {
+			row := vendorRow{Vendor: vendor}
 			row.Badge, row.Message = badge{"good", "Works"}, "The connector reports, and the vendor takes keys."
-			if one.Failed > 0 {
-				row.Badge, row.Message = badge{"warn", "Some fail"}, i18n.FormatCount(one.Failed, "domain")+" cannot send there. The page of each says why."
+			if vendor.Failed > 0 {
+				row.Badge, row.Message = badge{"warn", "Some fail"}, i18n.FormatCount(vendor.Failed, "domain")+" cannot send there. The page of each says why."
 			}
-			row.Badge, row.Message = standing(wrong, one.Name, row.Badge, row.Message)
+			row.Badge, row.Message = issueStatus(issues, vendor.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
 		}
 	}
-	rotations, err := first(v.Rotations(v.ctx), 100)
+	rotations, err := collectUpTo(req.Rotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
 	for _, r := range rotations {
-		if r.StartedByTenant != "" && v.ownTenant() == "" {
+		if r.StartedByTenant != "" && req.ownTenant() == "" {
 			continue // a tenant's own business
 		}
 		if r.State == "running" || r.State == "paused" {
 			p.NumRunning++
 		}
 		if len(p.Rotations) < 5 {
-			p.Rotations = append(p.Rotations, rotationOf(r, v.now))
+			p.Rotations = append(p.Rotations, newRotationRow(r, req.now))
 		}
 	}
-	slices.SortStableFunc(p.Todo, func(a, b todo) int {
-		return slices.Index(urgency, a.Badge.Class) - slices.Index(urgency, b.Badge.Class)
+	slices.SortStableFunc(p.Todo, func(a, b todoItem) int {
+		return slices.Index(badgeClassesByUrgency, a.Badge.Class) - slices.Index(badgeClassesByUrgency, b.Badge.Class)
 	})
-	p.Title, p.Text = headline(all.Domains, len(p.Todo)-len(all.NeedsAttention))
-	if v.admin() && all.Domains.Total == 0 {
-		if p.FirstSteps, err = v.firstSteps(); err != nil {
+	p.Title, p.Text = overviewHeadline(overview.Domains, len(p.Todo)-len(overview.NeedsAttention))
+	if req.isAdmin() && overview.Domains.Total == 0 {
+		if p.FirstSteps, err = req.loadFirstSteps(); err != nil {
 			return err
 		}
 	}
-	return v.show("/", "overview", p)
+	return req.render("/", "overview", p)
 }
 
 // urgency has the classes of marks, the most urgent first.
-var urgency = []string{"bad", "warn", "wait"}
+var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 
 // headline is the answer that people come for. The list of domains has the same number.
-func headline(domains api.DomainCounts, others int) (title, text string) {
+func overviewHeadline(domains api.DomainCounts, others int) (title, text string) {
 	text = "The most urgent is first."
-	need := func(n int) string { return either(n == 1, " needs", " need") + " attention" }
+	need := func(n int) string { return ifElse(n == 1, " needs", " need") + " attention" }
 	switch n := domains.NeedsAttention; {
 	case n > 0 && others > 0:
 		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other thing") + " need attention"
@@ -139,7 +139,7 @@ func headline(domains api.DomainCounts, others int) (title, text string) {
 		title, text = "Nothing needs attention", "authd knows of no problem."
 	}
 	if n := domains.StalePending; n > 0 {
-		text += " " + i18n.FormatCount(n, "domain") + either(n == 1, " has", " have") + " waited for the customer’s records for over a week."
+		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " waited for the customer’s records for over a week."
 	}
 	return title, text
 }
@@ -152,15 +152,15 @@ type vendorRow struct {
 }
 
 // todoOf says what is wrong with a domain, and what to do.
-func (v *visit) todoOf(d api.Domain) todo {
-	t := todo{Badge: stateOf(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
-	if v.helps() {
+func (req *request) domainTodo(d api.Domain) todoItem {
+	t := todoItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
+	if req.canSupport() {
 		t.ActionLabel, t.ActionURL, t.IsPost = "Make a set-up link", t.ActionURL+"/link", true
 	}
 	if d.NeedsRecord != nil {
 		t.Badge = badge{"warn", "Key waits"}
 	}
-	t.Text = troubleWith(&d, v.now)
+	t.Text = describeDomainProblem(&d, req.now)
 	if d.State == "lost" {
 		t.Text += " Mail is no longer signed."
 	}
@@ -172,7 +172,7 @@ type clusterPage struct {
 	api.Cluster
 	Title, Text string
 	Rows        []nodeRow
-	Todo        []todo
+	Todo        []todoItem
 	Zones       []zoneRow
 	Secondaries []secondaryRow
 	Servers     []mailServerRow
@@ -186,18 +186,18 @@ type mailServerRow struct {
 }
 
 // maxServers bounds the mail servers on the page.
-const maxServers = 100
+const maxMailServerRows = 100
 
 // mailServerOf says how a mail server gets its keys. The list says whether something is wrong with it.
-func mailServerOf(s api.SignerStatus, wrong []api.Issue, now time.Time) mailServerRow {
-	row := mailServerRow{SignerStatus: s, LastRequest: capital(when(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
+func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
+	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayOrTime(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
 	if s.SyncedAt != nil {
-		row.Badge, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.SyncedAt)+"."
+		row.Badge, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+formatDayOrTime(now, *s.SyncedAt)+"."
 	}
 	if s.OldKeys > 0 { // the list names only the first few
 		row.Badge, row.Message = badge{"warn", "Old keys"}, "It may sign with "+i18n.FormatCount(s.OldKeys, "revoked key")+". Receivers refuse that mail."
 	}
-	row.Badge, row.Message = standing(wrong, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
+	row.Badge, row.Message = issueStatus(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
 		row.Message += " Its token is not valid any more."
 	}
@@ -212,7 +212,7 @@ type secondaryRow struct {
 }
 
 // secondaryOf says how a secondary is.
-func secondaryOf(s api.Secondary, wrong []api.Issue) secondaryRow {
+func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
 	case "new":
@@ -224,7 +224,7 @@ func secondaryOf(s api.Secondary, wrong []api.Issue) secondaryRow {
 	default:
 		row.Badge, row.Message = badge{"good", "Answers"}, "It has all changes."
 	}
-	row.Badge, row.Message = standing(wrong, s.Name, row.Badge, row.Message)
+	row.Badge, row.Message = issueStatus(issues, s.Name, row.Badge, row.Message)
 	return row
 }
 
@@ -233,59 +233,59 @@ type zoneRow struct {
 	Check *api.ParentCheck // nil: nobody asked
 }
 
-func (v *visit) cluster() error {
-	c, err := v.Client.Cluster(v.ctx)
+func (req *request) serveCluster() error {
+	c, err := req.Client.Cluster(req.ctx)
 	if err != nil {
 		return err
 	}
 	p := clusterPage{Cluster: c}
-	answer := 0
+	numServing := 0
 	for _, n := range c.Nodes {
-		row := nodeOf(n, c)
+		row := newNodeRow(n, c)
 		p.Rows = append(p.Rows, row)
 		if n.Serving {
-			answer++
+			numServing++
 		}
 	}
-	p.Text = fmt.Sprintf("%d of %s answer DNS.", answer, i18n.FormatCount(len(c.Nodes), "node"))
-	p.Zones, err = v.zones(false)
+	p.Text = fmt.Sprintf("%d of %s answer DNS.", numServing, i18n.FormatCount(len(c.Nodes), "node"))
+	p.Zones, err = req.zoneRows(false)
 	if err != nil {
 		return err
 	}
-	wrong, err := v.wrong()
+	issues, err := req.listIssues()
 	if err != nil {
 		return err
 	}
-	secondaries, err := first(v.Client.Secondaries(v.ctx), 20)
+	secondaries, err := collectUpTo(req.Client.Secondaries(req.ctx), 20)
 	if err != nil {
 		return err
 	}
 	for _, s := range secondaries {
-		p.Secondaries = append(p.Secondaries, secondaryOf(s, wrong))
+		p.Secondaries = append(p.Secondaries, newSecondaryRow(s, issues))
 	}
-	servers, err := v.Signers(v.ctx)
+	signers, err := req.Signers(req.ctx)
 	if err != nil {
 		return err
 	}
-	for _, s := range servers.Items[:min(len(servers.Items), maxServers)] {
-		p.Servers = append(p.Servers, mailServerOf(s, wrong, v.now))
+	for _, s := range signers.Items[:min(len(signers.Items), maxMailServerRows)] {
+		p.Servers = append(p.Servers, newMailServerRow(s, issues, req.now))
 	}
-	p.Todo = v.todosOf(wrong)
-	p.Title = either(len(p.Todo) == 0, "All is well", i18n.FormatCount(len(p.Todo), "thing")+either(len(p.Todo) == 1, " needs", " need")+" attention")
-	return v.show("/cluster", "cluster", p)
+	p.Todo = req.issueTodos(issues)
+	p.Title = ifElse(len(p.Todo) == 0, "All is well", i18n.FormatCount(len(p.Todo), "thing")+ifElse(len(p.Todo) == 1, " needs", " need")+" attention")
+	return req.render("/cluster", "cluster", p)
 }
 
 // zones are the platform zones with what their registrars need. ask: those of the parents are asked now.
-func (v *visit) zones(ask bool) (rows []zoneRow, err error) {
-	all, err := first(v.Zones(v.ctx), 20)
+func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
+	zones, err := collectUpTo(req.Zones(req.ctx), 20)
 	if err != nil {
 		return nil, err
 	}
-	for _, z := range all {
+	for _, z := range zones {
 		row := zoneRow{Zone: z}
-		if ask {
-			ctx, cancel := context.WithTimeout(v.ctx, 10*time.Second)
-			if check, err := v.CheckZoneParent(ctx, z.Zone); err == nil {
+		if checkParents {
+			ctx, cancel := context.WithTimeout(req.ctx, 10*time.Second)
+			if check, err := req.CheckZoneParent(ctx, z.Zone); err == nil {
 				row.Check = &check
 			}
 			cancel()
@@ -303,13 +303,13 @@ type firstSteps struct {
 	NumSignerTokens int // of mail servers
 }
 
-func (v *visit) firstSteps() (*firstSteps, error) {
-	zones, err := v.zones(false)
+func (req *request) loadFirstSteps() (*firstSteps, error) {
+	zones, err := req.zoneRows(false)
 	if err != nil {
 		return nil, err
 	}
 	s := &firstSteps{Zones: zones}
-	for t, err := range v.Tokens(v.ctx) {
+	for t, err := range req.Tokens(req.ctx) {
 		if err != nil {
 			return nil, err
 		}
@@ -324,12 +324,12 @@ func (v *visit) firstSteps() (*firstSteps, error) {
 type registrarPage struct{ Zones []zoneRow }
 
 // registrar asks the parents' name servers now.
-func (v *visit) registrar() error {
-	zones, err := v.zones(true)
+func (req *request) serveRegistrar() error {
+	zones, err := req.zoneRows(true)
 	if err != nil {
 		return err
 	}
-	return v.show("/cluster", "registrar", registrarPage{zones})
+	return req.render("/cluster", "registrar", registrarPage{zones})
 }
 
 // Mark says whether a zone's registrar has what it needs.

@@ -13,7 +13,7 @@ import (
 	"authd/internal/webui"
 )
 
-func number64(n uint64) string { return strconv.FormatUint(n, 10) }
+func formatSeq(n uint64) string { return strconv.FormatUint(n, 10) }
 
 // parseSeq reads the number of a change; nothing is 0.
 func parseSeq(text string) (uint64, error) {
@@ -22,7 +22,7 @@ func parseSeq(text string) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(text, 10, 62)
 	if err != nil {
-		return 0, badQuery("number of a change", text)
+		return 0, badParamError("number of a change", text)
 	}
 	return n, nil
 }
@@ -37,10 +37,10 @@ type rotationRow struct {
 	Completion string
 }
 
-func rotationOf(r api.BulkRotation, now time.Time) rotationRow {
-	row := rotationRow{BulkRotation: r, Path: "/rotations/" + r.ID, Badge: rotationMark(r), Name: r.Reason}
+func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
+	row := rotationRow{BulkRotation: r, Path: "/rotations/" + r.ID, Badge: rotationBadge(r), Name: r.Reason}
 	if row.Name == "" {
-		row.Name = either(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
+		row.Name = ifElse(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
 	}
 	done := r.Switched
 	if r.Direction == "rollback" {
@@ -49,11 +49,11 @@ func rotationOf(r api.BulkRotation, now time.Time) rotationRow {
 	row.Progress = fmt.Sprintf("%s of %s", i18n.FormatNumber(done), i18n.FormatNumber(r.Total))
 	switch {
 	case r.EndedAt != nil:
-		row.Completion = onDay(now, *r.EndedAt)
+		row.Completion = formatOnDay(now, *r.EndedAt)
 	case r.Canary.ResumesAt != nil:
-		row.Completion = "continues " + onDay(now, *r.Canary.ResumesAt)
+		row.Completion = "continues " + formatOnDay(now, *r.Canary.ResumesAt)
 	case r.ETA != nil:
-		row.Completion = "about " + when(now, *r.ETA)
+		row.Completion = "about " + formatDayOrTime(now, *r.ETA)
 	default:
 		row.Completion = "not known"
 	}
@@ -66,7 +66,7 @@ func scopePath(r api.BulkRotation) string {
 	case r.Scope.Tenant != "":
 		return "/tenants/" + url.PathEscape(r.Scope.Tenant)
 	case r.Scope.Pool != "":
-		return address("/domains", url.Values{"pool": {r.Scope.Pool}})
+		return urlWithQuery("/domains", url.Values{"pool": {r.Scope.Pool}})
 	case r.Scope.All:
 		return "/domains"
 	}
@@ -78,35 +78,35 @@ type rotationsPage struct {
 	CanEdit bool
 }
 
-func (v *visit) rotations() error {
-	all, err := first(v.Client.Rotations(v.ctx), 100)
+func (req *request) serveRotations() error {
+	list, err := collectUpTo(req.Client.Rotations(req.ctx), 100)
 	if err != nil {
 		return err
 	}
-	p := rotationsPage{CanEdit: v.changes()}
-	for _, r := range all {
-		p.Rows = append(p.Rows, rotationOf(r, v.now))
+	p := rotationsPage{CanEdit: req.canEdit()}
+	for _, r := range list {
+		p.Rows = append(p.Rows, newRotationRow(r, req.now))
 	}
-	return v.show("/rotations", "rotations", p)
+	return req.render("/rotations", "rotations", p)
 }
 
 // rotationPage is one rotation with its progress.
 type rotationPage struct {
 	rotationRow
 	Title, Text string
-	Stages      []stage
-	Counts      []choiceOf
-	Scope       choice
+	Stages      []stageRow
+	Counts      []filterLink
+	Scope       pageLink
 	StartedBy   string
 	OldKeysText string
 	CanEdit     bool
 	InProgress  bool // it has not ended
 	Signers     []string
-	DangerLinks []choice
+	DangerLinks []pageLink
 }
 
 // stage is one part of a rotation that goes in stages.
-type stage struct {
+type stageRow struct {
 	Name  string
 	Value int
 	Max   int
@@ -114,18 +114,18 @@ type stage struct {
 	Note  string
 }
 
-func (v *visit) rotation() error {
-	r, err := v.Client.Rotation(v.ctx, v.r.PathValue("id"))
+func (req *request) serveRotation() error {
+	r, err := req.Client.Rotation(req.ctx, req.r.PathValue("id"))
 	if err != nil {
 		return err
 	}
-	known := v.names()
+	names := req.loadTokenNames()
 	p := rotationPage{
-		rotationRow: rotationOf(r, v.now), Scope: choice{scopePath(r), capital(r.DescribeScope())}, StartedBy: known.of(r.Actor), CanEdit: v.changes(), InProgress: r.EndedAt == nil,
+		rotationRow: newRotationRow(r, req.now), Scope: pageLink{scopePath(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEdit(), InProgress: r.EndedAt == nil,
 		OldKeysText: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.OldKeyAction],
 	}
-	p.Title, p.Text = rotationSummary(r, v.now)
-	p.Stages = stagesOf(r)
+	p.Title, p.Text = rotationSummary(r, req.now)
+	p.Stages = stageRows(r)
 	for _, c := range []struct {
 		n             int
 		name, outcome string
@@ -137,71 +137,71 @@ func (v *visit) rotation() error {
 		{r.RolledBack, "Went back", "rolled_back"},
 	} {
 		if c.n > 0 || c.outcome == "switched" {
-			p.Counts = append(p.Counts, choiceOf{Path: address(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
+			p.Counts = append(p.Counts, filterLink{Path: urlWithQuery(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
 		}
 	}
 	for _, s := range r.SignersOnOldKey {
-		name := known.of(s.Token)
+		name := names.actorName(s.Token)
 		if s.Address != "" {
 			name += " at " + s.Address
 		}
 		p.Signers = append(p.Signers, name)
 	}
 	if p.CanEdit && p.InProgress {
-		p.DangerLinks = append(p.DangerLinks, choice{p.Path + "/abort", "Abort this rotation…"})
+		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/abort", "Abort this rotation…"})
 	}
 	if p.CanEdit && r.Direction == "forward" {
-		p.DangerLinks = append(p.DangerLinks, choice{p.Path + "/back", "Let the old keys sign again…"})
+		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/back", "Let the old keys sign again…"})
 	}
-	return v.show("/rotations", "rotation", p)
+	return req.render("/rotations", "rotation", p)
 }
 
 // rotationSummary is the headline, and what people fear.
 func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
-	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), either(r.Total == 1, "has", "have"))
+	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), ifElse(r.Total == 1, "has", "have"))
 	if r.Direction == "rollback" {
 		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBack), i18n.FormatCount(r.Total, "domain"))
 	}
 	switch {
 	case r.State == "paused" && r.Canary.ResumesAt != nil:
-		text = "It pauses between two stages, and continues " + onDay(now, *r.Canary.ResumesAt) + "."
+		text = "It pauses between two stages, and continues " + formatOnDay(now, *r.Canary.ResumesAt) + "."
 	case r.State == "paused":
 		text = "Somebody paused it. No further domains are started until it is resumed."
 	case r.EndedAt != nil:
-		text = "It ended " + onDay(now, *r.EndedAt) + "."
+		text = "It ended " + formatOnDay(now, *r.EndedAt) + "."
 	case r.ETA != nil:
-		text = "Ready about " + when(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
+		text = "Ready about " + formatDayOrTime(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
 	}
 	if r.MailAtRisk != "" {
-		return title, strings.TrimSpace(text + " " + timed(now, i18n.ToSentence(r.MailAtRisk)))
+		return title, strings.TrimSpace(text + " " + localizeTimes(now, i18n.ToSentence(r.MailAtRisk)))
 	}
 	return title, strings.TrimSpace(text + " No mail is at risk: the old keys stay valid for mail under way.")
 }
 
-func stagesOf(r api.BulkRotation) (out []stage) {
-	shares := r.Canary.Stages
-	if len(shares) == 0 || r.Direction == "rollback" {
+func stageRows(r api.BulkRotation) (out []stageRow) {
+	percentages := r.Canary.Stages
+	if len(percentages) == 0 || r.Direction == "rollback" {
 		// Those that were left out never get a new key.
-		return []stage{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationMark(r)}}
+		return []stageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
 	}
 	before := 0
-	for i, share := range shares {
-		upTo := (r.Total*share + 99) / 100
+	for i, percent := range percentages {
+		upTo := (r.Total*percent + 99) / 100
 		if upTo == before && r.Total > 0 {
 			continue // of a few domains, some shares are none
 		}
-		s := stage{Name: fmt.Sprintf("Then %d %%", share), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
+		s := stageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
 		switch {
 		case i == 0:
-			s.Name = fmt.Sprintf("First %d %%", share)
-		case share == 100:
+			s.Name = fmt.Sprintf("First %d %%", percent)
+		case percent == 100:
 			s.Name = "Then all"
 		}
-		switch at := r.Canary.Stage - 1; {
-		case i < at || r.State == "done" || i == at && r.Canary.PausedSince != nil:
+		switch current := r.Canary.Stage - 1; {
+		case i < current || r.State == "done" || i == current && r.Canary.PausedSince != nil:
 			s.Badge, s.Value = badge{"good", "Done"}, s.Max
-		case i == at:
-			s.Badge = rotationMark(r)
+		case i == current:
+			s.Badge = rotationBadge(r)
 		default:
 			s.Badge = badge{"wait", "Not begun"}
 		}
@@ -224,27 +224,27 @@ type outcomeRow struct {
 	Text string
 }
 
-var outcomes = map[string]string{
+var outcomeLabels = map[string]string{
 	"outstanding": "Comes next", "waiting": "Waits", "switched": "Has a new key", "skipped": "Left out", "rolled_back": "Went back", "replaced_since": "Was rotated again since",
 }
 
-func (v *visit) rotationDomains() error {
-	r, err := v.Client.Rotation(v.ctx, v.r.PathValue("id"))
+func (req *request) serveRotationDomains() error {
+	r, err := req.Client.Rotation(req.ctx, req.r.PathValue("id"))
 	if err != nil {
 		return err
 	}
-	query := v.r.URL.Query()
-	list, err := v.RotationDomainPage(v.ctx, r.ID, query.Get("outcome"), query.Get("cursor"), listLength)
+	query := req.r.URL.Query()
+	list, err := req.RotationDomainPage(req.ctx, r.ID, query.Get("outcome"), query.Get("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}
-	p := outcomesPage{Name: rotationOf(r, v.now).Name, Path: "/rotations/" + r.ID}
+	p := outcomesPage{Name: newRotationRow(r, req.now).Name, Path: "/rotations/" + r.ID}
 	if list.Next != "" {
 		query.Set("cursor", list.Next)
-		p.NextURL = address(p.Path+"/domains", query)
+		p.NextURL = urlWithQuery(p.Path+"/domains", query)
 	}
 	for _, o := range list.Items {
-		row := outcomeRow{o, outcomes[o.Outcome]}
+		row := outcomeRow{o, outcomeLabels[o.Outcome]}
 		if o.SkipReason != "" {
 			row.Text += ": " + o.SkipReason
 		}
@@ -259,5 +259,5 @@ func (v *visit) rotationDomains() error {
 		}
 		p.Rows = append(p.Rows, row)
 	}
-	return v.show("/rotations", "outcomes", p)
+	return req.render("/rotations", "outcomes", p)
 }

@@ -14,20 +14,20 @@ import (
 )
 
 // Somebody who logs out while there is no leader must hear that a copy of the cookie still works.
-func TestALogOutThatTheNodesDoNotKnowSaysSo(t *testing.T) {
+func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	h.config.EndSession = func(context.Context, [32]byte, time.Time) error { return errors.New("no leader") }
 	r := httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", nil)
 	w := httptest.NewRecorder()
-	if err := h.begin(w, r, "authd_x"); err != nil {
+	if err := h.startSession(w, r, "authd_x"); err != nil {
 		t.Fatal(err)
 	}
 	cookie := w.Result().Cookies()[0]
-	s, err := h.sessionIn(cookie.Value)
+	s, err := h.parseSession(cookie.Value)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r = httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", strings.NewReader(url.Values{"csrf": {s.csrf}}.Encode()))
+	r = httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", strings.NewReader(url.Values{"csrf": {s.csrfToken}}.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.AddCookie(cookie)
 	w = httptest.NewRecorder()
@@ -35,27 +35,27 @@ func TestALogOutThatTheNodesDoNotKnowSaysSo(t *testing.T) {
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "revoke your access token") {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}
-	if left := w.Result().Cookies(); len(left) != 1 || left[0].MaxAge >= 0 {
-		t.Errorf("the browser keeps its cookie: %v", left)
+	if cookies := w.Result().Cookies(); len(cookies) != 1 || cookies[0].MaxAge >= 0 {
+		t.Errorf("the browser keeps its cookie: %v", cookies)
 	}
 }
 
 // Several texts stand for the same cookie (RFC 4648 section 3.5). None of them may outlive it.
-func TestAnEndedSessionHasNoOtherSpelling(t *testing.T) {
+func TestSessionIDIgnoresBase64Variants(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	for _, token := range []string{"authd_x", "authd_xy", "authd_xyz"} {
 		w := httptest.NewRecorder()
-		if err := h.begin(w, httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token); err != nil {
+		if err := h.startSession(w, httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token); err != nil {
 			t.Fatal(err)
 		}
 		cookie := w.Result().Cookies()[0].Value
-		first, err := h.sessionIn(cookie)
+		first, err := h.parseSession(cookie)
 		if err != nil {
 			t.Fatal(err)
 		}
 		const digits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 		for _, last := range digits {
-			if s, err := h.sessionIn(cookie[:len(cookie)-1] + string(last)); err == nil && s.id != first.id {
+			if s, err := h.parseSession(cookie[:len(cookie)-1] + string(last)); err == nil && s.id != first.id {
 				t.Errorf("%q is another session", last)
 			}
 		}

@@ -17,19 +17,19 @@ import (
 type badge struct{ Class, Label string }
 
 // stateOf is a domain's state, the same on all pages. Only a domain whose mail can be sent, as far as authd knows, is live.
-func stateOf(d api.Domain) badge {
+func domainBadge(d api.Domain) badge {
 	switch {
 	case compromiseOf(&d) != nil:
 		return compromisedBadge()
 	case d.State == "leaving":
 		return badge{"off", "Removed"}
-	case suspended(&d):
+	case isTenantSuspended(&d):
 		return badge{"warn", "Suspended"}
 	case d.State == "degraded":
 		return badge{"bad", "DNS broke"}
 	case d.State == "lost":
 		return badge{"bad", "Lost"}
-	case silentSince(&d) != nil, dnsUnreachable(&d):
+	case unreachableSince(&d) != nil, isPendingAndUnreachable(&d):
 		return badge{"warn", "No answer"}
 	case d.Misconfigured:
 		return badge{"warn", "Mistake"}
@@ -41,9 +41,9 @@ func stateOf(d api.Domain) badge {
 		return badge{"bad", "Mail fails"}
 	case d.Mail.State == api.MailWaiting:
 		return badge{"wait", "Not ready"}
-	case lacks(d) > 0 && !hasPasted(&d):
+	case countMissingKeyRecords(d) > 0 && !hasTXTKey(&d):
 		return badge{"warn", "Record missing"}
-	case slices.ContainsFunc(d.Records, doubted):
+	case slices.ContainsFunc(d.Records, hasUnconfirmedKeyProblem):
 		return badge{"warn", "Record wrong"}
 	case d.Mail.VerificationDisabled:
 		return badge{"wait", "Not checked"}
@@ -63,16 +63,16 @@ func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
 
 // describeCompromise returns the warning and its remedy, with times in the reader's time zone.
 func describeCompromise(c *api.Compromise, now time.Time) string {
-	return timed(now, c.Message) + " " + whoMust[c.Responsible] + ": " + c.Remedy
+	return localizeTimes(now, c.Message) + " " + responsibleNames[c.Responsible] + ": " + c.Remedy
 }
 
 // suspended says whether a domain's tenant may not send.
-func suspended(d *api.Domain) bool {
+func isTenantSuspended(d *api.Domain) bool {
 	return d.Mail != nil && d.Mail.Problem != nil && d.Mail.Problem.Code == "tenant_suspended"
 }
 
 // lacks counts the records of keys that the customer's DNS does not have.
-func lacks(d api.Domain) (n int) {
+func countMissingKeyRecords(d api.Domain) (n int) {
 	for _, r := range d.Records {
 		if (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "missing" || r.Status == "wrong") {
 			n++
@@ -82,12 +82,12 @@ func lacks(d api.Domain) (n int) {
 }
 
 // hasPasted says whether the customer has a key as text. Then another record is missing until the next key is due.
-func hasPasted(d *api.Domain) bool {
+func hasTXTKey(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasTXTKey })
 }
 
 // recordMark is what the customer's DNS has in place of a record.
-func recordMark(r *api.Record) badge {
+func recordBadge(r *api.Record) badge {
 	if r.HasUnconfirmedFailure() {
 		return badge{"warn", "Changed"}
 	}
@@ -111,7 +111,7 @@ func recordMark(r *api.Record) badge {
 }
 
 // vendorMark is how a domain stands at a mail vendor.
-func vendorMark(state string) badge {
+func vendorBadge(state string) badge {
 	switch state {
 	case api.VendorReady:
 		return badge{"good", "Ready"}
@@ -122,7 +122,7 @@ func vendorMark(state string) badge {
 }
 
 // keyMark is a key's stage.
-func keyMark(stage string) badge {
+func keyBadge(stage string) badge {
 	switch stage {
 	case "active":
 		return badge{"good", "Active"}
@@ -137,7 +137,7 @@ func keyMark(stage string) badge {
 }
 
 // rotationMark is the state of a rotation of many domains.
-func rotationMark(r api.BulkRotation) badge {
+func rotationBadge(r api.BulkRotation) badge {
 	switch r.State {
 	case "running":
 		if r.Direction == "rollback" {
@@ -158,7 +158,7 @@ func rotationMark(r api.BulkRotation) badge {
 // Times are shown in the time zone of now, which is the browser's: see visit.
 
 // day is a date; of another year, with the year.
-func day(now, t time.Time) string {
+func formatDay(now, t time.Time) string {
 	t = t.In(now.Location())
 	switch {
 	case t.Year() == now.Year() && t.YearDay() == now.YearDay():
@@ -170,28 +170,28 @@ func day(now, t time.Time) string {
 }
 
 // when is a moment after "until" or "from": a date, and of today the time.
-func when(now, t time.Time) string {
-	if text := day(now, t); text != "today" {
+func formatDayOrTime(now, t time.Time) string {
+	if text := formatDay(now, t); text != "today" {
 		return text
 	}
-	return "today at " + hour(now, t)
+	return "today at " + formatTimeOfDay(now, t)
 }
 
-func hour(now, t time.Time) string { return t.In(now.Location()).Format("15:04") }
+func formatTimeOfDay(now, t time.Time) string { return t.In(now.Location()).Format("15:04") }
 
 // date is a day with its year.
-func date(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") }
+func formatDate(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") }
 
 // onDay is a moment after a verb.
-func onDay(now, t time.Time) string {
-	if day(now, t) == "today" {
-		return when(now, t)
+func formatOnDay(now, t time.Time) string {
+	if formatDay(now, t) == "today" {
+		return formatDayOrTime(now, t)
 	}
-	return "on " + when(now, t)
+	return "on " + formatDayOrTime(now, t)
 }
 
 // clock is a moment in a list: "9 Dec, 10:12". Its title has the time as logs have it.
-func clock(now, t time.Time) template.HTML {
+func timestampElement(now, t time.Time) template.HTML {
 	t = t.In(now.Location())
 	layout := "2 Jan, 15:04"
 	if t.Year() != now.Year() {
@@ -201,11 +201,11 @@ func clock(now, t time.Time) template.HTML {
 }
 
 // stamps are the times in sentences of the API.
-var stamps = regexp.MustCompile(`\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
+var timestampPattern = regexp.MustCompile(`\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
 
 // timed is a sentence of the API with its times as people read them.
-func timed(now time.Time, text string) string {
-	return stamps.ReplaceAllStringFunc(text, func(stamp string) string {
+func localizeTimes(now time.Time, text string) string {
+	return timestampPattern.ReplaceAllStringFunc(text, func(stamp string) string {
 		at, err := time.Parse(time.RFC3339, stamp)
 		if err != nil {
 			return stamp
@@ -215,54 +215,56 @@ func timed(now time.Time, text string) string {
 }
 
 // piece is a part of a sentence. Code is a name that people copy.
-type piece struct {
+type textPart struct {
 	Text    string
 	IsValue bool
 }
 
-func (v *visit) sentence(text string) string { return timed(v.now, i18n.ToSentence(text)) }
+func (req *request) formatSentence(text string) string {
+	return localizeTimes(req.now, i18n.ToSentence(text))
+}
 
 // phrase makes a sentence of texts and names that take turns.
-func phrase(parts ...string) (out []piece) {
+func textWithValues(parts ...string) (out []textPart) {
 	for i, text := range parts {
 		if text != "" {
-			out = append(out, piece{text, i%2 == 1})
+			out = append(out, textPart{text, i%2 == 1})
 		}
 	}
 	return out
 }
 
 // describeEvent puts an event in words.
-func describeEvent(now time.Time, e api.Event) (out []piece) {
-	for _, word := range e.MessageParts() {
-		if _, err := time.Parse(time.RFC3339, word.Text); err == nil {
-			word = api.MessagePart{Text: timed(now, word.Text)}
+func describeEvent(now time.Time, e api.Event) (out []textPart) {
+	for _, part := range e.MessageParts() {
+		if _, err := time.Parse(time.RFC3339, part.Text); err == nil {
+			part = api.MessagePart{Text: localizeTimes(now, part.Text)}
 		}
-		out = append(out, piece(word))
+		out = append(out, textPart(part))
 	}
 	if first := &out[0]; !first.IsValue {
-		first.Text = capital(first.Text)
+		first.Text = capitalize(first.Text)
 	}
 	return out
 }
 
 // actors names those who work by themselves.
-var actors = map[string]string{
+var systemActorNames = map[string]string{
 	"rotator": "authd", "dns-checks": "authd, from DNS", "secondaries": "authd", "certificate": "authd", "members": "authd", "journal": "authd", "checker": "authd", "cluster": "authd",
 	"storage-version": "authd", "webhooks": "authd", "join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "operator recover": "root, on a node",
 }
 
 // names has the notes of access tokens, so that people are shown and not IDs.
-type names map[string]string
+type tokenNames map[string]string
 
 // names reads the notes of the tokens, if this token may.
-func (v *visit) names() names {
-	out := names{v.who.ID: v.who.Note}
-	if !v.admin() && v.who.Scope != "support" {
+func (req *request) loadTokenNames() tokenNames {
+	out := tokenNames{req.token.ID: req.token.Note}
+	if !req.isAdmin() && req.token.Scope != "support" {
 		return out
 	}
-	for t, err := range v.Tokens(v.ctx) {
-		if err != nil || len(out) == maxNames {
+	for t, err := range req.Tokens(req.ctx) {
+		if err != nil || len(out) == maxTokenNames {
 			break
 		}
 		out[t.ID] = t.Note
@@ -270,11 +272,11 @@ func (v *visit) names() names {
 	return out
 }
 
-const maxNames = 500
+const maxTokenNames = 500
 
-func (n names) of(actor string) string {
-	if known, ok := actors[actor]; ok {
-		return known
+func (n tokenNames) actorName(actor string) string {
+	if name, ok := systemActorNames[actor]; ok {
+		return name
 	}
 	if note := n[actor]; note != "" {
 		return note
@@ -286,9 +288,9 @@ func (n names) of(actor string) string {
 }
 
 // change is a line of a history.
-type change struct {
+type eventRow struct {
 	At          time.Time
-	Description []piece
+	Description []textPart
 	Actor       string
 	ActorURL    string // the address of a list of all that they changed; empty: there is none
 	Reason      string
@@ -297,24 +299,26 @@ type change struct {
 	UndoURL     string // the page that undoes it; empty: nobody can
 }
 
-func changeOf(now time.Time, e api.Event, n names) change {
-	return change{At: e.Time, Description: describeEvent(now, e), Actor: n.of(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
+func newEventRow(now time.Time, e api.Event, n tokenNames) eventRow {
+	return eventRow{At: e.Time, Description: describeEvent(now, e), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 
 // changes is a history as a template gets it. Named says that it has several domains.
-type changes struct {
+type eventTable struct {
 	Now         time.Time
-	Rows        []change
+	Rows        []eventRow
 	ShowDomains bool
 }
 
-func changeList(now time.Time, list []change, named bool) changes { return changes{now, list, named} }
+func newEventTable(now time.Time, list []eventRow, showDomains bool) eventTable {
+	return eventTable{now, list, showDomains}
+}
 
 // columns are the headings of a table.
-func columns(names ...string) []string { return names }
+func columnHeadings(names ...string) []string { return names }
 
 // durationOf reads one of the API's durations.
-func durationOf(text string) time.Duration {
+func parseDurationOrZero(text string) time.Duration {
 	d, err := time.ParseDuration(text)
 	if err != nil {
 		return 0 // left out
@@ -323,15 +327,15 @@ func durationOf(text string) time.Duration {
 }
 
 // some joins names like listOf, but shortens a list of more than four to three names and a count.
-func some(names []string) string {
+func joinAbbreviated(names []string) string {
 	if len(names) > 4 {
 		names = append(slices.Clone(names[:3]), i18n.FormatNumber(len(names)-3)+" others")
 	}
-	return listOf(names)
+	return joinWithAnd(names)
 }
 
 // listOf joins texts as a sentence has them.
-func listOf(texts []string) string {
+func joinWithAnd(texts []string) string {
 	switch len(texts) {
 	case 0:
 		return ""
@@ -341,4 +345,4 @@ func listOf(texts []string) string {
 	return fmt.Sprintf("%s and %s", strings.Join(texts[:len(texts)-1], ", "), texts[len(texts)-1])
 }
 
-func capital(text string) string { return strings.ToUpper(text[:1]) + text[1:] }
+func capitalize(text string) string { return strings.ToUpper(text[:1]) + text[1:] }

@@ -13,7 +13,7 @@ import (
 // domain's state changes later, and not for each mistake.
 
 // silentSince is since when nobody answers for a domain; nil: somebody does.
-func silentSince(d *api.Domain) *time.Time {
+func unreachableSince(d *api.Domain) *time.Time {
 	if d.DNSCheck == nil {
 		return nil
 	}
@@ -21,19 +21,19 @@ func silentSince(d *api.Domain) *time.Time {
 }
 
 // dnsUnreachable says whether the last DNS check got no answer for a domain that waits for its records. One such check is no news yet.
-func dnsUnreachable(d *api.Domain) bool {
+func isPendingAndUnreachable(d *api.Domain) bool {
 	return d.State == "pending" && slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
 	})
 }
 
 // doubted says whether the last DNS check found a key's record wrong that does not count as wrong.
-func doubted(r api.Record) bool {
+func hasUnconfirmedKeyProblem(r api.Record) bool {
 	return (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "found" || r.Status == "unknown") && r.Fix != "" && r.Fix != "wait"
 }
 
 // begun says whether a customer's DNS has one of the records, or an attempt at one.
-func begun(d *api.Domain) bool {
+func hasStartedSetup(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.Status == "found" || r.Status == "wrong" || r.Fix != "" && r.Fix != "add"
 	})
@@ -41,21 +41,21 @@ func begun(d *api.Domain) bool {
 
 // troubleWith says why a domain's mail does not work, or what is wrong with its DNS; empty: nothing, or the customer has not begun.
 // If mail does not work, the sentence is that of the API.
-func troubleWith(d *api.Domain, now time.Time) string {
-	waits := d.State == "pending" && !begun(d)
-	switch at := silentSince(d); {
-	case suspended(d):
+func describeDomainProblem(d *api.Domain, now time.Time) string {
+	notStarted := d.State == "pending" && !hasStartedSetup(d)
+	switch at := unreachableSince(d); {
+	case isTenantSuspended(d):
 	case at != nil:
-		return "The customer’s name servers have not answered since " + clockOrDay(now, *at) + "."
-	case d.Unresolvable, dnsUnreachable(d):
+		return "The customer’s name servers have not answered since " + formatSince(now, *at) + "."
+	case d.Unresolvable, isPendingAndUnreachable(d):
 		return "The customer’s name servers do not answer."
-	case waits && d.Misconfigured:
+	case notStarted && d.Misconfigured:
 		return "The customer tried to add the records, but something is wrong. The set-up page says what."
-	case waits, d.State == "leaving":
+	case notStarted, d.State == "leaving":
 		return ""
 	}
 	if d.Mail != nil && d.Mail.Problem != nil {
-		return timed(now, i18n.ToSentence(d.Mail.Problem.Message))
+		return localizeTimes(now, i18n.ToSentence(d.Mail.Problem.Message))
 	}
 	if d.NeedsRecord != nil {
 		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."
@@ -64,8 +64,8 @@ func troubleWith(d *api.Domain, now time.Time) string {
 		switch {
 		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
 		case r.Fix != "" && r.Fix != "add", r.Status == "wrong":
-			return r.Host + ": " + whatIsWrong(&r)
-		case !hasPasted(d) || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
+			return r.Host + ": " + describeRecordProblem(&r)
+		case !hasTXTKey(d) || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
 			return "The record of " + r.Name + " is missing."
 		}
 	}
@@ -73,10 +73,10 @@ func troubleWith(d *api.Domain, now time.Time) string {
 }
 
 // whatIsWrong is the first part of a record's advice. The second part is the remedy.
-func whatIsWrong(r *api.Record) string {
+func describeRecordProblem(r *api.Record) string {
 	if r.AdviceData != nil {
-		if wrong, _ := i18n.English().FormatParts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); wrong != "" {
-			return wrong
+		if problem, _ := i18n.English().FormatParts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); problem != "" {
+			return problem
 		}
 	}
 	if r.Advice != "" {
@@ -86,9 +86,9 @@ func whatIsWrong(r *api.Record) string {
 }
 
 // clockOrDay is a moment after "since".
-func clockOrDay(now, t time.Time) string {
-	if day(now, t) == "today" {
-		return hour(now, t)
+func formatSince(now, t time.Time) string {
+	if formatDay(now, t) == "today" {
+		return formatTimeOfDay(now, t)
 	}
-	return day(now, t)
+	return formatDay(now, t)
 }
