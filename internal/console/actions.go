@@ -9,31 +9,31 @@ import (
 	"authd/api"
 )
 
-// A change has a page of its own that says what follows. Its form does it. So nothing happens by a link, and
-// everything works without the script.
+// Most changes have a confirmation page that explains their effects, and whose form performs them.
+// Following a link therefore never changes anything, and no change needs JavaScript.
 
-// question is such a page.
+// A confirmPage is the data of the confirmation page for an action.
 type confirmPage struct {
-	Back        pageLink // what it is about
+	Back        pageLink // links to the object that the action changes
 	Title       string
-	Effects     [][]textPart // what follows
+	Effects     [][]textPart // one sentence for each consequence
 	Fields      []formField
-	SubmitLabel string // the change, as a verb; empty: it is not possible now, and Then says why
+	SubmitLabel string // empty if the action is not possible now; Effects then explains why
 	IsDangerous bool
-	CancelLabel string   // how to leave
-	Related     pageLink // a related change
-	ErrorText   string   // why the form came back
+	CancelLabel string
+	Related     pageLink // links to a related action
+	ErrorText   string   // why the previous submission failed
 	Path        string
 }
 
-// field is an input of a form.
+// A formField is an input of a confirmation form. A field without a label is hidden.
 type formField struct {
 	Name, Label, Hint, Value, Placeholder string
 	Required                              bool
-	Options                               []formOption // a choice of one
-	Suggestions                           []formOption // what people may type
-	LiveSearch                            bool         // the list follows what is typed
-	IsCheckbox                            bool         // yes or no
+	Options                               []formOption // mutually exclusive choices
+	Suggestions                           []formOption // completions for a text input
+	LiveSearch                            bool         // the script updates Suggestions as the user types
+	IsCheckbox                            bool
 }
 
 type formOption struct {
@@ -41,15 +41,16 @@ type formOption struct {
 	Selected          bool
 }
 
-// action is one change.
+// An action is a change that staff can make from the console.
 type action struct {
 	allowed func(*request) bool
-	// ask says what follows; nil: the change needs no question.
+	// confirm builds the confirmation page. It is nil if the action needs none.
 	confirm func(*request) (confirmPage, error)
 	run     func(*request) error
 }
 
-// actions are the changes by their path below /domains/{domain}, /tenants/{tenant}, /rotations/{id}, /audit/{id} and /new.
+// actions holds all actions, keyed by the first and last segment of their path, such as
+// "domains/rotate" for /domains/{domain}/rotate.
 var actions = map[string]action{
 	"domains/link":     {(*request).canSupport, nil, (*request).runCreateLink},
 	"domains/unlink":   {(*request).canEdit, confirmRevokeLinks, runRevokeLinks},
@@ -73,7 +74,8 @@ var actions = map[string]action{
 	"new/rotation":     {(*request).canEdit, confirmStartRotation, runStartRotation},
 }
 
-// notices say what was done, after the form led to another page.
+// successNotices holds the messages shown after an action, keyed by the query parameter "done" of
+// its redirect.
 var successNotices = map[string]string{
 	"rotated":   "The next key signs from now on.",
 	"replaced":  "The key is being replaced. This page shows the progress.",
@@ -95,7 +97,8 @@ var successNotices = map[string]string{
 	"replayed":  "The next attempt starts now.",
 }
 
-// action finds the change that a path names. path is that of the thing that it changes.
+// findAction returns the action that the request's path names, and the path of the object that it
+// changes.
 func (req *request) findAction() (a action, path string, err error) {
 	full := strings.TrimPrefix(req.r.URL.EscapedPath(), "/")
 	kind, rest, _ := strings.Cut(full, "/")
@@ -114,9 +117,10 @@ func (req *request) findAction() (a action, path string, err error) {
 	return a, path, nil
 }
 
-// ask shows what follows from a change.
+// serveConfirmPage shows the confirmation page of an action.
 func (req *request) serveConfirmPage() error {
-	if verb := req.r.PathValue("action"); verb == "check" { // the page after a check, loaded again
+	if verb := req.r.PathValue("action"); verb == "check" {
+		// The user has reloaded the result of a DNS check.
 		return req.redirectToDomain(nil, "")
 	}
 	a, path, err := req.findAction()
@@ -129,6 +133,8 @@ func (req *request) serveConfirmPage() error {
 	return req.renderConfirmPage(a, http.StatusOK, "")
 }
 
+// renderConfirmPage renders the confirmation page of a, with the values that the user has already
+// entered.
 func (req *request) renderConfirmPage(a action, status int, errorText string) error {
 	p, err := a.confirm(req)
 	if err != nil {
@@ -149,7 +155,7 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 	return nil
 }
 
-// partOf is the part of the console that a change belongs to.
+// actionSection returns the path of the console section that the requested action belongs to.
 func (req *request) actionSection() string {
 	kind, _, _ := strings.Cut(strings.TrimPrefix(req.r.URL.Path, "/"), "/")
 	if kind == "new" {
@@ -158,7 +164,8 @@ func (req *request) actionSection() string {
 	return "/" + kind
 }
 
-// act carries out a change. If the API refuses it, the question comes back with the reason and what was typed.
+// serveAction performs an action. If the API rejects it, serveAction shows the form again with the
+// reason and the user's input.
 func (req *request) serveAction() error {
 	a, _, err := req.findAction()
 	if err != nil {
@@ -170,7 +177,9 @@ func (req *request) serveAction() error {
 		return err
 	}
 	switch p.Code {
-	case api.CodeConfirmationRequired: // the same form asks again, and has the numbers that somebody agrees to
+	case api.CodeConfirmationRequired:
+		// Show the form again with the numbers of affected domains and tenants, which the next
+		// submission confirms.
 		summary, _, _ := strings.Cut(p.Detail, "\n")
 		req.r.Form.Set("sure", summary)
 		return req.renderConfirmPage(a, p.Status, req.formatSentence(p.Detail))
@@ -184,14 +193,15 @@ func (req *request) formValue(name string) string {
 	return strings.TrimSpace(req.r.PostFormValue(name))
 }
 
-// why is the reason that an audit keeps.
+// reasonField returns the form field for the reason that is stored in the audit log.
 func reasonField(required bool) formField {
 	return formField{Name: "reason", Label: "Why?", Hint: ifElse(required, "For the history", "For the history, if you like"), Required: required}
 }
 
 func (req *request) reasonOption() api.Option { return api.WithReason(req.formValue("reason")) }
 
-// tenantField is a field for a tenant, with a list of those that fit what is typed. Without the list, an ID can be typed.
+// tenantField returns a form field for a tenant ID, with suggestions that match the current input.
+// The field still works if the suggestions cannot be loaded.
 func (req *request) tenantField(label, hint string, required bool) formField {
 	f := formField{Name: "tenant", Label: label, Hint: hint, Required: required, LiveSearch: true, Value: req.r.FormValue("tenant")}
 	var found api.SearchResults
@@ -206,14 +216,15 @@ func (req *request) tenantField(label, hint string, required bool) formField {
 		f.Suggestions = append(f.Suggestions, formOption{Value: t.ID, Text: t.Name, Hint: t.ID})
 		known = known || t.ID == f.Value
 	}
-	// Who typed a name gets those that it may mean.
+	// If the user submitted part of a name, offer the few matching tenants as choices.
 	if submitted := req.r.Method == http.MethodPost; submitted && f.Value != "" && !known && 0 < len(f.Suggestions) && len(f.Suggestions) < 6 {
 		f.Options = append(f.Suggestions, formOption{Text: "Another one", Hint: "You can type again"})
 	}
 	return f
 }
 
-// tenantOf is the tenant that a form names; empty: none. If it is mistyped, the question comes back.
+// formTenant returns the tenant ID in the form, which may be empty. For an unknown tenant, it
+// returns an error that makes the form appear again.
 func (req *request) formTenant() (string, error) {
 	id := req.formValue("tenant")
 	if id == "" {
@@ -226,9 +237,9 @@ func (req *request) formTenant() (string, error) {
 	return id, err
 }
 
-// linkPage shows a set-up link that was just made.
+// A setupLinkPage is the data of the page that shows a new setup link.
 type setupLinkPage struct {
 	api.SetupLink
 	Domain, Path string
-	MailtoURL    string // the address of a new e-mail
+	MailtoURL    string // drafts an email with the link
 }

@@ -9,13 +9,15 @@ import (
 	"authd/internal/webui"
 )
 
-// about gives the domain of the page, and the question's beginning.
+// domainConfirmPage returns the domain in the request's path, and a confirmation page that links
+// back to it.
 func (req *request) domainConfirmPage() (api.Domain, confirmPage, error) {
 	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
 	return d, confirmPage{Back: pageLink{"/domains/" + d.ID, d.Domain}}, err
 }
 
-// backToDomain ends a change of a domain.
+// redirectToDomain returns err if it is not nil. Otherwise it redirects to the domain's page, with
+// the given key of [successNotices].
 func (req *request) redirectToDomain(err error, notice string) error {
 	if err != nil {
 		return err
@@ -35,13 +37,14 @@ func (req *request) runCreateLink() error {
 	return req.render("/domains", "link", link)
 }
 
-// newLink makes a set-up link, and an e-mail that has it.
+// createSetupLink creates a setup link for d, and drafts an email that contains it.
 func (req *request) createSetupLink(d *api.Domain) (setupLinkPage, error) {
 	link, err := req.AddSetupLink(req.ctx, d.ID, api.NewSetupLink{})
 	if err != nil {
 		return setupLinkPage{}, err
 	}
-	if !strings.HasPrefix(link.URL, "http") { // nobody said where customers reach the pages
+	if !strings.HasPrefix(link.URL, "http") {
+		// The public URL of the pages is not configured, so use this host.
 		link.URL = ifElse(sessionCookie(req.r).Secure, "https://", "http://") + req.r.Host + "/s/" + string(link.Secret)
 	}
 	text := "Please open this page, and add the DNS records that it shows. Then we can send mail as " + d.Domain + ".\r\n\r\n" + link.URL
@@ -60,7 +63,7 @@ func runRevokeLinks(req *request) error {
 	return req.redirectToDomain(req.RevokeSetupLinks(req.ctx, req.r.PathValue("domain")), "unlinked")
 }
 
-// signingKeys are the selectors that sign, and the standbys that follow them.
+// activeAndStandbyKeys returns the keys of d that sign now, and those that will sign next.
 func activeAndStandbyKeys(d api.Domain) (active, standby []api.Key) {
 	for _, k := range d.Keys {
 		switch k.Stage {
@@ -155,7 +158,8 @@ func confirmEmergencyRotate(req *request) (confirmPage, error) {
 	return p, err
 }
 
-// doReplace replaces the keys that the page named: one for each algorithm. If somebody else has pressed the button too, their new keys stay.
+// runEmergencyRotate replaces the keys that the confirmation page listed, one for each algorithm.
+// If another operator has already replaced them, the new keys are kept.
 func runEmergencyRotate(req *request) error {
 	for _, from := range strings.Split(req.formValue("from"), " ") {
 		if _, err := req.RotateKey(req.ctx, req.r.PathValue("domain"), api.RotateRequest{From: from, Emergency: true, Reason: req.formValue("reason")}); err != nil {
@@ -237,7 +241,7 @@ func confirmRemoveDomain(req *request) (confirmPage, error) {
 }
 
 func runRemoveDomain(req *request) error {
-	_, err := req.RemoveDomain(req.ctx, req.r.PathValue("domain"), req.reasonOption(), api.WithConfirmCount(1_000_000)) // a person was asked about each
+	_, err := req.RemoveDomain(req.ctx, req.r.PathValue("domain"), req.reasonOption(), api.WithConfirmCount(1_000_000)) // the user has confirmed each removal
 	return req.redirectToDomain(err, "left")
 }
 

@@ -10,7 +10,7 @@ import (
 	"authd/internal/i18n"
 )
 
-// == Tenants ==
+// Actions on tenants.
 
 func confirmSuspendTenant(req *request) (confirmPage, error) {
 	t, err := req.Client.Tenant(req.ctx, req.r.PathValue("tenant"))
@@ -66,7 +66,7 @@ func runAddTenant(req *request) error {
 	return req.redirect("/tenants/"+t.ID, "tenant")
 }
 
-// == Domains and tokens ==
+// Actions that add domains and tokens.
 
 func confirmAddDomain(req *request) (confirmPage, error) {
 	p := confirmPage{
@@ -135,7 +135,7 @@ func confirmAddToken(req *request) (confirmPage, error) {
 	return p, nil
 }
 
-// madePage shows a token, this once.
+// A newTokenPage is the data of the only page that shows a new token's secret.
 type newTokenPage struct{ Secret, Note, Warning string }
 
 func runAddToken(req *request) error {
@@ -151,7 +151,7 @@ func runAddToken(req *request) error {
 	case t.Scope == "tenant":
 		t.Scope += ":" + tenant
 	case tenant != "":
-		t.Tenant = tenant // if the scope has no use for it, the API refuses it
+		t.Tenant = tenant // the API rejects it for scopes that cannot be limited to a tenant
 	}
 	created, err := req.AddToken(req.ctx, t)
 	if err != nil {
@@ -160,7 +160,7 @@ func runAddToken(req *request) error {
 	return req.render("", "made", newTokenPage{string(created.Token), t.Note, created.Warning})
 }
 
-// == Rotations ==
+// Actions on bulk rotations.
 
 func (req *request) redirectToRotation(err error, notice string) error {
 	if err != nil {

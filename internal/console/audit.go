@@ -8,29 +8,31 @@ import (
 	"authd/api"
 )
 
+// An auditPage is the data of the audit log page.
 type auditPage struct {
-	TypeFilters     []filterLink // filters
-	ActorName       string       // whose changes these are; empty: everybody's
-	AllActorsURL    string       // the same list with everybody's
-	ManualFilter    filterLink   // leaves out what authd did by itself
-	Domain          string       // of which domain these are; empty: of all
-	From, To        string       // days; empty: all
-	OtherParams     url.Values   // the other filters, for the form with the days
-	CanViewWebhooks bool         // the token may see webhooks
+	TypeFilters     []filterLink
+	ActorName       string     // the actor that the list is filtered by, or ""
+	AllActorsURL    string     // the same list without the actor filter
+	ManualFilter    filterLink // hides changes that authd made automatically
+	Domain          string     // the domain that the list is filtered by, or ""
+	From, To        string     // dates that bound the list, or ""
+	OtherParams     url.Values // the other filters, as hidden fields of the date form
+	CanViewWebhooks bool
 	Events          []eventRow
 	NextURL         string
-	HasOlderInFiles bool // the list ends because older changes are in files
+	HasOlderInFiles bool // the list ends here, and older events are only in the audit files
 }
 
-// auditKinds are the filters of the audit, by the types of events.
+// auditTypeFilters lists the event type pattern and the label of each filter on the audit page.
 var auditTypeFilters = [][2]string{
 	{"", "All"}, {"domain.*", "Domains"}, {"key.*", "Keys"}, {"rotation.*", "Rotations"}, {"tenant.*", "Tenants"}, {"token.*", "Tokens"}, {"pool.*", "Pools"}, {"cluster.*", "Cluster"},
 }
 
-// maxEmpty is how many parts of the audit a page goes through to find one with changes that pass the filter.
+// maxEmptyAuditPages limits how many further API pages are read to find an event that matches the
+// filter.
 const maxEmptyAuditPages = 5
 
-// auditQuery are the parts of an address that limit the audit.
+// auditFilterParams returns a copy of query with only the parameters that filter the audit log.
 func auditFilterParams(query url.Values) url.Values {
 	out := url.Values{}
 	for _, name := range []string{"type", "actor", "domain", "people", "from", "to"} {
@@ -41,7 +43,8 @@ func auditFilterParams(query url.Values) url.Values {
 	return out
 }
 
-// auditFilter reads them. The days are whole ones in a time zone.
+// parseAuditFilter converts query parameters to a filter. The dates are inclusive, and are
+// interpreted in loc.
 func parseAuditFilter(query url.Values, loc *time.Location) (f api.AuditFilter, err error) {
 	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("people") != ""}
 	if text := query.Get("from"); text != "" {
@@ -78,7 +81,7 @@ func (req *request) serveAudit() error {
 	if err != nil {
 		return err
 	}
-	// with is the address of this list with another filter.
+	// urlWith returns the URL of this list with one parameter changed.
 	urlWith := func(name, value string) string {
 		params := auditFilterParams(query)
 		if params.Set(name, value); value == "" {
@@ -114,7 +117,7 @@ func (req *request) serveAudit() error {
 	return req.render("/audit", "audit", p)
 }
 
-// undoable finds the change that a page undoes.
+// findUndo returns the event in the request's path, and the request that undoes it.
 func (req *request) findUndo() (e api.Event, u *api.UndoRequest, err error) {
 	seq, err := parseSeq(req.r.PathValue("id"))
 	if err != nil || seq == 0 {

@@ -7,25 +7,27 @@ import (
 	"authd/api"
 )
 
-// brokenPage answers a question of support staff: whose DNS broke since yesterday? Customers call on the day after.
+// A dnsFailuresPage lists the domains whose DNS has broken since the start of yesterday. Support
+// staff need that period, because customers often call a day later.
 type dnsFailuresPage struct {
 	Rows      []dnsFailureRow
-	Truncated bool // there were more changes than the page reads
+	Truncated bool // there were more events than the page reads
 }
 
-// brokenRow is the latest change for the worse of one domain.
+// A dnsFailureRow is the latest DNS failure of one domain.
 type dnsFailureRow struct {
 	eventRow
 	Path       string
-	RepairedAt *time.Time // nil: the domain's DNS has not been whole since
-	Badge      badge      // how the domain is now, as on all other pages
+	RepairedAt *time.Time // nil if the failure persists
+	Badge      badge      // the domain's current status
 	Message    string
 }
 
-// maxBroken is how many parts of the audit the page reads, with a thousand changes each at most.
+// maxDNSFailurePages limits the API pages, of up to 1000 events each, that are read for the list of
+// DNS failures.
 const maxDNSFailurePages = 10
 
-// broken reads what authd saw in customers' DNS, from the latest change back to the beginning of yesterday.
+// serveDNSFailures shows the failures that DNS checks have recorded since the start of yesterday.
 func (req *request) serveDNSFailures() error {
 	const pageSize = 1000
 	filter := api.AuditFilter{Type: "domain.*", Actor: "dns-checks", Since: startOfDay(req.now).AddDate(0, 0, -1)}
@@ -50,7 +52,8 @@ func (req *request) serveDNSFailures() error {
 	return req.render("/domains", "broken", p)
 }
 
-// brokenNow says how the domains are that have not been repaired. An event names only a few records, and others may be gone since.
+// addCurrentStatus fills in the current status of each row's domain. An event names only a few
+// records, and others may have disappeared since.
 func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
 	list, err := collectUpTo(req.Client.Domains(req.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxListedDomains)
 	if err != nil {
@@ -70,7 +73,8 @@ func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
 	return nil
 }
 
-// brokenSince finds the domains whose DNS broke, in changes of which the latest is the first.
+// findDNSFailures returns the latest DNS failure of each domain in events, which must be sorted
+// newest first.
 func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 	listed, repaired := map[string]bool{}, map[string]*time.Time{}
 	for _, e := range events {
@@ -84,7 +88,7 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 			listed[e.DomainID] = true
 			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
 		case !failed:
-			repaired[e.DomainID] = &e.Time // the earliest one after the change for the worse
+			repaired[e.DomainID] = &e.Time // ends as the earliest recovery after the failure
 		}
 	}
 	return rows

@@ -12,7 +12,7 @@ import (
 )
 
 func TestFindDNSFailures(t *testing.T) {
-	var events []api.Event // the latest is the first
+	var events []api.Event // newest first
 	addEvent := func(hoursAgo int, domain, eventType string, d api.DomainEvent) {
 		data, err := json.Marshal(d)
 		if err != nil {

@@ -13,20 +13,20 @@ import (
 	"authd/internal/webui"
 )
 
-// consoleFrame is what pages of the staff have around them.
+// A consoleFrame holds the data for the header and footer that surround every page after login.
 type consoleFrame struct {
-	CurrentSection   string // the part of the console, for the bar
-	CSRFToken        string // for each form
+	CurrentSection   string // path of the highlighted section
+	CSRFToken        string // included in every form
 	TimeZone         *time.Location
 	Sections         []section
-	TokenDescription string // whose token it is, and what it may do
-	SearchQuery      string // what was looked for
-	Notice           string // what the form before did
-	Warning          string // what a check found that is not all right
-	Alert            string // why it did not
+	TokenDescription string // the token's owner and permissions
+	SearchQuery      string // text in the search box
+	Notice           string // reports the success of the previous action
+	Warning          string // reports a problem that a check found
+	Alert            string // reports that the previous action failed
 }
 
-// part is one part of the console.
+// A section is an entry in the console's navigation bar.
 type section struct{ Path, Name string }
 
 // Register implements [webui.Site].
@@ -67,7 +67,8 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	}
 }
 
-// visit is one request of somebody who is signed in.
+// A request is an HTTP request from a logged-in user. It embeds an API client with the user's
+// token.
 type request struct {
 	*api.Client
 	h     *Handler
@@ -76,10 +77,11 @@ type request struct {
 	ctx   context.Context
 	token api.Token
 	frame consoleFrame
-	now   time.Time // in the time zone of the browser
+	now   time.Time // in the browser's time zone
 }
 
-// staff shows a page to those who are signed in, and leads others to the log-in.
+// requireLogin returns a handler that calls serve for a logged-in user, and redirects others to the
+// login page. It also rejects cross-site form submissions.
 func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		s, err := h.sessionFromRequest(r)
@@ -119,10 +121,12 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 	}
 }
 
-// zoneOf is the time zone of a browser, which static/console.js keeps in a cookie; UTC: there is none, because the browser runs no scripts.
+// browserTimeZone returns the time zone that the console's script stored in a cookie. It returns
+// UTC if the cookie is missing or invalid.
 func browserTimeZone(r *http.Request) *time.Location {
 	c, err := r.Cookie("zone")
-	if err != nil || c.Value == "Local" { // that would be the node's
+	if err != nil || c.Value == "Local" {
+		// "Local" would be the node's time zone.
 		return time.UTC
 	}
 	loc, err := time.LoadLocation(c.Value)
@@ -132,8 +136,8 @@ func browserTimeZone(r *http.Request) *time.Location {
 	return loc
 }
 
-// toLogin leads to the log-in, and then back to the page. A browser that has just signed in and shows no
-// cookie did not keep it.
+// redirectToLogin redirects to the login page, which returns to the requested page afterwards. If
+// the browser has just logged in, it must have dropped the cookie, and the login page says so.
 func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason string) {
 	query := url.Values{}
 	if r.URL.Query().Get("in") != "" {
@@ -149,11 +153,11 @@ func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason
 	http.Redirect(w, r, target.String(), http.StatusSeeOther)
 }
 
-// == What a token may do ==
+// The following methods decide which controls the console shows. The API enforces the permissions.
 
 func (req *request) isAdmin() bool { return req.token.Scope == "admin" }
 
-// ownTenant is the tenant of a tenant's token; empty: it is another token.
+// ownTenant returns the tenant ID of a token with scope tenant:<id>, or "" for other scopes.
 func (req *request) ownTenant() string {
 	id, _ := strings.CutPrefix(req.token.Scope, "tenant:")
 	if id == req.token.Scope {
@@ -162,18 +166,18 @@ func (req *request) ownTenant() string {
 	return id
 }
 
-// reads says whether the token may look at the whole platform.
+// canReadAll reports whether the token may read the whole platform.
 func (req *request) canReadAll() bool {
 	return req.isAdmin() || req.token.Scope == "read" || req.token.Scope == "support"
 }
 
-// helps says whether the token may have authd check customers' DNS, and make set-up links.
+// canSupport reports whether the token may run DNS checks and create setup links.
 func (req *request) canSupport() bool { return req.canEdit() || req.token.Scope == "support" }
 
-// changes says whether the token may change its domains.
+// canEdit reports whether the token may change the domains that it can see.
 func (req *request) canEdit() bool { return req.isAdmin() || req.ownTenant() != "" }
 
-// parts are those of the console, with who may see each.
+// sections lists the entries of the navigation bar, and who may see each.
 var sections = []struct {
 	section
 	allowed func(*request) bool
@@ -186,7 +190,7 @@ var sections = []struct {
 	{section{"/audit", "Audit"}, (*request).canSupport},
 }
 
-// whose says whose token it is, and what it may do.
+// describeToken returns a phrase that names a token's owner and its permissions.
 func describeToken(t api.Token) string {
 	name := t.Note
 	if name == "" {
@@ -211,7 +215,8 @@ func describeToken(t api.Token) string {
 	return name + ", may change what belongs to " + strings.TrimPrefix(t.Scope, "tenant:")
 }
 
-// show writes a page of the console.
+// render writes the named template with status 200, and highlights the given section. It always
+// returns nil.
 func (req *request) render(sectionPath, name string, data any) error {
 	req.renderStatus(http.StatusOK, sectionPath, name, data)
 	return nil
@@ -222,7 +227,7 @@ func (req *request) renderStatus(status int, sectionPath, name string, data any)
 	req.h.render(req.w, status, name, webui.Brand(req.ctx, req.Client), &req.frame, data)
 }
 
-// showResult says what a check found. Only good news looks good.
+// setCheckResult shows text as a success notice if ok is true, and otherwise as a warning.
 func (req *request) setCheckResult(ok bool, text string) {
 	if ok {
 		req.frame.Notice = text
@@ -231,8 +236,8 @@ func (req *request) setCheckResult(ok bool, text string) {
 	}
 }
 
-// goTo ends a form: the browser gets a page that it can load again. A path may have parts of an address that
-// somebody else wrote.
+// redirect ends a form submission with a redirect, so that the user can reload the resulting page.
+// path may contain untrusted input. notice is a key of [successNotices], or "".
 func (req *request) redirect(path string, notice string) error {
 	if notice != "" {
 		path += "?done=" + notice
@@ -241,15 +246,16 @@ func (req *request) redirect(path string, notice string) error {
 	return nil
 }
 
-// trouble is a page that says why there is no other.
+// An errorPage is the data of the page that explains an error.
 type errorPage struct {
 	Title, Text string
-	Choices     []pageLink // where there are several things of a name
+	Choices     []pageLink // the candidates for an ambiguous name
 }
 
+// A pageLink is a link to a page of the console.
 type pageLink struct{ Path, Text string }
 
-// fail says in words what went wrong.
+// renderError renders the error page for err.
 func (req *request) renderError(err error) {
 	p, isProblem := errors.AsType[*api.Problem](err)
 	if !isProblem {

@@ -34,7 +34,7 @@ func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
 	return h
 }
 
-// signedIn makes a request of somebody whose token the fake API knows, and gives the secret of their forms.
+// newLoggedInRequest returns a request with a valid session cookie, and the session's CSRF token.
 func newLoggedInRequest(t *testing.T, h *Handler, method, path string, body io.Reader) (r *http.Request, csrf string) {
 	t.Helper()
 	cookie, err := h.sealCookie(sessionKeyPurpose, "authd_x", sessionTTL)
@@ -50,7 +50,8 @@ func newLoggedInRequest(t *testing.T, h *Handler, method, path string, body io.R
 	return r, s.csrfToken
 }
 
-// asStaff is the page that an admin gets; with a form: after they sent it.
+// pageAsAdmin returns the page at path as an admin sees it in the given time zone. If form is not
+// nil, it posts the form.
 func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string, form url.Values) *html.Node {
 	t.Helper()
 	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
@@ -80,7 +81,7 @@ func TestPagesUseBrowserTimeZone(t *testing.T) {
 		"":              {"17 Dec, 23:30", "All times are UTC."},
 		"Europe/Berlin": {"18 Dec, 00:30", "Times are local (Europe/Berlin)."},
 		"Asia/Kolkata":  {"18 Dec, 05:00", "Times are local (Asia/Kolkata)."},
-		"Local":         {"17 Dec, 23:30", "All times are UTC."}, // that would be the node's
+		"Local":         {"17 Dec, 23:30", "All times are UTC."}, // must not select the node's time zone
 		"../passwd":     {"17 Dec, 23:30", "All times are UTC."},
 	} {
 		page := pageAsAdmin(t, responses, "/audit", zone, nil)
@@ -115,7 +116,7 @@ func TestLocalizeTimes(t *testing.T) {
 	}
 }
 
-// Nobody knows thousands of IDs by heart.
+// Staff cannot remember thousands of tenant IDs.
 func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 	responses := map[string]any{
 		"GET /v1/tenants":          api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
@@ -139,7 +140,7 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 				t.Errorf("%s%s offers the tenants %v, want %v", path, query, got, want)
 			}
 		}
-		// Without the script, too.
+		// The matches must also be offered without JavaScript, after the form is submitted.
 		page := pageAsAdmin(t, responses, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
 		if got, text := offeredTenants(page, "input", "radio"), webuitest.Text(page); !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
 			t.Errorf("%s, after a part of a name was sent, offers %v:\n%s", path, got, text)
@@ -147,7 +148,8 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 	}
 }
 
-// A hand that wants to check DNS must not suspend a tenant.
+// Dangerous actions must be away from the everyday buttons, so that a slip of the mouse cannot
+// suspend a tenant.
 func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 	retired := webuitest.Now().Add(-time.Hour)
 	responses := map[string]any{

@@ -15,30 +15,30 @@ import (
 	"authd/internal/webui"
 )
 
-// domainPage is all about one domain.
+// A domainPage is the data of the page for one domain.
 type domainPage struct {
 	api.Domain
 	Path                 string
-	ExplainPath          string // the page that says why mail from it fails
+	ExplainPath          string // the page that diagnoses the domain's mail
 	Badge                badge
 	Summary              string
 	ShowTXTKeys          bool
-	VerificationDisabled bool   // authd does not look at the customer's DNS
-	PoolPath             string // empty: the token may not see the pool
+	VerificationDisabled bool   // authd does not check the customer's DNS
+	PoolPath             string // empty if the token may not see the pool
 	Keys                 keyChart
-	RotationDays         int // for which a key signs
+	RotationDays         int // how long each key signs
 	Rows                 []recordRow
 	Servers              []keyHolderRow
-	ServersCaveat        string // why Servers may lack some; empty: it has all
+	ServersCaveat        string // why Servers may be incomplete, or ""
 	Grants               []api.Grant
 	Tenant               api.Tenant
 	History              []eventRow
 	NumEvents            int
-	CanEdit              bool // the token may change the domain
-	CanSupport           bool // it may help the customer
+	CanEdit              bool
+	CanSupport           bool
 	IsAdmin              bool
 	CanRollBack          bool
-	DangerLinks          []pageLink // changes that can stop mail, or that nobody can undo
+	DangerLinks          []pageLink // actions that can stop mail or cannot be undone
 }
 
 type recordRow struct {
@@ -46,7 +46,8 @@ type recordRow struct {
 	Badge badge
 }
 
-// rowOf is a record as staff read it. One that is missing needs no advice: the row says what to add.
+// newRecordRow returns the table row for r. It drops the advice for a missing record, because the
+// row already shows what to add.
 func newRecordRow(r api.Record) recordRow {
 	if r.Type != "TXT" {
 		r.Value, r.Answer = trimDot(r.Value), trimDot(r.Answer)
@@ -57,7 +58,7 @@ func newRecordRow(r api.Record) recordRow {
 	return recordRow{r, recordBadge(&r)}
 }
 
-// serverRow is a mail server that has a key of the domain.
+// A keyHolderRow is a mail server that has fetched one of a domain's keys.
 type keyHolderRow struct {
 	Name, Address string
 	Selector      string
@@ -66,13 +67,13 @@ type keyHolderRow struct {
 	Note          string
 }
 
-// serversTime is how long the page waits for the nodes to say who fetched keys. A node that is off would
-// hold it up for longer.
+// keyUsageTimeout is how long the domain page waits for the nodes to report who fetched keys.
+// Without it, a node that is down would delay the page for longer.
 const keyUsageTimeout = 700 * time.Millisecond
 
 func (req *request) serveDomain() error { return req.renderDomain(nil) }
 
-// check does a DNS check now, and shows what it found.
+// serveDNSCheck checks the customer's DNS and shows the domain with the result.
 func (req *request) serveDNSCheck() error {
 	result, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain"))
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUpstreamDNSFailure {
@@ -86,7 +87,8 @@ func (req *request) serveDNSCheck() error {
 	return req.renderDomain(&result.Domain)
 }
 
-// showDomain shows a domain. seen has the records as a DNS check found them a moment ago.
+// renderDomain renders the domain's page. observed, if not nil, is the result of a DNS check that
+// has just run.
 func (req *request) renderDomain(observed *api.Domain) error {
 	d, err := req.Domain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
@@ -96,7 +98,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	case observed == nil:
 	case unreachableSince(observed) == nil:
 		d.Records, d.Notes = observed.Records, observed.Notes
-	case unreachableSince(&d) == nil: // the leader has not checked yet
+	case unreachableSince(&d) == nil: // the leader has not seen the outage yet
 		d.DNSCheck = observed.DNSCheck
 	}
 	timeline, err := req.DomainTimeline(req.ctx, d.ID)
@@ -168,7 +170,8 @@ func (p *domainPage) dangerLinks() []pageLink {
 	return list
 }
 
-// summary says what there is to do, and what comes next.
+// summarize returns the text below the page's heading, which describes the domain's most important
+// problem or its next step.
 func (p *domainPage) summarize(now time.Time) string {
 	d := &p.Domain
 	if p.Tenant.Suspended && d.State != "leaving" {
@@ -231,7 +234,8 @@ func (p *domainPage) summarize(now time.Time) string {
 	return "Nothing to do."
 }
 
-// problem says why mail cannot be sent, and what to do; empty: it can.
+// mailProblem returns why the domain's mail cannot be sent and how to fix that, or "" if it can be
+// sent.
 func (p *domainPage) mailProblem() string {
 	if p.Mail == nil || p.Mail.Problem == nil {
 		return ""
@@ -239,7 +243,8 @@ func (p *domainPage) mailProblem() string {
 	return i18n.ToSentence(p.Mail.Problem.Message) + " " + i18n.ToSentence(p.Mail.Problem.Remedy)
 }
 
-// removal says when a domain that waits for its customer ends; empty: it stays.
+// removalNotice returns a sentence that says when a pending domain will be deleted, or "" if it
+// will not.
 func removalNotice(d *api.Domain, now time.Time) string {
 	if d.State != "pending" || d.DeleteAt == nil {
 		return ""
@@ -254,8 +259,9 @@ func ifElse(cond bool, yes, no string) string {
 	return no
 }
 
-// servers are the mail servers that have a key of a domain, each with the latest key that it is known to have fetched. unsure says why there may
-// be others, or later keys; empty: there are none.
+// keyHolders returns the mail servers that have a key of d, each with the latest key that it is
+// known to have fetched. caveat explains why the list may be incomplete or outdated, and is
+// otherwise empty.
 func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolderRow, caveat string) {
 	ctx, cancel := context.WithTimeout(req.ctx, keyUsageTimeout)
 	defer cancel()
@@ -270,7 +276,7 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 	wg.Wait()
 	latest := map[api.Signer]keyHolderRow{}
 	var missing []string
-	mayHaveNewerKey := false // a mail server may have fetched the current key, and nobody knows
+	mayHaveNewerKey := false // fetches of the active key may have been missed
 	for i, detail := range details {
 		if errs[i] != nil {
 			missing = append(missing, "some nodes")
@@ -288,7 +294,7 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 				continue
 			}
 			if _, listed := latest[s.Signer]; s.Name != "" && (!s.MayUseKey() || listed && !isRetired) {
-				continue // the server says which key it uses; what it fetched comes after that
+				continue // a named server reports the key it uses, which overrides its fetches
 			}
 			row := keyHolderRow{Name: ifElse(s.Name != "", s.Name, names.actorName(s.Token)), Address: s.Address, Selector: detail.Selector, FetchedAt: *s.FetchedAt, Badge: badge{"good", "Current key"}}
 			if isRetired {
@@ -314,7 +320,7 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 	return rows, caveat
 }
 
-// historyPage is all that is remembered of a domain.
+// A historyPage is the data of the page that lists a domain's retained events.
 type historyPage struct {
 	Name, Path string
 	Events     []eventRow

@@ -6,25 +6,26 @@ import (
 	"authd/api"
 )
 
-// explainPage says why mail from an address fails, as "authd check" does.
+// An explainPage is the data of the page that diagnoses mail from an address, like "authd check".
 type explainPage struct {
 	api.Explanation
 	Title           string
-	ResponsibleName string // must do something
-	Path            string // of the domain
-	OfferSetupLink  bool   // the customer must do something, and this token can make them a set-up link
-	OfferAddDomain  bool   // there is no such domain, and this token can add it
-	OfferAuditLink  bool   // there is none now, and this token may see whether there was one
+	ResponsibleName string // who must fix the problem
+	Path            string // of the domain's page
+	OfferSetupLink  bool   // the customer must act, and the token may create links
+	OfferAddDomain  bool   // the domain does not exist, and the token may add it
+	OfferAuditLink  bool   // the domain does not exist, and the token may search the audit log for it
 
 	Warnings []string // about compromised keys
 }
 
-// whoMust are those who can end a problem.
+// responsibleNames maps the values of [api.Diagnosis.Responsible] to display text.
 var responsibleNames = map[string]string{
 	"customer": "The customer", "operator": "The operator of authd", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything",
 }
 
-// Mark says how a step went. What authd cannot know is neither right nor wrong.
+// StepBadge returns the badge for the result of a step. A result that authd cannot determine is
+// shown as neither passed nor failed.
 func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 	switch {
 	case s.OK && p.VerificationDisabled && s.Step == "records":
@@ -39,7 +40,8 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 	return badge{"bad", "Wrong"}
 }
 
-// explain asks the customer's DNS, all nodes and others on the way of a message. So it may take some seconds.
+// serveExplain diagnoses mail from an address. That can take seconds, because it queries the
+// customer's DNS and all nodes.
 func (req *request) serveExplain() error {
 	from := req.r.FormValue("from")
 	req.frame.SearchQuery = from
@@ -70,7 +72,7 @@ func (req *request) serveExplain() error {
 	return req.render("/domains", "explain", p)
 }
 
-// explainPath is the address of that page.
+// explainPath returns the URL of the page that diagnoses mail from an address.
 func explainPath(from, tenant string) string {
 	query := url.Values{"from": {from}}
 	if tenant != "" {

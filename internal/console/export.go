@@ -13,7 +13,7 @@ import (
 // maxListedDomains limits the number of domains that a CSV export or a page reads at once.
 const maxListedDomains = 20_000
 
-// exportDomains sends all domains that match the request's filter as a CSV file.
+// serveDomainsCSV sends all domains that match the request's filter as a CSV file.
 func (req *request) serveDomainsCSV() error {
 	list, err := collectUpTo(req.Client.Domains(req.ctx, req.domainFilter()), maxListedDomains+1)
 	if err != nil {
@@ -33,6 +33,6 @@ func (req *request) serveDomainsCSV() error {
 	w.Flush() // writing to a bytes.Buffer cannot fail
 	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
 	req.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
-	_, _ = req.w.Write(out.Bytes()) // the browser is gone
+	_, _ = req.w.Write(out.Bytes()) // an error means that the browser has disconnected
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 	"authd/internal/i18n"
 )
 
-// functions are available in the templates, in addition to those of package webui.
+// templateFuncs are available in the templates, in addition to those of package webui.
 var templateFuncs = template.FuncMap{
 	"changeList": newEventTable,
 	"clock":      timestampElement,
@@ -21,8 +21,8 @@ var templateFuncs = template.FuncMap{
 	"whole":      fitsOnOneLine,
 }
 
-// whole says whether a table has a domain's name in one line: most are no longer.
+// fitsOnOneLine reports whether a domain name is short enough for a table cell that does not wrap.
 func fitsOnOneLine(domain string) bool { return len(domain) <= 40 }
 
-// typed is a name as people type it: without the final dot.
+// trimDot removes the trailing dot of a DNS name.
 func trimDot(name string) string { return strings.TrimSuffix(name, ".") }

@@ -6,7 +6,8 @@ import (
 	"authd/api"
 )
 
-// The status of a record follows bad news late. Staff who open the domain's page see the news.
+// A record's status changes only after a failure is confirmed, but staff should see the failure
+// immediately.
 func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 	for fix, want := range map[string]string{"": "Found", "wait": "Found", "add": "Changed", "name": "Changed"} {
 		if got := recordBadge(&api.Record{Status: "found", Fix: fix}).Label; got != want {
@@ -15,7 +16,7 @@ func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 	}
 }
 
-// Domains that a rotation leaves out never get a new key.
+// Skipped domains never get a new key.
 func TestRotationProgressExcludesSkippedDomains(t *testing.T) {
 	if got := stageRows(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
 		t.Errorf("no domain has a new key, and the bar shows %d of %d", got.Value, got.Max)

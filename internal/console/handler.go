@@ -26,16 +26,19 @@ var (
 // Config configures the console.
 type Config struct {
 	webui.Config
-	// Key is the key for a purpose, the same on all nodes: a session goes on at another node. Required.
+	// DeriveKey returns the key for a purpose. It must return the same key on all nodes, so that a
+	// session works on any of them. It is required.
 	DeriveKey func(purpose string) ([32]byte, error)
-	// Ended says whether somebody has logged out of a session, and End logs out of one, on all nodes. session is the SHA-256 of its
-	// cookie, and until is when the cookie expires. Required.
+	// SessionEnded reports whether a session has been logged out, and EndSession logs one out on
+	// all nodes. session is the SHA-256 hash of its cookie, and until is when the cookie expires.
+	// Both are required.
 	SessionEnded func(session [32]byte) bool
 	EndSession   func(ctx context.Context, session [32]byte, until time.Time) error
-	// Once gives the access token for a code that logs in to the console once, such as authd dev prints;
-	// nil: there are no such codes.
+	// RedeemLoginCode, if not nil, exchanges a single-use login code, such as the one that "authd
+	// dev" prints, for an access token.
 	RedeemLoginCode func(code string) (token string, ok bool)
-	// Provider logs people in at the platform's own provider; nil: only tokens log in.
+	// Provider, if not nil, enables login through the platform's identity provider, in addition to
+	// login with a token.
 	Provider IdentityProvider
 }
 
@@ -43,7 +46,7 @@ type Config struct {
 type Handler struct {
 	config       Config
 	templates    webui.Templates
-	loginLimiter loginLimiter // login attempts at the provider
+	loginLimiter loginLimiter // limits failed logins through Provider
 }
 
 // New returns a console. Pass it to [webui.NewHandler] to serve it.
@@ -86,7 +89,7 @@ type page struct {
 	Console *consoleFrame // nil on the login pages
 }
 
-// show renders the named template. frame is nil if the visitor is not logged in.
+// render renders the named template. frame is nil if the visitor is not logged in.
 func (h *Handler) render(w http.ResponseWriter, status int, name string, brand api.Appearance, frame *consoleFrame, data any) {
 	now := h.config.Now()
 	if frame != nil {

@@ -11,12 +11,13 @@ import (
 	"authd/api"
 )
 
-// keyPicture shows the keys of a domain as bars over time. What is right of today is the plan.
+// A keyChart shows the stages of a domain's keys as bars along a time axis. The part after today is
+// the plan.
 type keyChart struct {
 	canSign bool
 	Rows    []keyRow
 	Ticks   []axisTick
-	TodayX  string // a place: "51.2%"
+	TodayX  string // position of today's line, such as "51.2%"
 	From    time.Time
 	To      time.Time
 
@@ -25,28 +26,28 @@ type keyChart struct {
 
 type keyRow struct {
 	Selector  string
-	Algorithm string // where the domain signs with several
+	Algorithm string // set only if the domain uses several algorithms
 	Badge     badge
 	Bars      []stageBar
-	AltText   string // the same for those who do not see it
+	AltText   string // describes the bars for screen readers
 	NextStep  string
-	Warning   string // the key is compromised and still verifies
-	IsNextDue bool   // the next thing that happens
+	Warning   string // set if the key is compromised and still verifies
+	IsNextDue bool   // this key's next step is the earliest of all
 	IsRemoved bool
 }
 
-// bar is one stage of a key.
+// A stageBar is the bar for one stage of a key.
 type stageBar struct {
 	Class, X, Width string
-	IsThin          bool   // it counts no more
-	Label           string // and where it begins
+	IsThin          bool   // the key is revoked
+	Label           string // empty if it does not fit
 	LabelClass      string
 	LabelX          string
 }
 
 type axisTick struct{ X, Text string }
 
-// keySpan is a stage of a key, from a moment to another.
+// A keySpan is the period that a key spends in one stage.
 type keySpan struct {
 	stage    string
 	from, to time.Time
@@ -54,17 +55,19 @@ type keySpan struct {
 
 const (
 	maxChartRows     = 8
-	minLabelWidth    = 0.11 // of the picture's width that a label needs
+	minLabelWidth    = 0.11 // as a fraction of the chart's width
 	maxChartLookback = 105 * 24 * time.Hour
 	minChartLookback = 2 * 24 * time.Hour
 )
 
-// drawKeys makes the picture of a timeline. signs: keys of the domain sign now, and not only once its records are there.
+// newKeyChart builds the chart for a domain's timeline. canSign reports whether the domain's active
+// keys are really in use, which they are not while it is pending or suspended.
 func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 	c := keyChart{canSign: canSign, Warning: keyWarning(t.Compromised, 0, now)}
 	lookback := min(max(parseDurationOrZero(t.Policy.Period)*7/6, minChartLookback), maxChartLookback)
 	c.From, c.To = now.Add(-lookback), now.Add(lookback)
-	if first := firstKeyTime(t); first.After(c.From) { // of a young domain the plan is more than the past
+	if first := firstKeyTime(t); first.After(c.From) {
+		// A new domain has little history, so show more of the plan.
 		c.From = first.Add(-lookback / 12).In(now.Location())
 		c.To = c.From.Add(2 * lookback)
 	}
@@ -111,7 +114,8 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 	return c
 }
 
-// keyWarning says until when the key with the given ID verifies, or returns "" if c does not list it.
+// keyWarning returns a sentence that says how long the compromised key with the given ID still
+// verifies, or "" if c does not list it.
 func keyWarning(c *api.Compromise, id uint32, now time.Time) string {
 	if c == nil {
 		return ""
@@ -128,7 +132,7 @@ func keyWarning(c *api.Compromise, id uint32, now time.Time) string {
 	return "Compromised. May verify until " + localizeTimes(now, c.Keys[i].Until.Format(time.RFC3339)) + "."
 }
 
-// bornAt is when the first key was made, as far as it is known.
+// firstKeyTime returns the time of the domain's oldest known key or event.
 func firstKeyTime(t api.Timeline) (first time.Time) {
 	for _, k := range t.Keys {
 		if first.IsZero() || k.CreatedAt.Before(first) {
@@ -141,7 +145,7 @@ func firstKeyTime(t api.Timeline) (first time.Time) {
 	return first
 }
 
-// spansOf are the stages of a key: what was, and what is planned.
+// keySpans returns the past and planned stages of k.
 func keySpans(k api.Key, t api.Timeline) []keySpan {
 	never := t.At.Add(100 * 365 * 24 * time.Hour)
 	next := nextKeySwitch(k.Algorithm, t)
@@ -160,7 +164,7 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 	case "standby":
 		retires = activates.Add(parseDurationOrZero(t.Policy.Period))
 	case "active":
-		retires = actualOrPlanned(nil, next) // a key that came back has an earlier RetiredAt
+		retires = actualOrPlanned(nil, next) // after a rollback, RetiredAt is from the earlier retirement
 	default:
 		retires = actualOrPlanned(k.RetiredAt, time.Time{})
 	}
@@ -168,14 +172,14 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 	if k.Stage == "retired" && k.DueAt != nil {
 		revoked = *k.DueAt
 		if revoked.Before(t.At) {
-			revoked = t.At // it waits for something
+			revoked = t.At // the revocation is overdue and blocked
 		}
 	}
 	revoked = actualOrPlanned(k.RevokedAt, revoked)
 	removed := revoked.Add(parseDurationOrZero(t.Policy.RevokedPeriod))
 	if k.Stage == "revoked" {
 		removed = actualOrPlanned(k.DueAt, removed)
-		retires = actualOrPlanned(k.RetiredAt, revoked) // a standby may be revoked too
+		retires = actualOrPlanned(k.RetiredAt, revoked) // a standby can be revoked without being retired
 		if k.ActivatedAt == nil {
 			activates = retires
 		}
@@ -183,7 +187,8 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 	return []keySpan{{"standby", k.CreatedAt, activates}, {"active", activates, retires}, {"retired", retires, revoked}, {"revoked", revoked, removed}}
 }
 
-// switchAt is when the next key of an algorithm is to sign; zero: that is not known.
+// nextKeySwitch returns when the standby key for an algorithm will start to sign, or the zero time
+// if that is unknown.
 func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 	for _, k := range t.Keys {
 		if k.Algorithm == algorithm && k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil {
@@ -196,7 +201,7 @@ func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 	return time.Time{}
 }
 
-// nextOf says what happens to a key next, and when.
+// describeNextStep returns a description of the next step of k, and its time if known.
 func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
 	switch {
 	case k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now):
@@ -220,13 +225,14 @@ func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Ti
 	return "", time.Time{}
 }
 
-// drawnKey is a key as a row shows it.
+// A chartKey is the input for one row of a [keyChart].
 type chartKey struct {
 	selector, stage string
 	spans           []keySpan
 }
 
-// goneKeys are those that the domain no longer has, as its changes tell. A selector may have had several.
+// removedKeys reconstructs the keys that the domain no longer has from its events. Several of them
+// may have used the same selector.
 func removedKeys(t api.Timeline) (removed []chartKey) {
 	bySelector := map[string]*chartKey{}
 	for _, e := range t.Changes {
@@ -258,7 +264,7 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 	return removed
 }
 
-// row places a key's stages on the picture.
+// newRow lays out the stages of k as bars.
 func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
 	if k.stage == "gone" {
@@ -286,7 +292,8 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 			b.Label = "Standby"
 		}
 		today := c.fraction(now)
-		switch { // beside the line of today, and not across it
+		switch {
+		// Place the label so that it does not cross today's line.
 		case from < today && today < to && to-today >= minLabelWidth:
 			b.LabelX = formatPercent(today)
 		case from < today && today < to && today-from >= minLabelWidth, (today <= from || today >= to) && to-from >= minLabelWidth:
@@ -300,21 +307,21 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 	return out
 }
 
-// share is how far right a moment lies, from 0 to 1.
+// fraction returns the horizontal position of a time in the chart, clamped to the range 0 to 1.
 func (c *keyChart) fraction(at time.Time) float64 {
 	return min(max(at.Sub(c.From).Seconds()/c.To.Sub(c.From).Seconds(), 0), 1)
 }
 
 func (c *keyChart) xPosition(at time.Time) string { return formatPercent(c.fraction(at)) }
 
-// midnight is when a moment's day began.
+// startOfDay returns the midnight that began t's day, in t's location.
 func startOfDay(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), 0, 0, 0, 0, t.Location())
 }
 
 func formatPercent(fraction float64) string { return fmt.Sprintf("%.1f%%", 100*fraction) }
 
-// ticks are the months of the picture, or weeks or days.
+// axisTicks returns a tick for each month, week or day, depending on the chart's period.
 func (c *keyChart) axisTicks() (out []axisTick) {
 	at := startOfDay(c.From)
 	step, layout := func(t time.Time) time.Time { return t.AddDate(0, 0, 1) }, "2 Jan"

@@ -7,7 +7,8 @@ import (
 	"authd/api"
 )
 
-// A key can be active in a domain for which nobody signs: its records are not there yet, or its tenant is suspended.
+// A key can be active although its domain does not sign, because the records are missing or the
+// tenant is suspended.
 func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
 	activated := now.Add(-30 * 24 * time.Hour)

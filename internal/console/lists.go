@@ -14,18 +14,18 @@ import (
 
 const listPageSize = 100
 
-// domainsPage is a part of a list of domains.
+// A domainsPage is the data of one page of the domain list.
 type domainsPage struct {
 	Title           string
 	Rows            []domainRow
 	StateFilters    []filterLink
-	NextURL         string // the next page; empty: this is the last
+	NextURL         string // empty on the last page
 	Tenant          string
 	Pool            string
 	CanEdit         bool
-	CSVURL          string // the URL of the CSV export
-	PoolPath        string // the page with the pool's settings; empty: the list is not of a pool, or the token may not see them
-	EmptyButHasMore bool   // the list goes on although nothing is on this page
+	CSVURL          string
+	PoolPath        string // set if the list is filtered by a pool that the token may see
+	EmptyButHasMore bool   // no domain matched so far, but the scan continues on the next page
 }
 
 type domainRow struct {
@@ -33,10 +33,10 @@ type domainRow struct {
 	Path    string
 	Added   string
 	Badge   badge
-	Message string // what is wrong, and when the domain ends
+	Message string // the domain's problem, and when it will be deleted
 }
 
-// choiceOf is a filter.
+// A filterLink is a link that applies a filter to a list.
 type filterLink struct {
 	Path, Name string
 	Count      string
@@ -55,7 +55,7 @@ func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 	return rows
 }
 
-// domainStates are the filters of the list.
+// domainStateFilters lists the filters of the domain list.
 var domainStateFilters = []struct {
 	state, name, title string
 	count              func(api.DomainCounts) int
@@ -72,7 +72,7 @@ var domainStateFilters = []struct {
 	{"leaving", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
 }
 
-// wantedDomains reads which domains an address wants.
+// domainFilter converts the request's query parameters to a filter.
 func (req *request) domainFilter() api.DomainFilter {
 	query := req.r.URL.Query()
 	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), IncludeDNSChecks: true}
@@ -124,7 +124,8 @@ func (req *request) serveDomains() error {
 	if err != nil {
 		return err
 	}
-	if list.Next == "" && query.Get("cursor") == "" && state != "pending" && state != "waiting" && state != "troubled" { // long lists have an order of their own
+	if list.Next == "" && query.Get("cursor") == "" && state != "pending" && state != "waiting" && state != "troubled" {
+		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
 	if p.Rows = req.domainRows(list.Items); list.Next != "" {
@@ -148,14 +149,14 @@ func urlWithQuery(path string, query url.Values) string {
 	return path + "?" + query.Encode()
 }
 
-// searchPage is what was found.
+// A searchPage is the data of the search results page.
 type searchPage struct {
 	Text         string
 	Rows         []domainRow
 	Tenants      []api.Tenant
 	HasMore      bool
 	CanEdit      bool
-	CanViewAudit bool // the token may see the audit
+	CanViewAudit bool
 }
 
 func (req *request) serveSearch() error {
@@ -222,7 +223,7 @@ func (req *request) serveTenant() error {
 	return req.render("/tenants", "tenant", p)
 }
 
-// first takes so many items of a list.
+// collectUpTo returns at most limit items of seq, and stops at the first error.
 func collectUpTo[T any](seq iter.Seq2[T, error], limit int) (items []T, err error) {
 	for item, err := range seq {
 		if err != nil || len(items) == limit {
@@ -233,7 +234,8 @@ func collectUpTo[T any](seq iter.Seq2[T, error], limit int) (items []T, err erro
 	return items, nil
 }
 
-// badQuery is a part of an address that nobody gets from our own pages.
+// badParamError returns the error for an invalid URL parameter, which the console's own links never
+// contain.
 func badParamError(name, text string) error {
 	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "the address of this page has a wrong " + name + ": " + truncate(text)}
 }

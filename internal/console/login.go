@@ -12,11 +12,11 @@ import (
 	"authd/internal/webui"
 )
 
-// loginForm is what the log-in page shows.
+// A loginForm is the data of the login page.
 type loginForm struct {
-	NextPath    string // where to go on
-	ErrorText   string // why the page is shown again; empty: it is not
-	HasProvider bool   // people can also log in at the platform's own provider
+	NextPath    string // where to redirect after login
+	ErrorText   string // why the page is shown again, or ""
+	HasProvider bool   // login through the identity provider is available
 }
 
 func (h *Handler) registerLogin(mux *http.ServeMux) {
@@ -66,7 +66,8 @@ func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int
 	h.render(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
 }
 
-// localPath is a path of these pages, or the first page: nobody leads an operator elsewhere with it.
+// localPath returns next if it is a path within the console, and otherwise "/". That prevents open
+// redirects.
 func localPath(next string) string {
 	u, err := url.Parse(next)
 	if err != nil || u.Scheme != "" || u.Host != "" || !strings.HasPrefix(next, "/") || strings.HasPrefix(next, "//") ||
@@ -91,7 +92,8 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 		reject(http.StatusUnprocessableEntity, "Paste your token first.")
 		return
 	}
-	// Nobody has to wait after a wrong token: it has 256 random bits, so guessing is hopeless, and colleagues may have the same address.
+	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
+	// a limit would affect colleagues who share an address.
 	_, err := h.client(r, token).CurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		reject(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
@@ -105,14 +107,14 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 		reject(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
 		return
 	}
-	next, _ := url.Parse(form.NextPath) // localPath made it
+	next, _ := url.Parse(form.NextPath) // localPath has validated it
 	query := next.Query()
-	query.Set("in", "1") // see staff
+	query.Set("in", "1") // lets redirectToLogin detect a dropped cookie
 	next.RawQuery = query.Encode()
 	http.Redirect(w, r, next.String(), http.StatusSeeOther)
 }
 
-// begin gives the browser a session.
+// startSession sets a session cookie that holds token.
 func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token string) error {
 	sealed, err := h.sealCookie(sessionKeyPurpose, token, sessionTTL)
 	if err != nil {
@@ -130,8 +132,9 @@ func clearSessionCookie(w http.ResponseWriter, r *http.Request) {
 	http.SetCookie(w, &c)
 }
 
-// loginOnce is for authd dev, which prints an address that works once. The page leads on by itself: if this
-// were a redirect from another site's page, the browser would not send the new cookie.
+// serveLoginCode logs in with the single-use URL that "authd dev" prints. It responds with a page
+// instead of a redirect, because the browser would not send the new SameSite cookie on a redirect
+// that began on another site.
 func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 	if h.config.RedeemLoginCode == nil || !sourcePrefix(r.RemoteAddr).Addr().IsLoopback() {
 		http.NotFound(w, r)
@@ -148,13 +151,13 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 	h.renderLoggedIn(w, r, "/")
 }
 
-// leadIn shows a page that leads on by itself.
+// renderLoggedIn renders a page that immediately refreshes to next.
 func (h *Handler) renderLoggedIn(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
 	h.render(w, http.StatusOK, "in", webui.Brand(r.Context(), h.client(r, "")), nil, nil)
 }
 
-// fromElsewhere says whether another site's page sent a form.
+// isCrossOrigin reports whether r is a form submission from another origin.
 func isCrossOrigin(r *http.Request) bool {
 	return new(http.CrossOriginProtection).Check(r) != nil
 }

@@ -8,7 +8,7 @@ import (
 	"authd/internal/i18n"
 )
 
-// How the console shows nodes, and what is wrong with them.
+// This file presents nodes and operational issues.
 
 type nodeRow struct {
 	api.Member
@@ -16,7 +16,8 @@ type nodeRow struct {
 	Note                string
 }
 
-// farBehind is how many changes a node may lack without being behind: some are always under way.
+// maxNormalLag is how many log entries a node may trail the newest one before it is shown as
+// behind. Some entries are always in transit.
 const maxNormalLag = 100
 
 func newNodeRow(n api.Member, c api.Cluster) nodeRow {
@@ -41,15 +42,16 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	return row
 }
 
-// wrongMarks say how urgent something is.
+// urgencyBadges maps the urgency of an issue to its badge.
 var urgencyBadges = map[string]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
 
-// wrongPages are where staff see more of something, by its code.
+// issuePagePrefixes maps issue codes to the path of the page with details, to which the issue's
+// subject is appended.
 var issuePagePrefixes = map[string]string{
 	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
 }
 
-// wrong lists what is wrong with the platform.
+// listIssues returns the platform's issues, with times in the browser's time zone.
 func (req *request) listIssues() ([]api.Issue, error) {
 	list, err := req.Client.Issues(req.ctx)
 	for i := range list.Items {
@@ -58,12 +60,13 @@ func (req *request) listIssues() ([]api.Issue, error) {
 	return list.Items, err
 }
 
-// todosOf is what is wrong with the platform, but for what it has never had.
+// issueTodos converts issues to items that need attention. It omits those with urgency "later".
 func (req *request) issueTodos(issues []api.Issue) (list []todoItem) {
 	for _, issue := range issues {
 		if issue.Urgency != api.UrgencyLater {
 			path := "/cluster"
-			if prefix := issuePagePrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEdit()) { // others may not see webhooks
+			if prefix := issuePagePrefixes[issue.Code]; prefix != "" && (issue.Code != "webhook" || req.canEdit()) {
+				// Only tokens that can edit may see webhooks.
 				path = strings.TrimSuffix(prefix+issue.Subject, "/")
 			}
 			list = append(list, todoItem{Badge: urgencyBadges[issue.Urgency], Name: cmp.Or(issue.Subject, "The platform"), Path: path, Text: issue.Message + " " + issue.Remedy, ActionLabel: "See it", ActionURL: path})
@@ -72,7 +75,8 @@ func (req *request) issueTodos(issues []api.Issue) (list []todoItem) {
 	return list
 }
 
-// standing is how a row of a table stands, if the list of what is wrong has it.
+// issueStatus returns the badge and message of the first issue about subject, or the defaults if
+// there is none.
 func issueStatus(issues []api.Issue, subject string, defaultBadge badge, defaultText string) (badge, string) {
 	for _, issue := range issues {
 		if issue.Subject == subject && subject != "" {

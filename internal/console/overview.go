@@ -11,31 +11,32 @@ import (
 	"authd/internal/i18n"
 )
 
-// overviewPage says what needs attention, the most urgent first.
+// An overviewPage is the data of the console's start page, which lists what needs attention, the
+// most urgent first.
 type overviewPage struct {
 	Title            string
 	Text             string
 	Todo             []todoItem
-	MoreURL          string // a list with the rest; empty: this is all
+	MoreURL          string // the full list, or "" if Todo is complete
 	Domains          api.DomainCounts
 	Rotations        []rotationRow
 	NumRunning       int
 	Nodes            []nodeRow
 	Vendors          []vendorRow
 	Leader           string
-	LowUrgencyIssues []string    // what is wrong, and not urgent
-	FirstSteps       *firstSteps // of a fresh platform
+	LowUrgencyIssues []string    // messages of the issues with urgency "later"
+	FirstSteps       *firstSteps // set only while the platform has no domains
 	CanEdit          bool
-	CanViewAudit     bool // the token may see what changed
+	CanViewAudit     bool
 }
 
-// todo is one thing that needs attention.
+// A todoItem is a domain or an issue that needs attention.
 type todoItem struct {
 	Badge       badge
 	Name        string
 	Path        string
 	Text        string
-	ActionLabel string // what to do, as a link, or as a form if Post is set
+	ActionLabel string // text of a link, or of a form's button if IsPost is set
 	ActionURL   string
 	IsPost      bool
 }
@@ -70,13 +71,14 @@ func (req *request) serveOverview() error {
 			return err
 		}
 		for _, issue := range issues {
-			if issue.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled { // otherwise it is a demonstration
+			if issue.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled {
+				// A cluster without verification is a demo, which needs no such reminders.
 				p.LowUrgencyIssues = append(p.LowUrgencyIssues, issue.Message+" "+issue.Remedy)
 			}
 		}
 		for _, n := range c.Nodes {
 			row := newNodeRow(n, c)
-			row.Address = "" // the page of the cluster has it
+			row.Address = "" // shown only on the cluster page
 			p.Nodes = append(p.Nodes, row)
 		}
 		p.Todo = append(p.Todo, req.issueTodos(issues)...)
@@ -100,7 +102,7 @@ func (req *request) serveOverview() error {
 	}
 	for _, r := range rotations {
 		if r.StartedByTenant != "" && req.ownTenant() == "" {
-			continue // a tenant's own business
+			continue // staff need not see rotations that a tenant started
 		}
 		if r.State == "running" || r.State == "paused" {
 			p.NumRunning++
@@ -121,10 +123,12 @@ func (req *request) serveOverview() error {
 	return req.render("/", "overview", p)
 }
 
-// urgency has the classes of marks, the most urgent first.
+// badgeClassesByUrgency lists the CSS classes of badges, the most urgent first.
 var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 
-// headline is the answer that people come for. The list of domains has the same number.
+// overviewHeadline returns the heading and the summary of the overview page. others is the number
+// of items that are not domains. The number of domains matches the list of those that need
+// attention.
 func overviewHeadline(domains api.DomainCounts, others int) (title, text string) {
 	text = "The most urgent is first."
 	need := func(n int) string { return ifElse(n == 1, " needs", " need") + " attention" }
@@ -144,14 +148,14 @@ func overviewHeadline(domains api.DomainCounts, others int) (title, text string)
 	return title, text
 }
 
-// vendorRow is an account at a mail vendor.
+// A vendorRow is the table row for an account at a mail vendor.
 type vendorRow struct {
 	api.Vendor
 	Badge   badge
 	Message string
 }
 
-// todoOf says what is wrong with a domain, and what to do.
+// domainTodo returns the item that describes the problem of d and offers an action.
 func (req *request) domainTodo(d api.Domain) todoItem {
 	t := todoItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
 	if req.canSupport() {
@@ -167,7 +171,7 @@ func (req *request) domainTodo(d api.Domain) todoItem {
 	return t
 }
 
-// clusterPage is how the nodes are.
+// A clusterPage is the data of the page that shows the nodes, name servers and mail servers.
 type clusterPage struct {
 	api.Cluster
 	Title, Text string
@@ -178,23 +182,25 @@ type clusterPage struct {
 	Servers     []mailServerRow
 }
 
-// mailServerRow is a mail server.
+// A mailServerRow is the table row for a mail server.
 type mailServerRow struct {
 	api.SignerStatus
 	Badge                badge
 	LastRequest, Message string
 }
 
-// maxServers bounds the mail servers on the page.
+// maxMailServerRows limits the mail servers on the cluster page.
 const maxMailServerRows = 100
 
-// mailServerOf says how a mail server gets its keys. The list says whether something is wrong with it.
+// newMailServerRow returns the row for s. It describes how the server gets its keys, unless there
+// is an issue about it.
 func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
 	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayOrTime(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
 	if s.SyncedAt != nil {
 		row.Badge, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+formatDayOrTime(now, *s.SyncedAt)+"."
 	}
-	if s.OldKeys > 0 { // the list names only the first few
+	if s.OldKeys > 0 {
+		// Issues are reported only for the first few such servers.
 		row.Badge, row.Message = badge{"warn", "Old keys"}, "It may sign with "+i18n.FormatCount(s.OldKeys, "revoked key")+". Receivers refuse that mail."
 	}
 	row.Badge, row.Message = issueStatus(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
@@ -204,14 +210,15 @@ func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mai
 	return row
 }
 
-// secondaryRow is a name server that other software runs.
+// A secondaryRow is the table row for a secondary name server.
 type secondaryRow struct {
 	api.Secondary
 	Badge   badge
 	Message string
 }
 
-// secondaryOf says how a secondary is.
+// newSecondaryRow returns the row for s. It describes the secondary's state, unless there is an
+// issue about it.
 func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
@@ -230,7 +237,7 @@ func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 
 type zoneRow struct {
 	api.Zone
-	Check *api.ParentCheck // nil: nobody asked
+	Check *api.ParentCheck // nil if the parent zone was not checked
 }
 
 func (req *request) serveCluster() error {
@@ -275,7 +282,8 @@ func (req *request) serveCluster() error {
 	return req.render("/cluster", "cluster", p)
 }
 
-// zones are the platform zones with what their registrars need. ask: those of the parents are asked now.
+// zoneRows returns the platform zones. If checkParents is true, it also queries their parents' name
+// servers.
 func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
 	zones, err := collectUpTo(req.Zones(req.ctx), 20)
 	if err != nil {
@@ -295,12 +303,10 @@ func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
 	return rows, nil
 }
 
-// == A fresh platform ==
-
-// firstSteps point to the first customer.
+// firstSteps is the data of the guide that a platform sees until it adds its first domain.
 type firstSteps struct {
 	Zones           []zoneRow
-	NumSignerTokens int // of mail servers
+	NumSignerTokens int
 }
 
 func (req *request) loadFirstSteps() (*firstSteps, error) {
@@ -320,10 +326,10 @@ func (req *request) loadFirstSteps() (*firstSteps, error) {
 	return s, nil
 }
 
-// registrarPage is what the parents of the platform zones say.
+// A registrarPage is the data of the page that shows the delegations of the platform zones.
 type registrarPage struct{ Zones []zoneRow }
 
-// registrar asks the parents' name servers now.
+// serveRegistrar queries the name servers of the parent zones and shows the result.
 func (req *request) serveRegistrar() error {
 	zones, err := req.zoneRows(true)
 	if err != nil {
@@ -332,7 +338,7 @@ func (req *request) serveRegistrar() error {
 	return req.render("/cluster", "registrar", registrarPage{zones})
 }
 
-// Mark says whether a zone's registrar has what it needs.
+// Badge returns the badge that shows whether the zone's delegation is correct.
 func (z zoneRow) Badge() badge {
 	if z.Check == nil {
 		return badge{"wait", "Not known"}
@@ -346,7 +352,7 @@ func (z zoneRow) Badge() badge {
 	return badge{"wait", "Not known"}
 }
 
-// Message is what to do about a zone.
+// Message returns the details of the delegation check.
 func (z zoneRow) Message() string {
 	if z.Check == nil {
 		return "Nobody could be asked."

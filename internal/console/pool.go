@@ -12,20 +12,20 @@ import (
 	"authd/internal/webui"
 )
 
-// poolPage answers what mail of a pool is sent with, as "authd pool show" does.
+// A poolPage is the data of the page that shows a pool's settings, like "authd pool show".
 type poolPage struct {
 	api.Pool
 	Groups     []settingGroup
-	DomainsURL string // the list of its domains
+	DomainsURL string // the list of the pool's domains
 }
 
-// settings are those about one subject.
+// A settingGroup is a section of related pool settings.
 type settingGroup struct {
 	ID, Name, Description string
 	Settings              []settingRow
 }
 
-// fact is one setting. Without values, it is as Else says.
+// A settingRow is one pool setting. Fallback is shown if Values is empty.
 type settingRow struct {
 	Name     string
 	Values   []string
@@ -33,7 +33,7 @@ type settingRow struct {
 	Note     string
 }
 
-// poolPath is the page of a pool; empty: the token may not see it.
+// poolPath returns the path of a pool's page, or "" if the token may not see it.
 func (req *request) poolPath(pool string) string {
 	if !req.canReadAll() || pool == "" {
 		return ""
@@ -53,7 +53,7 @@ func (req *request) servePool() error {
 	}, urlWithQuery("/domains", url.Values{"pool": {pool.ID}})})
 }
 
-// sendsWith are the settings that decide what DNS answers.
+// dnsSettings returns the settings that determine the DNS records of the pool's domains.
 func dnsSettings(p *api.Pool) []settingRow {
 	var hosts []string
 	for _, mx := range p.MX {
@@ -73,7 +73,8 @@ func dnsSettings(p *api.Pool) []settingRow {
 	}
 }
 
-// keysOf says who signs, and with which keys.
+// signingSettings returns the settings that determine who signs the pool's mail, and with which
+// keys.
 func signingSettings(p *api.Pool) []settingRow {
 	return []settingRow{
 		{Name: "Sent by", Values: nonEmpty(p.Vendor), Fallback: "Your own mail servers"},
@@ -83,7 +84,8 @@ func signingSettings(p *api.Pool) []settingRow {
 	}
 }
 
-// customersOf says who may use the pool, and what they add.
+// customerSettings returns the settings that determine who may use the pool, and which records
+// customers add.
 func customerSettings(p *api.Pool) (list []settingRow) {
 	if p.PrefersDelegation {
 		list = append(list, settingRow{Name: "Customers add", Fallback: "NS records, to delegate a name"})
@@ -108,7 +110,7 @@ func customerSettings(p *api.Pool) (list []settingRow) {
 	return list
 }
 
-// given is a list of the texts that are not empty.
+// nonEmpty returns the texts that are not blank.
 func nonEmpty(texts ...string) (list []string) {
 	for _, text := range texts {
 		if strings.TrimSpace(text) != "" {

@@ -15,20 +15,23 @@ import (
 	"authd/internal/webui"
 )
 
-// Provider lets people log in with their accounts elsewhere.
+// An IdentityProvider lets staff log in with their accounts at the platform's single sign-on
+// service.
 type IdentityProvider interface {
-	// Begin returns the address where a person logs in, and what their browser must keep until they come back.
+	// BeginLogin returns the URL at which the user logs in, and state that the browser must keep
+	// until it returns.
 	BeginLogin(ctx context.Context) (authURL, state string, err error)
-	// End returns an access token for a person who came back with a query. An *api.Problem says for that person why there is
-	// none. An error around it says more for the log.
+	// FinishLogin returns an access token for a user who has returned with the given query. If the
+	// user is denied, the error wraps an [*api.Problem] whose detail is shown to the user. The
+	// whole error is logged.
 	FinishLogin(ctx context.Context, state string, query url.Values) (token string, err error)
 }
 
-// providerTime is how long people may take to log in at the provider.
+// providerLoginTTL is how long a user may take to log in at the identity provider.
 const providerLoginTTL = 15 * time.Minute
 
-// providerCookie is what a browser keeps meanwhile. Another site's page leads back to us, so the browser must send the
-// cookie then too.
+// providerCookie returns the cookie that holds the login state. It uses SameSite=Lax, because the
+// browser must send it when the provider redirects back.
 func providerCookie(r *http.Request) http.Cookie {
 	c := sessionCookie(r)
 	c.Name += "-login"
@@ -36,19 +39,21 @@ func providerCookie(r *http.Request) http.Cookie {
 	return c
 }
 
-// Anybody can begin and end a log-in at the provider, and each wrong one costs a line in the log and a request to the provider. So an address
-// with many wrong ones has to wait. A token always works.
+// Anyone can start and finish a provider login, and each failure costs a log line and a request to
+// the provider. Addresses with many failures must therefore wait. Login with a token is never
+// limited.
 
 const (
-	maxFreeLoginFailures = 5                // wrong log-ins from an address before it has to wait
-	maxLoginBackoff      = time.Minute      // between two tries
-	loginFailureTTL      = 15 * time.Minute // until an address counts as new
-	maxLoginSources      = 10_000           // addresses that are remembered
+	maxFreeLoginFailures = 5                // before an address has to wait
+	maxLoginBackoff      = time.Minute      // between two attempts
+	loginFailureTTL      = 15 * time.Minute // how long failures are remembered
+	maxLoginSources      = 10_000           // addresses that are tracked
 )
 
-// tries slows down log-ins at the provider that end wrongly, by address. The zero value is ready.
+// A loginLimiter delays provider logins from addresses with many failures. The zero value is ready
+// to use.
 type loginLimiter struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards bySource
 	bySource map[netip.Prefix]loginFailures
 }
 
@@ -57,7 +62,7 @@ type loginFailures struct {
 	last  time.Time
 }
 
-// pause is how long an address waits after its last try.
+// backoff returns how long the address must wait after its last attempt.
 func (f loginFailures) backoff() time.Duration {
 	if f.count < maxFreeLoginFailures {
 		return 0
@@ -65,7 +70,8 @@ func (f loginFailures) backoff() time.Duration {
 	return min(time.Second<<min(f.count-maxFreeLoginFailures, 10), maxLoginBackoff)
 }
 
-// try counts a try as wrong until right says otherwise. It returns how long to wait first.
+// recordAttempt counts a login attempt as a failure until recordSuccess is called. If the client
+// must wait, it counts nothing and returns the remaining time.
 func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Duration) {
 	source := sourcePrefix(client)
 	l.mu.Lock()
@@ -81,7 +87,8 @@ func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Du
 		l.bySource = map[netip.Prefix]loginFailures{}
 	}
 	if len(l.bySource) >= maxLoginSources {
-		for other, old := range l.bySource { // all that count as new, and otherwise any
+		for other, old := range l.bySource {
+			// Delete entries in random order, up to and including the first that has not expired.
 			if delete(l.bySource, other); now.Sub(old.last) <= loginFailureTTL {
 				break
 			}
@@ -91,7 +98,7 @@ func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Du
 	return 0
 }
 
-// right takes back what try counted.
+// recordSuccess removes the failure that recordAttempt counted.
 func (l *loginLimiter) recordSuccess(client string) {
 	source := sourcePrefix(client)
 	l.mu.Lock()
@@ -104,7 +111,8 @@ func (l *loginLimiter) recordSuccess(client string) {
 	l.bySource[source] = f
 }
 
-// tooMany counts a log-in at the provider as wrong until tries.right is called. If there were too many, it says so to the browser.
+// rejectIfLimited records a provider login attempt. If the client must wait, it renders an error
+// and returns true.
 func (h *Handler) rejectIfLimited(w http.ResponseWriter, r *http.Request) bool {
 	wait := h.loginLimiter.recordAttempt(r.RemoteAddr, h.config.Now())
 	if wait <= 0 {
@@ -144,14 +152,16 @@ func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) 
 			next, state, _ = strings.Cut(text, "\n")
 		}
 	}
-	if state == "" { // any web page can send a browser here, also for an image, and that is no wrong log-in
+	if state == "" {
+		// Any web page can send a browser here, even through an image, so this does not count as a
+		// failure.
 		h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This log-in did not begin in this browser, or it took too long. Begin again."})
 		return
 	}
 	if h.rejectIfLimited(w, r) {
 		return
 	}
-	c.MaxAge = -1 // it works once
+	c.MaxAge = -1 // the state is single-use
 	http.SetCookie(w, &c)
 	token, err := h.config.Provider.FinishLogin(r.Context(), state, r.URL.Query())
 	if err == nil {
@@ -165,7 +175,8 @@ func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) 
 	h.renderLoggedIn(w, r, next)
 }
 
-// noProvider says why somebody is not logged in.
+// renderProviderError logs why a provider login failed, and shows the login page with an
+// explanation.
 func (h *Handler) renderProviderError(w http.ResponseWriter, r *http.Request, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
 		h.config.Logger.Warn("somebody may not log in with an account at the provider", "error", err)

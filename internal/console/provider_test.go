@@ -13,7 +13,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// refusing is a provider that lets nobody in.
+// A denyingProvider is an [IdentityProvider] that fails every login.
 type denyingProvider struct{ calls int }
 
 func (*denyingProvider) BeginLogin(context.Context) (authURL, state string, err error) {
@@ -25,12 +25,14 @@ func (p *denyingProvider) FinishLogin(context.Context, string, url.Values) (stri
 	return "", errors.New("the provider does not know this code")
 }
 
-// Anybody can invent the answer of a provider.
+// Anyone can forge a callback from the identity provider, and that must not flood the log or the
+// provider.
 func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
 	h, log, provider := newConsole(t, &webuitest.FakeAPI{}), &bytes.Buffer{}, &denyingProvider{}
 	h.config.Logger, h.config.Provider = slog.New(slog.NewTextHandler(log, nil)), provider
 	server := webuitest.Handler(t, h)
-	for range 100 { // as images in another site's page
+	for range 100 {
+		// Without a cookie, like requests for images on another site.
 		if w := webuitest.Browse(server, "/login/return?code=invented", nil); w.Code != http.StatusForbidden {
 			t.Fatalf("%d %s", w.Code, w.Body)
 		}

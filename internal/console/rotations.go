@@ -15,7 +15,7 @@ import (
 
 func formatSeq(n uint64) string { return strconv.FormatUint(n, 10) }
 
-// parseSeq reads the number of a change; nothing is 0.
+// parseSeq parses the sequence number of an event. It returns 0 for an empty string.
 func parseSeq(text string) (uint64, error) {
 	if text == "" {
 		return 0, nil
@@ -27,7 +27,7 @@ func parseSeq(text string) (uint64, error) {
 	return n, nil
 }
 
-// rotationRow is a rotation in a list.
+// A rotationRow is the table row for a bulk rotation.
 type rotationRow struct {
 	api.BulkRotation
 	Path       string
@@ -60,7 +60,7 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 	return row
 }
 
-// scopePath is the list of these domains.
+// scopePath returns the URL of the page that lists the domains in the scope of r.
 func scopePath(r api.BulkRotation) string {
 	switch {
 	case r.Scope.Tenant != "":
@@ -90,7 +90,7 @@ func (req *request) serveRotations() error {
 	return req.render("/rotations", "rotations", p)
 }
 
-// rotationPage is one rotation with its progress.
+// A rotationPage is the data of the page that shows the progress of a bulk rotation.
 type rotationPage struct {
 	rotationRow
 	Title, Text string
@@ -100,12 +100,12 @@ type rotationPage struct {
 	StartedBy   string
 	OldKeysText string
 	CanEdit     bool
-	InProgress  bool // it has not ended
+	InProgress  bool
 	Signers     []string
 	DangerLinks []pageLink
 }
 
-// stage is one part of a rotation that goes in stages.
+// A stageRow is the progress bar for one stage of a bulk rotation.
 type stageRow struct {
 	Name  string
 	Value int
@@ -132,7 +132,7 @@ func (req *request) serveRotation() error {
 	}{
 		{r.Switched, "Have a new key", "switched"},
 		{max(0, r.Total-r.Switched-r.Waiting-r.Skipped-r.Dropped), "Come next", "outstanding"},
-		{r.Waiting, "Wait for their next key", "waiting"}, // the list says which of them wait for their customers
+		{r.Waiting, "Wait for their next key", "waiting"}, // the list shows which of them wait for a customer
 		{r.Skipped, "Left out", "skipped"},
 		{r.RolledBack, "Went back", "rolled_back"},
 	} {
@@ -156,7 +156,8 @@ func (req *request) serveRotation() error {
 	return req.render("/rotations", "rotation", p)
 }
 
-// rotationSummary is the headline, and what people fear.
+// rotationSummary returns the heading of a rotation's page, and a text that says when it ends and
+// whether mail is at risk.
 func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), ifElse(r.Total == 1, "has", "have"))
 	if r.Direction == "rollback" {
@@ -181,14 +182,14 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 func stageRows(r api.BulkRotation) (out []stageRow) {
 	percentages := r.Canary.Stages
 	if len(percentages) == 0 || r.Direction == "rollback" {
-		// Those that were left out never get a new key.
+		// Skipped domains never get a new key, so they do not count as progress.
 		return []stageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
 	}
 	before := 0
 	for i, percent := range percentages {
 		upTo := (r.Total*percent + 99) / 100
 		if upTo == before && r.Total > 0 {
-			continue // of a few domains, some shares are none
+			continue // with few domains, a stage can be empty
 		}
 		s := stageRow{Name: fmt.Sprintf("Then %d %%", percent), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
 		switch {
@@ -212,7 +213,8 @@ func stageRows(r api.BulkRotation) (out []stageRow) {
 	return out
 }
 
-// outcomesPage is what became of the domains of a rotation.
+// An outcomesPage is the data of the page that lists the outcome for each domain of a bulk
+// rotation.
 type outcomesPage struct {
 	Name, Path string
 	Rows       []outcomeRow

@@ -16,10 +16,10 @@ import (
 	"authd/internal/webui"
 )
 
-// A session is a cookie that has the operator's access token, encrypted, and nothing else. So it works at
-// every node, also while there is no leader, and nothing is stored for it. Whoever has the cookie and not
-// the cluster's secret does not see the token. If the token is revoked, the session ends. If its user logs out,
-// the nodes remember that until the cookie expires, because somebody may have copied it.
+// A session is a cookie that holds the operator's access token, encrypted with a key derived from
+// the cluster's secret. Nothing is stored on the server, so a session works on every node, even
+// without a leader. It ends when the token is revoked. After a logout, the nodes remember the
+// session until the cookie expires, because the cookie may have been copied.
 
 const (
 	sessionTTL         = 12 * time.Hour
@@ -28,17 +28,18 @@ const (
 	providerKeyPurpose = "console log-ins at the provider"
 )
 
-// session is who uses the console.
+// A session is the decrypted login state of a console user.
 type session struct {
-	id        [32]byte // SHA-256 of the cookie's bytes, because several texts stand for the same bytes
+	id        [32]byte // hash of the decoded cookie, whose base64 encoding is not unique
 	token     string
-	csrfToken string // each form has it
+	csrfToken string // included in every form
 }
 
-// errSession says that a cookie is not one of ours, or too old.
+// errInvalidSession indicates a cookie that is missing, forged, expired or logged out.
 var errInvalidSession = errors.New("no such session")
 
-// seal encrypts what a browser keeps for some time. purpose tells such texts apart.
+// sealCookie encrypts text as a cookie value that expires after ttl. Each purpose uses a different
+// key.
 func (h *Handler) sealCookie(purpose, text string, ttl time.Duration) (string, error) {
 	aead, err := h.newAEAD(purpose)
 	if err != nil {
@@ -48,7 +49,8 @@ func (h *Handler) sealCookie(purpose, text string, ttl time.Duration) (string, e
 	return base64.RawURLEncoding.EncodeToString(aead.Seal(nil, nil, append(plaintext, text...), nil)), nil
 }
 
-// unseal opens what seal made. errSession: it is something else, or too old.
+// openCookie decrypts a value from sealCookie. It returns [errInvalidSession] if the value is
+// invalid or has expired.
 func (h *Handler) openCookie(purpose, cookie string) (text string, err error) {
 	aead, err := h.newAEAD(purpose)
 	if err != nil {
@@ -65,13 +67,13 @@ func (h *Handler) openCookie(purpose, cookie string) (text string, err error) {
 	return string(plaintext[8:]), nil
 }
 
-// sessionIn opens the cookie of a session.
+// parseSession returns the session in a cookie value.
 func (h *Handler) parseSession(cookie string) (session, error) {
 	token, err := h.openCookie(sessionKeyPurpose, cookie)
 	if err != nil {
 		return session{}, err
 	}
-	sealed, _ := base64.RawURLEncoding.DecodeString(cookie) // unseal did it, too
+	sealed, _ := base64.RawURLEncoding.DecodeString(cookie) // openCookie has validated the encoding
 	id := sha256.Sum256(sealed)
 	if h.config.SessionEnded(id) {
 		return session{}, errInvalidSession
@@ -97,15 +99,16 @@ func (h *Handler) newAEAD(purpose string) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-// Names of the cookie. Browsers take one that begins with __Host- from this very host alone, and only
-// over HTTPS.
+// Names of the session cookie. Browsers accept a name with the prefix __Host- only from the exact
+// host, and only over HTTPS.
 const (
 	secureCookieName = "__Host-authd"
 	plainCookieName  = "authd"
 )
 
-// cookieFor is the cookie of a request's browser. Without TLS the pages listen on loopback alone (see
-// listen.Open): there is either a browser on this machine, or a proxy that has TLS.
+// sessionCookie returns the session cookie for r, without a value. Without TLS, the pages listen
+// only on loopback (see [listen.Open]), so the client is either a local browser or a proxy that
+// terminates TLS.
 func sessionCookie(r *http.Request) http.Cookie {
 	c := http.Cookie{Name: secureCookieName, Path: "/", HttpOnly: true, Secure: true, SameSite: http.SameSiteStrictMode}
 	if r.TLS == nil && webui.IsLoopback(r.Host) {
@@ -122,12 +125,13 @@ func (h *Handler) sessionFromRequest(r *http.Request) (session, error) {
 	return h.parseSession(c.Value)
 }
 
-// sameForm says whether a form is one of this session's pages.
+// hasValidCSRFToken reports whether the form in r contains the session's CSRF token.
 func (s session) hasValidCSRFToken(r *http.Request) bool {
 	return subtle.ConstantTimeCompare([]byte(r.PostFormValue("csrf")), []byte(s.csrfToken)) == 1
 }
 
-// guesser is whom an address stands for: of IPv6, its /64.
+// sourcePrefix returns the network by which a client (host:port) is rate limited: its IPv4 address,
+// or its IPv6 /64.
 func sourcePrefix(client string) netip.Prefix {
 	addrPort, err := netip.ParseAddrPort(client)
 	if err != nil {
@@ -138,6 +142,6 @@ func sourcePrefix(client string) netip.Prefix {
 	if ip.Is6() {
 		bits = 64
 	}
-	p, _ := ip.Prefix(bits) // it is shorter than the address
+	p, _ := ip.Prefix(bits) // bits is valid for the address family
 	return p
 }

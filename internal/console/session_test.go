@@ -13,7 +13,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// Somebody who logs out while there is no leader must hear that a copy of the cookie still works.
+// A user who logs out while there is no leader must be told that a copy of the cookie still works.
 func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	h.config.EndSession = func(context.Context, [32]byte, time.Time) error { return errors.New("no leader") }
@@ -40,7 +40,8 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	}
 }
 
-// Several texts stand for the same cookie (RFC 4648 section 3.5). None of them may outlive it.
+// Several base64 strings decode to the same cookie (RFC 4648, section 3.5). A logout must end all
+// of them.
 func TestSessionIDIgnoresBase64Variants(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	for _, token := range []string{"authd_x", "authd_xy", "authd_xyz"} {

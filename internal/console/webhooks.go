@@ -7,7 +7,7 @@ import (
 	"authd/api"
 )
 
-// webhookRow is a webhook as the console shows it.
+// A webhookRow is the table row for a webhook.
 type webhookRow struct {
 	api.Webhook
 	Path    string
@@ -26,7 +26,7 @@ func (req *request) newWebhookRow(w api.Webhook) webhookRow {
 	return row
 }
 
-// webhookRows are the webhooks that the token may change.
+// webhookRows returns the rows for the webhooks that the token may manage.
 func (req *request) webhookRows() (rows []webhookRow, err error) {
 	list, err := collectUpTo(req.Webhooks(req.ctx), 500)
 	for _, w := range list {
@@ -43,7 +43,7 @@ func (req *request) serveWebhooks() error {
 	return req.render("/audit", "webhooks", rows)
 }
 
-// webhookPage is one webhook with its last tries.
+// A webhookPage is the data of the page that shows a webhook and its recent delivery attempts.
 type webhookPage struct {
 	webhookRow
 	Now time.Time
@@ -57,7 +57,7 @@ func (req *request) serveWebhook() error {
 	return req.render("/audit", "webhook", webhookPage{req.newWebhookRow(w), req.now})
 }
 
-// testWebhook sends a test message, and shows what the receiver answered.
+// serveTestWebhook sends a test message and shows the receiver's response.
 func (req *request) serveTestWebhook() error {
 	attempt, err := req.TestWebhook(req.ctx, req.r.PathValue("id"))
 	if err != nil {
@@ -73,7 +73,7 @@ func (req *request) serveTestWebhook() error {
 	return req.serveWebhook()
 }
 
-// replayWebhook has a webhook go on at once.
+// serveReplayWebhook resumes a webhook's deliveries immediately.
 func (req *request) serveReplayWebhook() error {
 	w, err := req.ReplayWebhook(req.ctx, req.r.PathValue("id"), nil)
 	if err != nil {

@@ -13,10 +13,11 @@ import (
 	"authd/internal/webui"
 )
 
-// badge is a state as people see it: a shape with a colour, and a word.
+// A badge is a status indicator: a CSS class that selects its shape and color, and a label.
 type badge struct{ Class, Label string }
 
-// stateOf is a domain's state, the same on all pages. Only a domain whose mail can be sent, as far as authd knows, is live.
+// domainBadge returns the status badge of a domain, which all pages use. It is "Live" only if the
+// domain's mail is known to work.
 func domainBadge(d api.Domain) badge {
 	switch {
 	case compromiseOf(&d) != nil:
@@ -66,12 +67,13 @@ func describeCompromise(c *api.Compromise, now time.Time) string {
 	return localizeTimes(now, c.Message) + " " + responsibleNames[c.Responsible] + ": " + c.Remedy
 }
 
-// suspended says whether a domain's tenant may not send.
+// isTenantSuspended reports whether the tenant of d is suspended.
 func isTenantSuspended(d *api.Domain) bool {
 	return d.Mail != nil && d.Mail.Problem != nil && d.Mail.Problem.Code == "tenant_suspended"
 }
 
-// lacks counts the records of keys that the customer's DNS does not have.
+// countMissingKeyRecords returns the number of DKIM and delegation records that are missing or
+// wrong in the customer's DNS.
 func countMissingKeyRecords(d api.Domain) (n int) {
 	for _, r := range d.Records {
 		if (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "missing" || r.Status == "wrong") {
@@ -81,12 +83,13 @@ func countMissingKeyRecords(d api.Domain) (n int) {
 	return n
 }
 
-// hasPasted says whether the customer has a key as text. Then another record is missing until the next key is due.
+// hasTXTKey reports whether the customer has published a key as a TXT record. The other key records
+// are then expected to be missing until the next key is due.
 func hasTXTKey(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasTXTKey })
 }
 
-// recordMark is what the customer's DNS has in place of a record.
+// recordBadge returns the badge for the status of r in the customer's DNS.
 func recordBadge(r *api.Record) badge {
 	if r.HasUnconfirmedFailure() {
 		return badge{"warn", "Changed"}
@@ -110,7 +113,7 @@ func recordBadge(r *api.Record) badge {
 	return badge{"wait", "Not known"}
 }
 
-// vendorMark is how a domain stands at a mail vendor.
+// vendorBadge returns the badge for a domain's state at a mail vendor.
 func vendorBadge(state string) badge {
 	switch state {
 	case api.VendorReady:
@@ -121,7 +124,7 @@ func vendorBadge(state string) badge {
 	return badge{"bad", "Failed"}
 }
 
-// keyMark is a key's stage.
+// keyBadge returns the badge for a key stage.
 func keyBadge(stage string) badge {
 	switch stage {
 	case "active":
@@ -136,7 +139,7 @@ func keyBadge(stage string) badge {
 	return badge{"off", "Gone"}
 }
 
-// rotationMark is the state of a rotation of many domains.
+// rotationBadge returns the badge for the state of a bulk rotation.
 func rotationBadge(r api.BulkRotation) badge {
 	switch r.State {
 	case "running":
@@ -155,9 +158,10 @@ func rotationBadge(r api.BulkRotation) badge {
 	return badge{"good", "Done"}
 }
 
-// Times are shown in the time zone of now, which is the browser's: see visit.
+// The following functions format times in the location of now, which is the browser's time zone.
 
-// day is a date; of another year, with the year.
+// formatDay returns "today" or the date of t. It includes the year only for distant dates in
+// another year.
 func formatDay(now, t time.Time) string {
 	t = t.In(now.Location())
 	switch {
@@ -169,7 +173,8 @@ func formatDay(now, t time.Time) string {
 	return t.Format("2 January 2006")
 }
 
-// when is a moment after "until" or "from": a date, and of today the time.
+// formatDayOrTime is like formatDay, but adds the time for today. The result can follow "until" or
+// "from".
 func formatDayOrTime(now, t time.Time) string {
 	if text := formatDay(now, t); text != "today" {
 		return text
@@ -179,10 +184,10 @@ func formatDayOrTime(now, t time.Time) string {
 
 func formatTimeOfDay(now, t time.Time) string { return t.In(now.Location()).Format("15:04") }
 
-// date is a day with its year.
+// formatDate returns the date of t, including the year.
 func formatDate(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") }
 
-// onDay is a moment after a verb.
+// formatOnDay returns a phrase that can follow a verb, such as "on 2 January" or "today at 10:12".
 func formatOnDay(now, t time.Time) string {
 	if formatDay(now, t) == "today" {
 		return formatDayOrTime(now, t)
@@ -190,7 +195,8 @@ func formatOnDay(now, t time.Time) string {
 	return "on " + formatDayOrTime(now, t)
 }
 
-// clock is a moment in a list: "9 Dec, 10:12". Its title has the time as logs have it.
+// timestampElement returns a time element for tables, such as "9 Dec, 10:12". Its title is the UTC
+// time, for comparison with logs.
 func timestampElement(now, t time.Time) template.HTML {
 	t = t.In(now.Location())
 	layout := "2 Jan, 15:04"
@@ -200,10 +206,11 @@ func timestampElement(now, t time.Time) template.HTML {
 	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" title="` + t.UTC().Format(time.DateTime) + ` UTC">` + t.Format(layout) + `</time>`)
 }
 
-// stamps are the times in sentences of the API.
+// timestampPattern matches the RFC 3339 timestamps in the API's messages.
 var timestampPattern = regexp.MustCompile(`\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
 
-// timed is a sentence of the API with its times as people read them.
+// localizeTimes replaces the timestamps in a message from the API with readable times in the
+// location of now.
 func localizeTimes(now time.Time, text string) string {
 	return timestampPattern.ReplaceAllStringFunc(text, func(stamp string) string {
 		at, err := time.Parse(time.RFC3339, stamp)
@@ -214,7 +221,8 @@ func localizeTimes(now time.Time, text string) string {
 	})
 }
 
-// piece is a part of a sentence. Code is a name that people copy.
+// A textPart is a fragment of a sentence. If IsValue is true, it is a name or value, and is
+// rendered as code.
 type textPart struct {
 	Text    string
 	IsValue bool
@@ -224,7 +232,7 @@ func (req *request) formatSentence(text string) string {
 	return localizeTimes(req.now, i18n.ToSentence(text))
 }
 
-// phrase makes a sentence of texts and names that take turns.
+// textWithValues builds a sentence from parts that alternate between plain text and values.
 func textWithValues(parts ...string) (out []textPart) {
 	for i, text := range parts {
 		if text != "" {
@@ -234,7 +242,7 @@ func textWithValues(parts ...string) (out []textPart) {
 	return out
 }
 
-// describeEvent puts an event in words.
+// describeEvent returns the description of e as a sentence, with localized times.
 func describeEvent(now time.Time, e api.Event) (out []textPart) {
 	for _, part := range e.MessageParts() {
 		if _, err := time.Parse(time.RFC3339, part.Text); err == nil {
@@ -248,16 +256,17 @@ func describeEvent(now time.Time, e api.Event) (out []textPart) {
 	return out
 }
 
-// actors names those who work by themselves.
+// systemActorNames maps the actors that are not access tokens to display names.
 var systemActorNames = map[string]string{
 	"rotator": "authd", "dns-checks": "authd, from DNS", "secondaries": "authd", "certificate": "authd", "members": "authd", "journal": "authd", "checker": "authd", "cluster": "authd",
 	"storage-version": "authd", "webhooks": "authd", "join": "the new node", "bootstrap": "the first start", "local": "root, on a node", "operator recover": "root, on a node",
 }
 
-// names has the notes of access tokens, so that people are shown and not IDs.
+// tokenNames maps token IDs to their notes, so that pages can show people's names instead of IDs.
 type tokenNames map[string]string
 
-// names reads the notes of the tokens, if this token may.
+// loadTokenNames returns the notes of all tokens if the user may list them, and otherwise only the
+// user's own.
 func (req *request) loadTokenNames() tokenNames {
 	out := tokenNames{req.token.ID: req.token.Note}
 	if !req.isAdmin() && req.token.Scope != "support" {
@@ -274,6 +283,7 @@ func (req *request) loadTokenNames() tokenNames {
 
 const maxTokenNames = 500
 
+// actorName returns the display name for the actor of an event.
 func (n tokenNames) actorName(actor string) string {
 	if name, ok := systemActorNames[actor]; ok {
 		return name
@@ -287,23 +297,24 @@ func (n tokenNames) actorName(actor string) string {
 	return "token " + actor
 }
 
-// change is a line of a history.
+// An eventRow is the table row for an event in the audit log.
 type eventRow struct {
 	At          time.Time
 	Description []textPart
 	Actor       string
-	ActorURL    string // the address of a list of all that they changed; empty: there is none
+	ActorURL    string // the list of this actor's events, or ""
 	Reason      string
-	Domain      string // and its ID, where a list has several
+	Domain      string // shown in lists that cover several domains
 	ID          string
-	UndoURL     string // the page that undoes it; empty: nobody can
+	UndoURL     string // the confirmation page for undoing the event, or ""
 }
 
 func newEventRow(now time.Time, e api.Event, n tokenNames) eventRow {
 	return eventRow{At: e.Time, Description: describeEvent(now, e), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 
-// changes is a history as a template gets it. Named says that it has several domains.
+// An eventTable is the data of the template "changeRows". ShowDomains is set if the rows cover
+// several domains.
 type eventTable struct {
 	Now         time.Time
 	Rows        []eventRow
@@ -314,19 +325,20 @@ func newEventTable(now time.Time, list []eventRow, showDomains bool) eventTable 
 	return eventTable{now, list, showDomains}
 }
 
-// columns are the headings of a table.
+// columnHeadings returns its arguments as a slice, for the template "columns".
 func columnHeadings(names ...string) []string { return names }
 
-// durationOf reads one of the API's durations.
+// parseDurationOrZero parses a duration from the API. It returns zero if text is empty or invalid.
 func parseDurationOrZero(text string) time.Duration {
 	d, err := time.ParseDuration(text)
 	if err != nil {
-		return 0 // left out
+		return 0
 	}
 	return d
 }
 
-// some joins names like listOf, but shortens a list of more than four to three names and a count.
+// joinAbbreviated is like joinWithAnd, but shortens a list of more than four names to three and a
+// count.
 func joinAbbreviated(names []string) string {
 	if len(names) > 4 {
 		names = append(slices.Clone(names[:3]), i18n.FormatNumber(len(names)-3)+" others")
@@ -334,7 +346,7 @@ func joinAbbreviated(names []string) string {
 	return joinWithAnd(names)
 }
 
-// listOf joins texts as a sentence has them.
+// joinWithAnd joins texts as an English list, such as "a, b and c".
 func joinWithAnd(texts []string) string {
 	switch len(texts) {
 	case 0:

@@ -9,10 +9,10 @@ import (
 	"authd/internal/i18n"
 )
 
-// What is wrong with a domain is said in the same words on each page. It follows the last DNS check: the
-// domain's state changes later, and not for each mistake.
+// All pages describe a domain's problem with the functions in this file. They use the last DNS
+// check, because the domain's state changes later, and not for every misconfiguration.
 
-// silentSince is since when nobody answers for a domain; nil: somebody does.
+// unreachableSince returns when the name servers of d stopped responding, or nil if they respond.
 func unreachableSince(d *api.Domain) *time.Time {
 	if d.DNSCheck == nil {
 		return nil
@@ -20,27 +20,31 @@ func unreachableSince(d *api.Domain) *time.Time {
 	return d.DNSCheck.UnreachableSince
 }
 
-// dnsUnreachable says whether the last DNS check got no answer for a domain that waits for its records. One such check is no news yet.
+// isPendingAndUnreachable reports whether d is pending and its last DNS check got no response. A
+// single such check does not set [unreachableSince] yet.
 func isPendingAndUnreachable(d *api.Domain) bool {
 	return d.State == "pending" && slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
 	})
 }
 
-// doubted says whether the last DNS check found a key's record wrong that does not count as wrong.
+// hasUnconfirmedKeyProblem reports whether the last DNS check found a problem with a DKIM or
+// delegation record that its status does not reflect yet.
 func hasUnconfirmedKeyProblem(r api.Record) bool {
 	return (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "found" || r.Status == "unknown") && r.Fix != "" && r.Fix != "wait"
 }
 
-// begun says whether a customer's DNS has one of the records, or an attempt at one.
+// hasStartedSetup reports whether the customer's DNS contains any of the required records, even a
+// misconfigured one.
 func hasStartedSetup(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.Status == "found" || r.Status == "wrong" || r.Fix != "" && r.Fix != "add"
 	})
 }
 
-// troubleWith says why a domain's mail does not work, or what is wrong with its DNS; empty: nothing, or the customer has not begun.
-// If mail does not work, the sentence is that of the API.
+// describeDomainProblem returns a sentence about the most important problem with the mail or DNS of
+// d. It returns "" if there is none, or if the customer has not started the setup. If mail does not
+// work, the sentence comes from the API.
 func describeDomainProblem(d *api.Domain, now time.Time) string {
 	notStarted := d.State == "pending" && !hasStartedSetup(d)
 	switch at := unreachableSince(d); {
@@ -60,19 +64,21 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	if d.NeedsRecord != nil {
 		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."
 	}
-	for _, r := range d.Records { // mail works without these
+	for _, r := range d.Records {
+		// Mail works, so report the first record that has a lesser problem.
 		switch {
 		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
 		case r.Fix != "" && r.Fix != "add", r.Status == "wrong":
 			return r.Host + ": " + describeRecordProblem(&r)
-		case !hasTXTKey(d) || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
+		case !hasTXTKey(d) || r.Purpose == "bounce":
+			// With TXT keys, other records are for a later key or cannot be added.
 			return "The record of " + r.Name + " is missing."
 		}
 	}
 	return ""
 }
 
-// whatIsWrong is the first part of a record's advice. The second part is the remedy.
+// describeRecordProblem returns the advice for r without its remedy.
 func describeRecordProblem(r *api.Record) string {
 	if r.AdviceData != nil {
 		if problem, _ := i18n.English().FormatParts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); problem != "" {
@@ -85,7 +91,8 @@ func describeRecordProblem(r *api.Record) string {
 	return "Something else is there."
 }
 
-// clockOrDay is a moment after "since".
+// formatSince returns the time of day if t is today, and otherwise the date. The result can follow
+// "since".
 func formatSince(now, t time.Time) string {
 	if formatDay(now, t) == "today" {
 		return formatTimeOfDay(now, t)
