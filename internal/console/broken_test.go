@@ -49,6 +49,6 @@ func TestFindDNSFailures(t *testing.T) {
 		"one-record: The customer's DNS changed, missing links.one-record; still",
 	}
 	if strings.Join(got, "\n") != strings.Join(want, "\n") {
-		t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		t.Errorf("findDNSFailures() =\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }

@@ -87,7 +87,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		s, err := h.sessionFromRequest(r)
 		if err != nil {
 			if !errors.Is(err, errInvalidSession) {
-				h.config.Logger.Warn("no session of the console can be opened", "error", err)
+				h.config.Logger.Warn("open console session", "error", err)
 			}
 			h.redirectToLogin(w, r, "")
 			return
@@ -259,7 +259,7 @@ type pageLink struct{ Path, Text string }
 func (req *request) renderError(err error) {
 	p, isProblem := errors.AsType[*api.Problem](err)
 	if !isProblem {
-		req.h.config.Logger.Error("a page of the console could not ask the API", "page", req.r.Pattern, "error", err)
+		req.h.config.Logger.Error("call API for console page", "page", req.r.Pattern, "error", err)
 		req.renderStatus(http.StatusBadGateway, "", "trouble", errorPage{Title: "This page could not load its data", Text: "Load it again. If that does not help, the node’s log says more."})
 		return
 	}

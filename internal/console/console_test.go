@@ -87,7 +87,7 @@ func TestPagesUseBrowserTimeZone(t *testing.T) {
 		page := pageAsAdmin(t, responses, "/audit", zone, nil)
 		times := webuitest.FindAll(page, func(n *html.Node) bool { return n.Data == "time" })
 		if text := webuitest.Text(page); len(times) != 1 || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) || webuitest.Attr(times[0], "title") != "2026-12-17 23:30:00 UTC" {
-			t.Errorf("zone %q: want %q:\n%s", zone, want, text)
+			t.Errorf("zone %q: want one time element with a UTC title, and the texts %q; got:\n%s", zone, want, text)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestAuditFilterUsesBrowserTimeZone(t *testing.T) {
 	}
 	f, err := parseAuditFilter(url.Values{"from": {"2026-12-18"}, "to": {"2026-12-18"}}, berlin)
 	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" || webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
-		t.Errorf("the day is from %s to %s, %v", f.Since, f.Until, err)
+		t.Errorf("parseAuditFilter() = %s to %s, %v, want 2026-12-18 in Berlin", f.Since, f.Until, err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestLocalizeTimes(t *testing.T) {
 		"At 2026-99-18T14:32:30Z":            "At 2026-99-18T14:32:30Z",
 	} {
 		if got := localizeTimes(now, text); got != want {
-			t.Errorf("%q became %q, want %q", text, got, want)
+			t.Errorf("localizeTimes(%q) = %q, want %q", text, got, want)
 		}
 	}
 }
@@ -143,7 +143,7 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 		// The matches must also be offered without JavaScript, after the form is submitted.
 		page := pageAsAdmin(t, responses, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
 		if got, text := offeredTenants(page, "input", "radio"), webuitest.Text(page); !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
-			t.Errorf("%s, after a part of a name was sent, offers %v:\n%s", path, got, text)
+			t.Errorf("POST %s with a partial name offers %v, want 7731 and 7732 and an error message:\n%s", path, got, text)
 		}
 	}
 }
@@ -174,7 +174,7 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 		}
 		dangerZone := webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "id") == "danger" })
 		if len(dangerZone) != 1 || strings.Join(links(dangerZone[0]), " ") != want {
-			t.Fatalf("%s: want %s apart:\n%s", path, want, webuitest.Text(page))
+			t.Fatalf("%s: want one section of dangerous actions with the links %s; got:\n%s", path, want, webuitest.Text(page))
 		}
 		if text := webuitest.Text(page); path == "/domains/x" && !strings.Contains(text, "planted") {
 			t.Errorf("%s does not list the domain's grant:\n%s", path, text)
@@ -182,7 +182,7 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 		dangerZone[0].Parent.RemoveChild(dangerZone[0])
 		for _, link := range links(page) {
 			if slices.Contains(strings.Fields(want), link) {
-				t.Errorf("%s has %s among the daily buttons", path, link)
+				t.Errorf("%s links to %s outside the section of dangerous actions", path, link)
 			}
 		}
 	}
@@ -192,7 +192,7 @@ func TestWebhookIssueLinkRespectsScope(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "/webhooks/x", "read": "/cluster", "support": "/cluster"} {
 		req := &request{token: api.Token{Scope: scope}}
 		if got := req.issueTodos([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
-			t.Errorf("%s: %+v, want %s", scope, got, want)
+			t.Errorf("scope %s: issueTodos() = %+v, want one item that links to %s", scope, got, want)
 		}
 	}
 }

@@ -9,16 +9,16 @@ import (
 
 // templateFuncs are available in the templates, in addition to those of package webui.
 var templateFuncs = template.FuncMap{
-	"changeList": newEventTable,
-	"clock":      timestampElement,
-	"columns":    columnHeadings,
-	"date":       formatDate,
-	"many":       i18n.FormatCount,
-	"number":     i18n.FormatNumber,
-	"sentence":   i18n.ToSentence,
-	"typed":      trimDot,
-	"vendorMark": vendorBadge,
-	"whole":      fitsOnOneLine,
+	"eventTable":    newEventTable,
+	"timestamp":     timestampElement,
+	"columns":       columnHeadings,
+	"date":          formatDate,
+	"formatCount":   i18n.FormatCount,
+	"number":        i18n.FormatNumber,
+	"sentence":      i18n.ToSentence,
+	"trimDot":       trimDot,
+	"vendorBadge":   vendorBadge,
+	"fitsOnOneLine": fitsOnOneLine,
 }
 
 // fitsOnOneLine reports whether a domain name is short enough for a table cell that does not wrap.

@@ -11,7 +11,7 @@ import (
 func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 	for fix, want := range map[string]string{"": "Found", "wait": "Found", "add": "Changed", "name": "Changed"} {
 		if got := recordBadge(&api.Record{Status: "found", Fix: fix}).Label; got != want {
-			t.Errorf("found before, to fix now %q: %s, want %s", fix, got, want)
+			t.Errorf("badge of a found record with fix %q = %s, want %s", fix, got, want)
 		}
 	}
 }
@@ -19,6 +19,6 @@ func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
 // Skipped domains never get a new key.
 func TestRotationProgressExcludesSkippedDomains(t *testing.T) {
 	if got := stageRows(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
-		t.Errorf("no domain has a new key, and the bar shows %d of %d", got.Value, got.Max)
+		t.Errorf("progress = %d of %d, want 0 of 407", got.Value, got.Max)
 	}
 }

@@ -55,7 +55,7 @@ func New(c Config) (*Handler, error) {
 		return nil, fmt.Errorf("create console: %w", err)
 	}
 	if c.DeriveKey == nil || c.SessionEnded == nil || c.EndSession == nil {
-		return nil, errors.New("create console: Key, Ended and End are required")
+		return nil, errors.New("create console: DeriveKey, SessionEnded and EndSession are required")
 	}
 	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {

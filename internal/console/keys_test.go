@@ -20,7 +20,7 @@ func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 			labels += b.Label
 		}
 		if labels != want[0] || row.NextStep != want[1] {
-			t.Errorf("signs %v: %q, next %q", canSign, labels, row.NextStep)
+			t.Errorf("canSign = %t: label %q and next step %q, want %q", canSign, labels, row.NextStep, want)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
 	}
 	if err != nil && !errors.Is(err, errInvalidSession) {
-		h.config.Logger.Warn("somebody has logged out, and the nodes don't know it", "error", err)
+		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid", "error", err)
 		h.renderLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
 		return
 	}
@@ -103,7 +103,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 		err = h.startSession(w, r, token)
 	}
 	if err != nil {
-		h.config.Logger.Warn("nobody can sign in to the console", "error", err)
+		h.config.Logger.Warn("console login failed", "error", err)
 		reject(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
 		return
 	}

@@ -179,10 +179,10 @@ func (h *Handler) serveProviderCallback(w http.ResponseWriter, r *http.Request) 
 // explanation.
 func (h *Handler) renderProviderError(w http.ResponseWriter, r *http.Request, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
-		h.config.Logger.Warn("somebody may not log in with an account at the provider", "error", err)
+		h.config.Logger.Warn("identity provider login denied", "error", err)
 		h.renderLogin(w, r, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})
 		return
 	}
-	h.config.Logger.Warn("nobody can log in with an account at the provider", "error", err)
+	h.config.Logger.Warn("identity provider login failed", "error", err)
 	h.renderLogin(w, r, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "That did not work. Try again, or sign in with a token. The node’s log says more."})
 }

@@ -22,7 +22,7 @@ func (*denyingProvider) BeginLogin(context.Context) (authURL, state string, err 
 
 func (p *denyingProvider) FinishLogin(context.Context, string, url.Values) (string, error) {
 	p.calls++
-	return "", errors.New("the provider does not know this code")
+	return "", errors.New("unknown authorization code")
 }
 
 // Anyone can forge a callback from the identity provider, and that must not flood the log or the
@@ -34,15 +34,15 @@ func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
 	for range 100 {
 		// Without a cookie, like requests for images on another site.
 		if w := webuitest.Browse(server, "/login/return?code=invented", nil); w.Code != http.StatusForbidden {
-			t.Fatalf("%d %s", w.Code, w.Body)
+			t.Fatalf("callback without a cookie = %d %s, want 403", w.Code, w.Body)
 		}
 	}
 	if log.Len() > 0 || provider.calls > 0 {
-		t.Errorf("a web page made authd ask the provider %d times, and write %s", provider.calls, log)
+		t.Errorf("callbacks without a cookie caused %d provider calls and the log %q, want none", provider.calls, log)
 	}
 	cookies := webuitest.Browse(server, "/login/account", nil).Result().Cookies()
 	if len(cookies) != 1 {
-		t.Fatalf("the page of another site keeps people from logging in: %v", cookies)
+		t.Fatalf("login after cross-site callbacks set the cookies %v, want one", cookies)
 	}
 	callback := func() *httptest.ResponseRecorder {
 		r, w := httptest.NewRequest(http.MethodGet, "https://setup.acme.example/login/return?code=invented", nil), httptest.NewRecorder()
@@ -52,14 +52,14 @@ func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
 	}
 	for range 100 {
 		if w := webuitest.Browse(server, "/login/account", nil); w.Code != http.StatusSeeOther && w.Code != http.StatusTooManyRequests {
-			t.Fatalf("%d %s", w.Code, w.Body)
+			t.Fatalf("GET /login/account = %d %s, want 303 or 429", w.Code, w.Body)
 		}
 		callback()
 	}
 	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines == 0 || lines > 2*maxFreeLoginFailures || provider.calls > 2*maxFreeLoginFailures {
-		t.Errorf("100 log-ins made %d lines, and the provider was asked %d times", lines, provider.calls)
+		t.Errorf("100 failed logins caused %d log lines and %d provider calls, want some lines and at most %d of each", lines, provider.calls, 2*maxFreeLoginFailures)
 	}
 	if page := callback(); page.Code != http.StatusTooManyRequests || page.Header().Get("Retry-After") == "" {
-		t.Errorf("%d %s", page.Code, page.Body)
+		t.Errorf("callback after 100 failures = %d %s, want 429 with Retry-After", page.Code, page.Body)
 	}
 }

@@ -36,7 +36,7 @@ type session struct {
 }
 
 // errInvalidSession indicates a cookie that is missing, forged, expired or logged out.
-var errInvalidSession = errors.New("no such session")
+var errInvalidSession = errors.New("invalid session")
 
 // sealCookie encrypts text as a cookie value that expires after ttl. Each purpose uses a different
 // key.

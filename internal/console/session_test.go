@@ -33,10 +33,10 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	w = httptest.NewRecorder()
 	webuitest.Handler(t, h).ServeHTTP(w, r)
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "revoke your access token") {
-		t.Errorf("%d %s", w.Code, w.Body)
+		t.Errorf("POST /logout = %d %s, want 503 and advice to revoke the token", w.Code, w.Body)
 	}
 	if cookies := w.Result().Cookies(); len(cookies) != 1 || cookies[0].MaxAge >= 0 {
-		t.Errorf("the browser keeps its cookie: %v", cookies)
+		t.Errorf("cookies after logout = %v, want one deletion", cookies)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestSessionIDIgnoresBase64Variants(t *testing.T) {
 		const digits = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 		for _, last := range digits {
 			if s, err := h.parseSession(cookie[:len(cookie)-1] + string(last)); err == nil && s.id != first.id {
-				t.Errorf("%q is another session", last)
+				t.Errorf("cookie ending in %q has a different session ID, want the same", last)
 			}
 		}
 	}

@@ -21,7 +21,7 @@ func TestDescribeDomainProblem(t *testing.T) {
 		"": {State: "pending", Records: []api.Record{missing("send", "NS"), missing("send", "NS")}, Mail: failing},
 	} {
 		if got := describeDomainProblem(&d, webuitest.Now()); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("describeDomainProblem() = %q, want %q", got, want)
 		}
 	}
 }
