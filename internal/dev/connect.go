@@ -12,26 +12,28 @@ import (
 // records with one click.
 
 // oneClick is the provider's part of Domain Connect.
-func (p *panel) oneClick(at string) *domainconnect.FakeProvider {
+func (p *controlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
 	return &domainconnect.FakeProvider{
-		Name: "Example DNS", URL: "http://" + at, Zone: demoZone,
+		Name: "Example DNS", URL: "http://" + addr, Zone: demoZone,
 		AddRecords: func(added []api.Record) error {
-			return p.change(demoZone, func(records []demoRecord) []demoRecord { return replace(demoZone, records, added) })
+			return p.editZone(demoZone, func(records []demoRecord) []demoRecord { return mergeDemoRecords(demoZone, records, added) })
 		},
 		LookupTemplate: func(ctx context.Context, path string) (api.DomainConnectTemplate, bool) {
-			id, err := p.demo(ctx)
+			id, err := p.demoDomainID(ctx)
 			if err != nil {
 				return api.DomainConnectTemplate{}, false
 			}
 			t, err := p.client.DomainConnectTemplate(ctx, id)
 			return t, err == nil && domainconnect.TemplatePath(t) == path
 		},
-		LookupTXT: func(ctx context.Context, name string) ([]string, error) { return platformTexts(ctx, p.client, name) },
+		LookupTXT: func(ctx context.Context, name string) ([]string, error) {
+			return lookupPlatformTXT(ctx, p.client, name)
+		},
 	}
 }
 
 // platformTexts are the TXT records of a name in a platform zone, as the nodes answer them.
-func platformTexts(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
+func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
 	_, zone, _ := strings.Cut(name, ".")
 	served, err := c.ServedRecords(ctx, api.ZoneRecords(zone))
 	if err != nil {
@@ -49,9 +51,9 @@ func platformTexts(ctx context.Context, c *api.Client, name string) (texts []str
 }
 
 // announce says in DNS where the provider's part of Domain Connect is.
-func (e *exampleDNS) announce(at string) error {
+func (e *exampleDNS) publishDomainConnect(addr string) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.web = at
-	return e.answer(e.records)
+	e.domainConnectAddr = addr
+	return e.publishRecords(e.records)
 }

@@ -31,11 +31,11 @@ const (
 	// demoTTL is short, because people change records to see what happens.
 	demoTTL = 60
 	// demoRecords is how many records of one zone the provider takes, and demoZones how many zones.
-	demoRecords = 100
-	demoZones   = 100
+	maxDemoRecordsPerZone = 100
+	maxDemoZones          = 100
 )
 
-func devName(text string) zone.Name {
+func mustParseName(text string) zone.Name {
 	name, err := zone.ParseName(text)
 	if err != nil {
 		panic(err) // one of the constants above
@@ -53,7 +53,7 @@ type demoRecord struct {
 }
 
 // demoBefore is what a customer's domain has before they hear of us.
-func demoBefore(domain string) []demoRecord {
+func initialDemoRecords(domain string) []demoRecord {
 	return []demoRecord{
 		{"@", "MX", "10 mail." + domain, domain},
 		{"mail", "A", "198.51.100.25", domain},
@@ -66,17 +66,17 @@ func demoBefore(domain string) []demoRecord {
 // panel.go. A zone without records is none: questions for it are refused.
 type exampleDNS struct {
 	file   string // keeps the records
-	tree   *zone.Index
+	index  *zone.Index
 	server *zone.Server
 
-	mu      sync.Mutex // guards what follows
-	records []demoRecord
-	web     string // where _domainconnect leads; empty: there is no such record
+	mu                sync.Mutex // guards what follows
+	records           []demoRecord
+	domainConnectAddr string // where _domainconnect leads; empty: there is no such record
 }
 
 // openExampleDNS reads the records and answers them at an address.
-func openExampleDNS(file string, at netip.AddrPort) (*exampleDNS, error) {
-	e := &exampleDNS{file: file, tree: zone.NewIndex(), records: demoBefore(demoZone)}
+func openExampleDNS(file string, addr netip.AddrPort) (*exampleDNS, error) {
+	e := &exampleDNS{file: file, index: zone.NewIndex(), records: initialDemoRecords(demoZone)}
 	text, err := os.ReadFile(file)
 	switch {
 	case err == nil:
@@ -85,13 +85,13 @@ func openExampleDNS(file string, at netip.AddrPort) (*exampleDNS, error) {
 		err = nil
 	}
 	if err == nil {
-		err = e.answer(e.records)
+		err = e.publishRecords(e.records)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("reading the demo customer's records: %s: %w; delete the file to start over", file, err)
 	}
 	e.server, err = zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{at}, Workers: 1, Index: e.tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{addr}, Workers: 1, Index: e.index, Logger: slog.New(slog.DiscardHandler),
 	})
 	return e, err
 }
@@ -103,7 +103,7 @@ func (e *exampleDNS) close() error {
 }
 
 // zonesOf are the zones that records are in, in order.
-func zonesOf(records []demoRecord) (zones []string) {
+func sortedZoneNames(records []demoRecord) (zones []string) {
 	for _, r := range records {
 		zones = append(zones, r.Zone)
 	}
@@ -112,45 +112,45 @@ func zonesOf(records []demoRecord) (zones []string) {
 }
 
 // recordsIn are the records of one zone.
-func recordsIn(in string, records []demoRecord) []demoRecord {
-	return slices.DeleteFunc(slices.Clone(records), func(r demoRecord) bool { return r.Zone != in })
+func recordsInZone(zoneName string, records []demoRecord) []demoRecord {
+	return slices.DeleteFunc(slices.Clone(records), func(r demoRecord) bool { return r.Zone != zoneName })
 }
 
 // answer makes the name server answer records, all or none.
-func (e *exampleDNS) answer(records []demoRecord) error {
-	if e.web != "" {
-		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.web, demoZone})
+func (e *exampleDNS) publishRecords(records []demoRecord) error {
+	if e.domainConnectAddr != "" {
+		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, demoZone})
 	}
 	next := zone.NewIndex()
 	edit := next.Edit()
-	for i, name := range zonesOf(records) {
-		answers, err := renderDemo(uint32(i)+1, name, recordsIn(name, records))
+	for i, name := range sortedZoneNames(records) {
+		answers, err := renderDemoZone(uint32(i)+1, name, recordsInZone(name, records))
 		if err != nil {
 			return err
 		}
 		edit.SetPlatform(uint32(i)+1, answers)
 	}
 	edit.Commit()
-	e.tree.ReplaceWith(next)
+	e.index.ReplaceWith(next)
 	return nil
 }
 
 // renderDemo makes the answers of one zone.
-func renderDemo(number uint32, name string, records []demoRecord) (*zone.Platform, error) {
+func renderDemoZone(number uint32, name string, records []demoRecord) (*zone.Platform, error) {
 	apex, err := zone.ParseName(name)
 	if err != nil {
 		return nil, err
 	}
 	plan := zone.PlatformPlan{
-		Number: number, Apex: apex, Contact: devName("hostmaster.example-dns.test"), NS: []zone.Name{devName(node.DemoNameServer)},
+		Number: number, Apex: apex, Contact: mustParseName("hostmaster.example-dns.test"), NS: []zone.Name{mustParseName(node.DemoNameServer)},
 		Serial: uint32(time.Now().Unix()),
 	}
-	type place struct {
-		owner zone.Name
-		kind  zone.Type
+	type rrsetKey struct {
+		owner  zone.Name
+		rrType zone.Type
 	}
-	values := map[place][]string{}
-	var order []place
+	values := map[rrsetKey][]string{}
+	var order []rrsetKey
 	for _, r := range records {
 		owner := apex
 		if r.Name != "@" {
@@ -158,18 +158,18 @@ func renderDemo(number uint32, name string, records []demoRecord) (*zone.Platfor
 				return nil, err
 			}
 		}
-		kind, err := zone.ParseType(r.Type)
+		rrType, err := zone.ParseType(r.Type)
 		if err != nil {
 			return nil, err
 		}
-		at := place{owner, kind}
-		if values[at] == nil {
-			order = append(order, at)
+		key := rrsetKey{owner, rrType}
+		if values[key] == nil {
+			order = append(order, key)
 		}
-		values[at] = append(values[at], r.Value)
+		values[key] = append(values[key], r.Value)
 	}
-	for _, at := range order {
-		set, err := demoSet(at.owner, at.kind, values[at])
+	for _, key := range order {
+		set, err := buildDemoRRset(key.owner, key.rrType, values[key])
 		if err != nil {
 			return nil, err
 		}
@@ -184,11 +184,11 @@ func renderDemo(number uint32, name string, records []demoRecord) (*zone.Platfor
 
 // demoSet makes the records of one name and type. As at most providers, a text is what somebody typed, with its quotation
 // marks and mistakes.
-func demoSet(owner zone.Name, kind zone.Type, values []string) (zone.RRset, error) {
-	if kind != zone.TypeTXT {
-		return zone.ParseRRset(owner, kind, demoTTL, values)
+func buildDemoRRset(owner zone.Name, rrType zone.Type, values []string) (zone.RRset, error) {
+	if rrType != zone.TypeTXT {
+		return zone.ParseRRset(owner, rrType, demoTTL, values)
 	}
-	set := zone.RRset{Owner: owner, Type: kind, TTL: demoTTL}
+	set := zone.RRset{Owner: owner, Type: rrType, TTL: demoTTL}
 	for _, text := range values {
 		set.Data = append(set.Data, zone.TextRRset(owner, demoTTL, text).Data...)
 	}
@@ -197,35 +197,35 @@ func demoSet(owner zone.Name, kind zone.Type, values []string) (zone.RRset, erro
 	return set, nil
 }
 
-func (e *exampleDNS) list() []demoRecord {
+func (e *exampleDNS) listRecords() []demoRecord {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return slices.Clone(e.records)
 }
 
 // change replaces the records of one zone by what edit makes of them. If they cannot be answered, all stays as it was.
-func (e *exampleDNS) change(in string, edit func([]demoRecord) []demoRecord) error {
-	if name, err := zone.ParseName(in); err != nil || name.Parent() != devName(node.DemoParentZone) || name.Host() != in {
-		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", in, demoZone)
+func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
+	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
+		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", zoneName, demoZone)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	before := recordsIn(in, e.records)
-	if len(before) == 0 { // a domain has some, so it still answers when the customer has deleted theirs
-		before = demoBefore(in)
+	current := recordsInZone(zoneName, e.records)
+	if len(current) == 0 { // a domain has some, so it still answers when the customer has deleted theirs
+		current = initialDemoRecords(zoneName)
 	}
-	changed := edit(before)
-	if len(changed) > demoRecords {
-		return fmt.Errorf("at most %d records fit into a domain at Example DNS", demoRecords)
+	changed := edit(current)
+	if len(changed) > maxDemoRecordsPerZone {
+		return fmt.Errorf("at most %d records fit into a domain at Example DNS", maxDemoRecordsPerZone)
 	}
 	for i := range changed {
-		changed[i].Zone = in
+		changed[i].Zone = zoneName
 	}
-	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == in }), changed...)
-	if len(zonesOf(next)) > demoZones {
-		return fmt.Errorf("at most %d domains fit into Example DNS", demoZones)
+	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == zoneName }), changed...)
+	if len(sortedZoneNames(next)) > maxDemoZones {
+		return fmt.Errorf("at most %d domains fit into Example DNS", maxDemoZones)
 	}
-	if err := e.answer(next); err != nil {
+	if err := e.publishRecords(next); err != nil {
 		return err
 	}
 	text, err := json.MarshalIndent(next, "", "  ")
@@ -240,74 +240,74 @@ func (e *exampleDNS) change(in string, edit func([]demoRecord) []demoRecord) err
 }
 
 // add adds a record as most panels do: they add the customer's domain to each name, also to a whole one.
-func (e *exampleDNS) add(r demoRecord) error {
+func (e *exampleDNS) addRecord(r demoRecord) error {
 	if r.Name = strings.TrimSuffix(strings.ToLower(r.Name), "."); r.Name == "" {
 		r.Name = "@"
 	}
-	if slices.Contains(e.list(), r) {
+	if slices.Contains(e.listRecords(), r) {
 		return fmt.Errorf("%s %s %s is there already", r.Type, r.Name, r.Value)
 	}
-	return e.change(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
+	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
 }
 
 // delete deletes a record.
-func (e *exampleDNS) delete(r demoRecord) error {
-	if !slices.Contains(e.list(), r) {
+func (e *exampleDNS) deleteRecord(r demoRecord) error {
+	if !slices.Contains(e.listRecords(), r) {
 		return fmt.Errorf("%s has no record %s %s %s", r.Zone, r.Type, r.Name, r.Value)
 	}
-	return e.change(r.Zone, func(records []demoRecord) []demoRecord {
-		return slices.DeleteFunc(records, func(one demoRecord) bool { return one == r })
+	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord {
+		return slices.DeleteFunc(records, func(other demoRecord) bool { return other == r })
 	})
 }
 
 // addAll adds what the platform asks for in a zone, in place of all that is at its names. If two accounts ask for the same name, the
 // customer follows the set-up page of the newer one: with the records of both, neither would work.
-func (e *exampleDNS) addAll(ctx context.Context, c *api.Client, in string) (added int, err error) {
-	asked := map[string]api.Domain{}
+func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
+	domains := map[string]api.Domain{}
 	for d, err := range c.Domains(ctx, api.DomainFilter{}) {
 		if err != nil {
 			return 0, err
 		}
-		if d.State == "leaving" || !strings.HasSuffix("."+d.Domain, "."+in) {
+		if d.State == "leaving" || !strings.HasSuffix("."+d.Domain, "."+zoneName) {
 			continue
 		}
-		if other, ok := asked[d.Domain]; !ok || other.CreatedAt.Before(d.CreatedAt) {
-			asked[d.Domain] = d
+		if other, ok := domains[d.Domain]; !ok || other.CreatedAt.Before(d.CreatedAt) {
+			domains[d.Domain] = d
 		}
 	}
-	var wanted []api.Record
-	var below []string // the customer uses these names for us alone
-	for _, name := range slices.Sorted(maps.Keys(asked)) {
-		d := asked[name]
+	var required []api.Record
+	var delegatedSuffixes []string // the customer uses these names for us alone
+	for _, name := range slices.Sorted(maps.Keys(domains)) {
+		d := domains[name]
 		for _, r := range d.CustomerRecords() {
 			if r.Type == "TXT" {
 				r.Value = r.UnquotedValue()
 			}
-			wanted = append(wanted, r)
+			required = append(required, r)
 		}
-		if d.Domain != in {
-			below = append(below, "."+d.Domain)
+		if d.Domain != zoneName {
+			delegatedSuffixes = append(delegatedSuffixes, "."+d.Domain)
 		}
 	}
-	return len(wanted), e.change(in, func(records []demoRecord) []demoRecord {
-		return replace(in, slices.DeleteFunc(records, func(r demoRecord) bool {
-			return slices.ContainsFunc(below, func(name string) bool { return strings.HasSuffix("."+r.Name+"."+in, name) })
-		}), wanted)
+	return len(required), e.editZone(zoneName, func(records []demoRecord) []demoRecord {
+		return mergeDemoRecords(zoneName, slices.DeleteFunc(records, func(r demoRecord) bool {
+			return slices.ContainsFunc(delegatedSuffixes, func(name string) bool { return strings.HasSuffix("."+r.Name+"."+zoneName, name) })
+		}), required)
 	})
 }
 
 // replace adds records to those of a zone, in place of those that cannot stand beside them.
-func replace(in string, records []demoRecord, added []api.Record) (all []demoRecord) {
+func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record) (merged []demoRecord) {
 	var present []api.Record
 	for _, r := range records {
-		present = append(present, api.Record{Name: strings.TrimPrefix(r.Name+"."+in, "@."), Type: r.Type, Value: r.Value})
+		present = append(present, api.Record{Name: strings.TrimPrefix(r.Name+"."+zoneName, "@."), Type: r.Type, Value: r.Value})
 	}
 	for _, r := range domainconnect.MergeRecords(present, added) {
-		name, ok := strings.CutSuffix(r.Name, "."+in)
+		name, ok := strings.CutSuffix(r.Name, "."+zoneName)
 		if !ok {
 			name = "@"
 		}
-		all = append(all, demoRecord{Name: name, Type: r.Type, Value: r.Value})
+		merged = append(merged, demoRecord{Name: name, Type: r.Type, Value: r.Value})
 	}
-	return all
+	return merged
 }

@@ -15,17 +15,17 @@ import (
 	"authd/api"
 )
 
-func TestExampleDNSRefusesWhatItCannotAnswer(t *testing.T) {
+func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "records")
-	e := openForTest(t, file)
-	p := panel{exampleDNS: e}
-	if err := e.add(demoRecord{"Send.", "NS", "ns1.p-dns.test", demoZone}); err != nil {
+	e := openTestExampleDNS(t, file)
+	p := controlPanel{exampleDNS: e}
+	if err := e.addRecord(demoRecord{"Send.", "NS", "ns1.p-dns.test", demoZone}); err != nil {
 		t.Fatal(err)
 	}
-	before := e.list()
-	for name, c := range map[string]struct {
-		r    demoRecord
-		want string
+	before := e.listRecords()
+	for name, tt := range map[string]struct {
+		record demoRecord
+		want   string
 	}{
 		"twice":         {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "there already"},
 		"beside a cut":  {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
@@ -37,41 +37,41 @@ func TestExampleDNSRefusesWhatItCannotAnswer(t *testing.T) {
 		"endless name":  {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := httptest.NewRequest("POST", "/add", strings.NewReader(url.Values{"name": {c.r.Name}, "type": {c.r.Type}, "value": {c.r.Value}}.Encode()))
+			r := httptest.NewRequest("POST", "/add", strings.NewReader(url.Values{"name": {tt.record.Name}, "type": {tt.record.Type}, "value": {tt.record.Value}}.Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			r.Header.Set("Accept", "text/html")
 			w := httptest.NewRecorder()
-			p.reply(w, r, "", e.add(recordIn(r)))
+			p.writeResult(w, r, "", e.addRecord(recordFromForm(r)))
 			text := w.Body.String()
-			if w.Code != http.StatusUnprocessableEntity || !strings.Contains(strings.ReplaceAll(text, "&#34;", `"`), c.want) || strings.Contains(text, "<script>") {
-				t.Errorf("%d, without %q:\n%s", w.Code, c.want, text)
+			if w.Code != http.StatusUnprocessableEntity || !strings.Contains(strings.ReplaceAll(text, "&#34;", `"`), tt.want) || strings.Contains(text, "<script>") {
+				t.Errorf("%d, without %q:\n%s", w.Code, tt.want, text)
 			}
-			if !slices.Equal(e.list(), before) {
-				t.Errorf("the records are now %v", e.list())
+			if !slices.Equal(e.listRecords(), before) {
+				t.Errorf("the records are now %v", e.listRecords())
 			}
 		})
 	}
-	if again := openForTest(t, file); !slices.Equal(again.list(), before) {
-		t.Errorf("after a restart: %v", again.list())
+	if reopened := openTestExampleDNS(t, file); !slices.Equal(reopened.listRecords(), before) {
+		t.Errorf("after a restart: %v", reopened.listRecords())
 	}
 }
 
 // authd must be able to see that the customer's records are gone.
-func TestExampleDNSAnswersForADomainWithoutTheCustomersRecords(t *testing.T) {
-	e := openForTest(t, filepath.Join(t.TempDir(), "records"))
-	own := demoRecord{"send", "NS", "ns1.p-dns.test", "own.example"}
-	if err := e.add(own); err != nil {
+func TestExampleDNSKeepsZoneAfterRecordDeleted(t *testing.T) {
+	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
+	record := demoRecord{"send", "NS", "ns1.p-dns.test", "own.example"}
+	if err := e.addRecord(record); err != nil {
 		t.Fatal(err)
 	}
-	if err := e.delete(own); err != nil {
+	if err := e.deleteRecord(record); err != nil {
 		t.Fatal(err)
 	}
-	if left := recordsIn("own.example", e.list()); !slices.Equal(left, demoBefore("own.example")) {
-		t.Errorf("left are %v", left)
+	if got := recordsInZone("own.example", e.listRecords()); !slices.Equal(got, initialDemoRecords("own.example")) {
+		t.Errorf("left are %v", got)
 	}
 }
 
-func TestExampleDNSNamesAFileThatIsBroken(t *testing.T) {
+func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 	for _, text := range []string{"{", `[{"name":"a","type":"A","value":"x"}]`} {
 		file := filepath.Join(t.TempDir(), "records")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -84,7 +84,7 @@ func TestExampleDNSNamesAFileThatIsBroken(t *testing.T) {
 }
 
 // A visitor adds the domain of the page that they read last. With the records of both accounts, neither domain would be verified.
-func TestCustomerAddsTheRecordsOfTheNewerOfTwoAccounts(t *testing.T) {
+func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	const domain = `{"domain":"send.own.example","state":"pending","created_at":"2026-12-0%dT00:00:00Z","records":[{"name":"send.own.example","type":"NS","value":"%s.p-dns.test."}]}`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -95,18 +95,18 @@ func TestCustomerAddsTheRecordsOfTheNewerOfTwoAccounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := openForTest(t, filepath.Join(t.TempDir(), "records"))
-	if n, err := e.addAll(t.Context(), c, "own.example"); n != 1 || err != nil {
+	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
+	if n, err := e.addRequiredRecords(t.Context(), c, "own.example"); n != 1 || err != nil {
 		t.Errorf("%d records, %v", n, err)
 	}
-	if at := recordsAt(e, "send"); !slices.Equal(at, []string{"newest.p-dns.test"}) && !slices.Equal(at, []string{"newest.p-dns.test."}) {
-		t.Errorf("the customer's DNS has %q", at)
+	if got := recordValuesAt(e, "send"); !slices.Equal(got, []string{"newest.p-dns.test"}) && !slices.Equal(got, []string{"newest.p-dns.test."}) {
+		t.Errorf("the customer's DNS has %q", got)
 	}
 }
 
 // recordsAt are the values at a name.
-func recordsAt(e *exampleDNS, name string) (values []string) {
-	for _, r := range e.list() {
+func recordValuesAt(e *exampleDNS, name string) (values []string) {
+	for _, r := range e.listRecords() {
 		if r.Name == name {
 			values = append(values, r.Value)
 		}
@@ -114,7 +114,7 @@ func recordsAt(e *exampleDNS, name string) (values []string) {
 	return values
 }
 
-func openForTest(t *testing.T, file string) *exampleDNS {
+func openTestExampleDNS(t *testing.T, file string) *exampleDNS {
 	t.Helper()
 	e, err := openExampleDNS(file, netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {

@@ -66,38 +66,38 @@ Examples:
 
 // Bounds of a cluster on loopback.
 const (
-	devMaxNodes  = 9
-	devLinkAbove = 2000        // the node link's port is the DNS port and this
-	devDemoAbove = devMaxNodes // Example DNS and its page have the ports behind those of the last node
-	frontAbove   = node.PagesPortOffset + devMaxNodes
-	devStart     = 60 * time.Second // for all nodes to be ready
-	devSeed      = 5 * time.Minute  // for the examples: keys are made at the lowest priority, and a busy machine takes long
-	devStop      = time.Minute      // for all nodes to stop
-	devPoll      = 30 * time.Millisecond
-	devAskLeader = time.Second // between two requests for who leads
+	maxNodes             = 9
+	peerPortOffset       = 2000     // the node link's port is the DNS port and this
+	exampleDNSPortOffset = maxNodes // Example DNS and its page have the ports behind those of the last node
+	proxyPortOffset      = node.PagesPortOffset + maxNodes
+	startupTimeout       = 60 * time.Second // for all nodes to be ready
+	seedTimeout          = 5 * time.Minute  // for the examples: keys are made at the lowest priority, and a busy machine takes long
+	shutdownTimeout      = time.Minute      // for all nodes to stop
+	pollInterval         = 30 * time.Millisecond
+	leaderPollInterval   = time.Second // between two requests for who leads
 )
 
 // devCluster is a cluster in a directory.
-type devCluster struct {
+type localCluster struct {
 	*cmdenv.Env
-	dir     string
-	nodes   int
-	dnsPort uint16
-	apiPort uint16
-	tls     bool // the API has the nodes' certificates
-	keyless bool // the mail server has no private keys
-	demo    bool // customers' DNS is played here
+	dir              string
+	nodes            int
+	dnsPort          uint16
+	apiPort          uint16
+	useTLS           bool // the API has the nodes' certificates
+	useRemoteSigning bool // the mail server has no private keys
+	simulateDNS      bool // customers' DNS is played here
 	// examples: only one tenant's is. So no mail is sent, because receivers would not find all keys.
-	examples bool
-	leader   string // its ID
-	token    string
-	screen   *screen
-	fleet    *fleet
-	played   *exampleDNS // nil: nobody plays customers' DNS
-	mail     *mailServer // nil: there is none
+	examples   bool
+	leaderID   string // its ID
+	adminToken string
+	screen     *statusDisplay
+	supervisor *supervisor
+	provider   *exampleDNS // nil: nobody plays customers' DNS
+	mail       *mailServer // nil: there is none
 }
 
-func (c *Command) Run(a *cmdenv.Env) error {
+func (c *Command) Run(env *cmdenv.Env) error {
 	if err := os.MkdirAll(c.Data, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
@@ -106,40 +106,40 @@ func (c *Command) Run(a *cmdenv.Env) error {
 		return err
 	}
 	defer lock.Close()
-	d := &devCluster{Env: a, dir: c.Data, screen: newScreen(a.Stdout), keyless: c.Keys != ""}
-	if err := d.settle(c); err != nil {
+	d := &localCluster{Env: env, dir: c.Data, screen: newStatusDisplay(env.Stdout), useRemoteSigning: c.Keys != ""}
+	if err := d.resolveOptions(c); err != nil {
 		return err
 	}
-	if d.fleet, err = newFleet(d); err != nil {
+	if d.supervisor, err = newSupervisor(d); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
 	// Before anything is written, since a directory keeps its ports.
-	if err := d.portsFree(); err != nil {
+	if err := d.checkPortsFree(); err != nil {
 		return err
 	}
-	if err := d.prepare(); err != nil {
+	if err := d.writeClusterFiles(); err != nil {
 		return fmt.Errorf("preparing %s: %w", d.dir, err)
 	}
-	front, err := d.openFront()
+	proxy, err := d.startPagesProxy()
 	if err != nil {
 		return err
 	}
-	defer front.Close()
-	if d.demo {
-		play, err := d.play()
+	defer proxy.Close()
+	if d.simulateDNS {
+		panel, err := d.startExampleDNS()
 		if err != nil {
 			return err
 		}
-		defer play.close()
+		defer panel.close()
 	}
-	if err = d.up(); err == nil {
-		d.watch()
-		d.screen.end()
-		fmt.Fprintln(a.Stdout, "stopping")
-	} else if a.Ctx.Err() != nil {
+	if err = d.startCluster(); err == nil {
+		d.monitorNodes()
+		d.screen.finish()
+		fmt.Fprintln(env.Stdout, "stopping")
+	} else if env.Ctx.Err() != nil {
 		err = nil
 	}
-	return errors.Join(err, d.fleet.stop(devStop))
+	return errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
 }
 
 // lockDirectory keeps two clusters out of one directory. Closing the file, or
@@ -158,37 +158,37 @@ func lockDirectory(dir string) (*os.File, error) {
 
 // settle decides size and ports: those the directory was made with, which flags
 // must not contradict, or those of the flags.
-func (d *devCluster) settle(c *Command) error {
+func (d *localCluster) resolveOptions(c *Command) error {
 	d.nodes, d.dnsPort, d.apiPort = 3, 5301, 8301
-	first := d.path("node-1.toml")
-	if _, err := os.Stat(first); err == nil {
-		made, err := node.LoadConfig(first)
+	configPath := d.path("node-1.toml")
+	if _, err := os.Stat(configPath); err == nil {
+		config, err := node.LoadConfig(configPath)
 		if err != nil {
 			return err
 		}
-		d.nodes = len(made.Bootstrap.Members)
-		d.dnsPort = made.DNS.Listen[0].Port()
-		d.apiPort = made.API.Listen[0].Port()
-		d.tls, d.demo, d.examples = made.API.CertFile != "", made.Bootstrap.DemoDNS.IsValid(), made.Bootstrap.DemoTenant == demoTenant
-		differs := ""
+		d.nodes = len(config.Bootstrap.Members)
+		d.dnsPort = config.DNS.Listen[0].Port()
+		d.apiPort = config.API.Listen[0].Port()
+		d.useTLS, d.simulateDNS, d.examples = config.API.CertFile != "", config.Bootstrap.DemoDNS.IsValid(), config.Bootstrap.DemoTenant == demoTenant
+		conflict := ""
 		switch {
 		case c.Nodes != nil && *c.Nodes != d.nodes:
-			differs = fmt.Sprintf("--nodes %d", d.nodes)
+			conflict = fmt.Sprintf("--nodes %d", d.nodes)
 		case c.DNSPort != nil && *c.DNSPort != d.dnsPort:
-			differs = fmt.Sprintf("--dns-port %d", d.dnsPort)
+			conflict = fmt.Sprintf("--dns-port %d", d.dnsPort)
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
-			differs = fmt.Sprintf("--api-port %d", d.apiPort)
-		case c.TLS && !d.tls:
+			conflict = fmt.Sprintf("--api-port %d", d.apiPort)
+		case c.TLS && !d.useTLS:
 			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data", d.dir)
 		case c.Examples && !d.examples:
 			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data", d.dir)
 		}
-		if differs != "" {
-			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data", d.dir, differs)
+		if conflict != "" {
+			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data", d.dir, conflict)
 		}
 		return nil
 	}
-	d.tls, d.demo, d.examples = c.TLS, !c.Empty, c.Examples
+	d.useTLS, d.simulateDNS, d.examples = c.TLS, !c.Empty, c.Examples
 	if c.Nodes != nil {
 		d.nodes = *c.Nodes
 	}
@@ -198,63 +198,63 @@ func (d *devCluster) settle(c *Command) error {
 	if c.APIPort != nil {
 		d.apiPort = *c.APIPort
 	}
-	if d.nodes < 1 || d.nodes > devMaxNodes {
-		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.nodes, devMaxNodes)
+	if d.nodes < 1 || d.nodes > maxNodes {
+		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.nodes, maxNodes)
 	}
-	const last = 65535
-	if apart := int(d.dnsPort) - int(d.apiPort); apart > -node.PagesPortOffset && apart < 2*node.PagesPortOffset {
+	const maxPort = 65535
+	if distance := int(d.dnsPort) - int(d.apiPort); distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
 		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
 	if d.dnsPort == 0 || d.apiPort == 0 ||
-		int(d.dnsPort)+devLinkAbove+d.nodes > last || int(d.apiPort)+frontAbove > last {
-		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.nodes, devLinkAbove, frontAbove)
+		int(d.dnsPort)+peerPortOffset+d.nodes > maxPort || int(d.apiPort)+proxyPortOffset > maxPort {
+		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.nodes, peerPortOffset, proxyPortOffset)
 	}
 	return nil
 }
 
 // play starts Example DNS, with its page.
-func (d *devCluster) play() (*panel, error) {
-	client, err := d.client(0, devStart)
+func (d *localCluster) startExampleDNS() (*controlPanel, error) {
+	client, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
 		return nil, err
 	}
-	dns, err := openExampleDNS(d.path("example-dns.json"), netip.MustParseAddrPort(d.demoDNS()))
+	provider, err := openExampleDNS(d.path("example-dns.json"), netip.MustParseAddrPort(d.exampleDNSAddr()))
 	if err != nil {
 		return nil, err
 	}
-	d.played = dns
-	p, err := d.openPanel(client)
+	d.provider = provider
+	p, err := d.startControlPanel(client)
 	if err != nil {
-		return nil, errors.Join(err, dns.close())
+		return nil, errors.Join(err, provider.close())
 	}
 	return p, nil
 }
 
 // portsFree says which port another program has, and what to do.
-func (d *devCluster) portsFree() error {
+func (d *localCluster) checkPortsFree() error {
 	type port struct{ network, address string }
-	needed := []port{{"tcp", d.front()}}
+	needed := []port{{"tcp", d.proxyAddr()}}
 	for i := 1; i <= d.nodes; i++ {
-		needed = append(needed, port{"udp", d.dns(i)}, port{"tcp", d.dns(i)}, port{"tcp", d.link(i)},
-			port{"tcp", d.api(i)}, port{"tcp", d.pages(i)})
+		needed = append(needed, port{"udp", d.dnsAddr(i)}, port{"tcp", d.dnsAddr(i)}, port{"tcp", d.peerAddr(i)},
+			port{"tcp", d.apiAddr(i)}, port{"tcp", d.pagesAddr(i)})
 	}
-	if d.demo {
-		needed = append(needed, port{"udp", d.demoDNS()}, port{"tcp", d.demoDNS()}, port{"tcp", d.panel()})
+	if d.simulateDNS {
+		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()}, port{"tcp", d.panelAddr()})
 	}
 	for _, p := range needed {
-		err := portFree(p.network, p.address)
+		err := checkPortFree(p.network, p.address)
 		if err == nil {
 			continue
 		}
-		if _, made := os.Stat(d.path("node-1.toml")); made == nil {
-			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data, and other ports", err, d.shown())
+		if _, statErr := os.Stat(d.path("node-1.toml")); statErr == nil {
+			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data, and other ports", err, d.displayPath())
 		}
 		return fmt.Errorf("%s. If another authd dev runs, give this one other ports and a directory: authd dev --dns-port 5401 --api-port 8401 --data /tmp/second", err)
 	}
 	return nil
 }
 
-func portFree(network, address string) error {
+func checkPortFree(network, address string) error {
 	if network == "udp" {
 		c, err := net.ListenPacket(network, address)
 		if err != nil {
@@ -269,18 +269,18 @@ func portFree(network, address string) error {
 	return l.Close()
 }
 
-func (d *devCluster) path(elements ...string) string {
+func (d *localCluster) path(elements ...string) string {
 	return filepath.Join(append([]string{d.dir}, elements...)...)
 }
 
 // shown is a path as people can copy it: relative to where they are, if it lies below.
-func (d *devCluster) shown(elements ...string) string {
+func (d *localCluster) displayPath(elements ...string) string {
 	path := d.path(elements...)
-	here, err := os.Getwd()
+	cwd, err := os.Getwd()
 	if err != nil {
 		return path
 	}
-	if relative, err := filepath.Rel(here, path); err == nil && filepath.IsLocal(relative) {
+	if relative, err := filepath.Rel(cwd, path); err == nil && filepath.IsLocal(relative) {
 		return relative
 	}
 	return path
@@ -289,51 +289,55 @@ func (d *devCluster) shown(elements ...string) string {
 func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 
 // dns, link, api and pages are node i's addresses; nodes count from 1.
-func (d *devCluster) dns(i int) string  { return onLoopback(int(d.dnsPort) + i - 1) }
-func (d *devCluster) link(i int) string { return onLoopback(int(d.dnsPort) + devLinkAbove + i - 1) }
-func (d *devCluster) api(i int) string  { return onLoopback(int(d.apiPort) + i - 1) }
-func (d *devCluster) pages(i int) string {
-	return onLoopback(int(d.apiPort) + node.PagesPortOffset + i - 1)
+func (d *localCluster) dnsAddr(i int) string { return loopbackAddr(int(d.dnsPort) + i - 1) }
+func (d *localCluster) peerAddr(i int) string {
+	return loopbackAddr(int(d.dnsPort) + peerPortOffset + i - 1)
+}
+func (d *localCluster) apiAddr(i int) string { return loopbackAddr(int(d.apiPort) + i - 1) }
+func (d *localCluster) pagesAddr(i int) string {
+	return loopbackAddr(int(d.apiPort) + node.PagesPortOffset + i - 1)
 }
 
 // front is where browsers find the pages of a node that runs.
-func (d *devCluster) front() string { return onLoopback(int(d.apiPort) + frontAbove) }
+func (d *localCluster) proxyAddr() string { return loopbackAddr(int(d.apiPort) + proxyPortOffset) }
 
 // demoDNS and panel are the addresses of Example DNS, and of its page.
-func (d *devCluster) demoDNS() string { return onLoopback(int(d.dnsPort) + devDemoAbove) }
-func (d *devCluster) panel() string   { return onLoopback(int(d.apiPort) + devDemoAbove) }
+func (d *localCluster) exampleDNSAddr() string {
+	return loopbackAddr(int(d.dnsPort) + exampleDNSPortOffset)
+}
+func (d *localCluster) panelAddr() string { return loopbackAddr(int(d.apiPort) + exampleDNSPortOffset) }
 
 // url is where node i's API is, and ca the file with the CA that vouches for it; empty: none
 // is needed.
-func (d *devCluster) url(i int) string { return d.scheme() + d.api(i) }
+func (d *localCluster) apiURL(i int) string { return d.scheme() + d.apiAddr(i) }
 
-func (d *devCluster) scheme() string {
-	if d.tls {
+func (d *localCluster) scheme() string {
+	if d.useTLS {
 		return "https://"
 	}
 	return "http://"
 }
 
-func (d *devCluster) ca() string {
-	if d.tls {
+func (d *localCluster) caFile() string {
+	if d.useTLS {
 		return d.path("ca.pem")
 	}
 	return ""
 }
 
-func onLoopback(port int) string {
+func loopbackAddr(port int) string {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port)).String()
 }
 
 // prepare writes what is not there yet: secrets first, then a file for every
 // node, node 1's last, because settle takes it as the sign of a whole directory.
-func (d *devCluster) prepare() error {
+func (d *localCluster) writeClusterFiles() error {
 	token, err := node.EnsureAdminToken(d.dir)
 	if err != nil {
 		return err
 	}
-	d.token = token
-	if err := d.writeEnvironment(); err != nil {
+	d.adminToken = token
+	if err := d.writeEnvFile(); err != nil {
 		return err
 	}
 	if _, err := os.Stat(d.path("node-1.toml")); err == nil {
@@ -352,19 +356,19 @@ func (d *devCluster) prepare() error {
 	}
 	var members []node.MemberConfig
 	for i := 1; i <= d.nodes; i++ {
-		members = append(members, node.MemberConfig{ID: nodeID(i), Address: d.link(i)})
+		members = append(members, node.MemberConfig{ID: nodeID(i), Address: d.peerAddr(i)})
 	}
-	id, demo, tenant := node.NewClusterID(), "", ""
-	if d.demo {
-		demo, tenant = d.demoDNS(), state.AllTenants
+	id, demoAddr, tenant := node.NewClusterID(), "", ""
+	if d.simulateDNS {
+		demoAddr, tenant = d.exampleDNSAddr(), state.AllTenants
 	}
 	if d.examples {
 		tenant = demoTenant
 	}
 	for i := d.nodes; i >= 1; i-- {
-		if err := d.prepareNode(i, ca, node.ConfigFile{
+		if err := d.writeNodeFiles(i, ca, node.ConfigFile{
 			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
-			Members: members, AuthorityFile: "authority.pem", VerificationOff: true, DemoDNS: demo, DemoTenant: tenant, Brand: devBrand,
+			Members: members, AuthorityFile: "authority.pem", VerificationOff: true, DemoDNS: demoAddr, DemoTenant: tenant, Brand: seedBrand,
 		}); err != nil {
 			return err
 		}
@@ -373,7 +377,7 @@ func (d *devCluster) prepare() error {
 }
 
 // writeEnvironment writes what a second terminal needs: the nodes' addresses, the token, and the program itself by its name.
-func (d *devCluster) writeEnvironment() error {
+func (d *localCluster) writeEnvFile() error {
 	program := d.path("bin", "authd")
 	if err := os.MkdirAll(filepath.Dir(program), 0o700); err != nil {
 		return err
@@ -381,21 +385,21 @@ func (d *devCluster) writeEnvironment() error {
 	if err := os.Remove(program); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if err := os.Symlink(d.fleet.binary, program); err != nil {
+	if err := os.Symlink(d.supervisor.executable, program); err != nil {
 		return err
 	}
 	var nodes []string
 	for i := range d.nodes {
-		nodes = append(nodes, d.url(i+1))
+		nodes = append(nodes, d.apiURL(i+1))
 	}
-	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n", filepath.Dir(program), strings.Join(nodes, ","), d.token)
-	if d.tls {
-		env += fmt.Sprintf("export AUTHD_CA='%s'\n", d.ca())
+	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n", filepath.Dir(program), strings.Join(nodes, ","), d.adminToken)
+	if d.useTLS {
+		env += fmt.Sprintf("export AUTHD_CA='%s'\n", d.caFile())
 	}
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
 
-func (d *devCluster) prepareNode(i int, ca *node.CA, file node.ConfigFile) error {
+func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) error {
 	name := nodeID(i)
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
@@ -408,21 +412,21 @@ func (d *devCluster) prepareNode(i int, ca *node.CA, file node.ConfigFile) error
 		return err
 	}
 	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
-	file.DNS, file.API, file.Pages, file.PeerBind = []string{d.dns(i)}, []string{d.api(i)}, []string{d.pages(i)}, d.link(i)
+	file.DNS, file.API, file.Pages, file.PeerBind = []string{d.dnsAddr(i)}, []string{d.apiAddr(i)}, []string{d.pagesAddr(i)}, d.peerAddr(i)
 	file.PeerCA, file.KEK = "ca.pem", "kek"
 	file.PeerCert, file.PeerKey = filepath.Join(name, "cert.pem"), filepath.Join(name, "key.pem")
-	if d.tls {
+	if d.useTLS {
 		file.APICert, file.APIKey = file.PeerCert, file.PeerKey
 	}
-	file.BufferedPairs = devStock
+	file.BufferedPairs = pregeneratedKeysPerNode
 	// Written anew, by rename: an interrupted first start left another cluster id.
-	next := d.path(name + ".toml.new")
-	if err := os.WriteFile(next, file.Render(), 0o644); err != nil {
+	tmp := d.path(name + ".toml.new")
+	if err := os.WriteFile(tmp, file.Render(), 0o644); err != nil {
 		return err
 	}
-	return os.Rename(next, d.path(name+".toml"))
+	return os.Rename(tmp, d.path(name+".toml"))
 }
 
 // devStock is how many keys each node of a demo keeps ready: enough to add a
 // few customers without waiting, few enough to leave the machine in peace.
-const devStock = 8
+const pregeneratedKeysPerNode = 8

@@ -8,48 +8,48 @@ import (
 
 // front is an address of authd dev itself, for browsers. It passes each connection on to the pages of a node that runs. So a link still
 // works after the visitor has killed the node that made it.
-type front struct {
+type pagesProxy struct {
 	net.Listener
-	pages []string // of all nodes
+	backends []string // of all nodes
 }
 
-func (d *devCluster) openFront() (*front, error) {
-	l, err := net.Listen("tcp", d.front())
+func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
+	l, err := net.Listen("tcp", d.proxyAddr())
 	if err != nil {
 		return nil, fmt.Errorf("opening the address for browsers: %w", err)
 	}
-	f := &front{Listener: l}
+	p := &pagesProxy{Listener: l}
 	for i := range d.nodes {
-		f.pages = append(f.pages, d.pages(i+1))
+		p.backends = append(p.backends, d.pagesAddr(i+1))
 	}
-	go f.run() // it ends with Close
-	return f, nil
+	go p.acceptLoop() // it ends with Close
+	return p, nil
 }
 
-func (f *front) run() {
+func (p *pagesProxy) acceptLoop() {
 	for {
-		c, err := f.Accept()
+		c, err := p.Accept()
 		if err != nil {
 			return
 		}
-		go f.pass(c)
+		go p.forwardConn(c)
 	}
 }
 
 // pass connects a browser to the first node that runs. If none does, the browser says that nobody answers.
-func (f *front) pass(browser net.Conn) {
+func (p *pagesProxy) forwardConn(browser net.Conn) {
 	defer browser.Close()
-	for _, at := range f.pages {
-		node, err := net.Dial("tcp", at)
+	for _, addr := range p.backends {
+		backend, err := net.Dial("tcp", addr)
 		if err != nil {
 			continue
 		}
-		defer node.Close()
+		defer backend.Close()
 		go func() {
-			_, _ = io.Copy(node, browser) // an error: one of both is gone
-			node.Close()
+			_, _ = io.Copy(backend, browser) // an error: one of both is gone
+			backend.Close()
 		}()
-		_, _ = io.Copy(browser, node)
+		_, _ = io.Copy(browser, backend)
 		return
 	}
 }

@@ -27,11 +27,11 @@ import (
 
 const (
 	// devMailServer is what the mail server calls itself that authd dev plays.
-	devMailServer = "demo-mail-server"
+	mailServerName = "demo-mail-server"
 	// mailPause is the time between two messages.
-	mailPause = 200 * time.Millisecond
+	sendInterval = 200 * time.Millisecond
 	// devAlgorithm is what it signs with. All receivers know it.
-	devAlgorithm = "rsa"
+	signingAlgorithm = "rsa"
 	// maxSenders is for how many customers mail is sent.
 	maxSenders = 100
 )
@@ -39,82 +39,82 @@ const (
 // mailServer is a platform's: it sends mail for all customers, one after the other, and signs it with the keys that authd gives a
 // mail server. A receiver verifies each message at once.
 type mailServer struct {
-	client   *api.Client // with the token of a mail server
-	admin    *api.Client
-	receiver *receiver
-	screen   *screen
-	changed  atomic.Bool // a customer's mail is signed with a new key
+	client       *api.Client // with the token of a mail server
+	admin        *api.Client
+	receiver     *receiver
+	screen       *statusDisplay
+	sawKeyChange atomic.Bool // a customer's mail is signed with a new key
 
-	mu      sync.Mutex // guards what follows
-	senders map[string]*sender
-	stolen  *theft
+	mu        sync.Mutex // guards what follows
+	senders   map[string]*sender
+	stolenKey *keyTheft
 }
 
 // sender is a customer, by the domain in their From: address.
 type sender struct {
-	from string
-	now  string          // the selector that signs, as authd said last
-	key  *api.SigningKey // nil: it has to be fetched
+	from           string
+	activeSelector string          // the selector that signs, as authd said last
+	key            *api.SigningKey // nil: it has to be fetched
 
-	signed  string // the selector of the last message that was verified
-	failing bool   // the last message was not
+	lastSelector string // the selector of the last message that was verified
+	failing      bool   // the last message was not
 }
 
 // playMailServer starts the mail server. If receivers cannot find the customers' records, it only learns which keys sign. Without it,
 // authd would say of every customer that nobody signs their mail.
-func (d *devCluster) playMailServer(ctx context.Context, admin *api.Client) error {
-	client, err := d.mailServerClient(ctx, admin)
+func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) error {
+	client, err := d.newMailServerClient(ctx, admin)
 	if err != nil {
 		return err
 	}
-	r := &receiver{dns: zone.NewClient(zone.NewIndex()), provider: []string{d.demoDNS()}}
+	r := &receiver{dns: zone.NewClient(zone.NewIndex()), providerAddrs: []string{d.exampleDNSAddr()}}
 	for i := range d.nodes {
-		r.nodes = append(r.nodes, d.dns(i+1))
+		r.nodeAddrs = append(r.nodeAddrs, d.dnsAddr(i+1))
 	}
 	d.mail = &mailServer{client: client, admin: admin, receiver: r, screen: d.screen, senders: map[string]*sender{}}
-	go d.mail.follow(d.Ctx) // both end with authd dev
+	go d.mail.followKeyChanges(d.Ctx) // both end with authd dev
 	if !d.examples {
-		go d.mail.run(d.Ctx)
-		go d.changeKey(admin)
+		go d.mail.sendLoop(d.Ctx)
+		go d.rotateKeyAfterDelay(admin)
 	}
 	return nil
 }
 
-func (d *devCluster) mailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
-	path, question := d.path("mail-server.token"), api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
-	if d.keyless {
-		path, question.KeyLocation = d.path("mail-server-without-keys.token"), "nodes"
+func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
+	path, request := d.path("mail-server.token"), api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
+	if d.useRemoteSigning {
+		path, request.KeyLocation = d.path("mail-server-without-keys.token"), "nodes"
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		made, failed := admin.AddToken(ctx, question)
-		if failed != nil {
-			return nil, failed
+		created, addErr := admin.AddToken(ctx, request)
+		if addErr != nil {
+			return nil, addErr
 		}
-		text, err = []byte(made.Token), node.CreateSecretFile(path, []byte(made.Token))
+		text, err = []byte(created.Token), node.CreateSecretFile(path, []byte(created.Token))
 	}
 	if err != nil {
 		return nil, err
 	}
-	c, err := d.clientConfig(0, devStart)
+	c, err := d.clientConfig(0, startupTimeout)
 	if err != nil {
 		return nil, err
 	}
-	c.Token, c.SignerName = strings.TrimSpace(string(text)), devMailServer
+	c.Token, c.SignerName = strings.TrimSpace(string(text)), mailServerName
 	return api.NewClient(c)
 }
 
 // follow learns which keys sign, and each change.
-func (s *mailServer) follow(ctx context.Context) {
-	for part, err := range s.client.FollowSigningChanges(ctx, "") {
+func (s *mailServer) followKeyChanges(ctx context.Context) {
+	for page, err := range s.client.FollowSigningChanges(ctx, "") {
 		if err != nil { // the visitor stopped the nodes, or revoked the token
-			time.Sleep(devPoll)
+			time.Sleep(pollInterval)
 			continue
 		}
 		s.mu.Lock()
-		for _, item := range part.Items {
+		for _, item := range page.Items {
 			if item.RegisteredDomain == "" { // otherwise it is a name below one that is in the list too
-				s.learn(item)
+				s.updateSender(item)
 			}
 		}
 		s.mu.Unlock()
@@ -122,23 +122,23 @@ func (s *mailServer) follow(ctx context.Context) {
 }
 
 // learn takes in which keys sign for one customer. The caller has the lock.
-func (s *mailServer) learn(item api.FromDomainKeys) {
-	known, i := s.senders[item.From], slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == devAlgorithm })
+func (s *mailServer) updateSender(item api.FromDomainKeys) {
+	existing, i := s.senders[item.From], slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == signingAlgorithm })
 	switch {
 	case i < 0:
 		delete(s.senders, item.From)
-	case known != nil:
-		known.now, known.key = item.Selectors[i].Selector, nil
+	case existing != nil:
+		existing.activeSelector, existing.key = item.Selectors[i].Selector, nil
 	case len(s.senders) < maxSenders:
-		s.senders[item.From] = &sender{from: item.From, now: item.Selectors[i].Selector}
+		s.senders[item.From] = &sender{from: item.From, activeSelector: item.Selectors[i].Selector}
 	}
 }
 
 // run sends until ctx ends.
-func (s *mailServer) run(ctx context.Context) {
-	tick := time.NewTicker(mailPause)
+func (s *mailServer) sendLoop(ctx context.Context) {
+	tick := time.NewTicker(sendInterval)
 	defer tick.Stop()
-	for turn := 0; ; turn++ {
+	for n := 0; ; n++ {
 		select {
 		case <-ctx.Done():
 			return
@@ -148,26 +148,26 @@ func (s *mailServer) run(ctx context.Context) {
 		names := slices.Sorted(maps.Keys(s.senders))
 		var next *sender
 		if len(names) > 0 {
-			next = s.senders[names[turn%len(names)]]
+			next = s.senders[names[n%len(names)]]
 		}
-		stolen := s.stolen
+		stolenKey := s.stolenKey
 		s.mu.Unlock()
 		if next != nil {
-			s.send(ctx, next)
+			s.sendMessage(ctx, next)
 		}
-		if stolen != nil {
-			s.forge(ctx, stolen)
+		if stolenKey != nil {
+			s.sendForgedMessage(ctx, stolenKey)
 		}
 	}
 }
 
 // send sends one message for a customer. Without a signature, a mail server tries again later.
-func (s *mailServer) send(ctx context.Context, from *sender) {
-	key, err := s.keyOf(ctx, from)
+func (s *mailServer) sendMessage(ctx context.Context, snd *sender) {
+	key, err := s.signingKey(ctx, snd)
 	if err != nil {
 		return
 	}
-	message, err := s.signedMessage(from.from, key)
+	message, err := s.buildSignedMessage(snd.from, key)
 	if err != nil {
 		return
 	}
@@ -176,44 +176,44 @@ func (s *mailServer) send(ctx context.Context, from *sender) {
 		return
 	}
 	if err != nil {
-		s.screen.count(mailCounts{sent: 1})
+		s.screen.addCounts(mailCounts{sent: 1})
 	} else {
-		s.screen.count(mailCounts{sent: 1, verified: 1})
+		s.screen.addCounts(mailCounts{sent: 1, verified: 1})
 	}
-	s.showNews(from, key.Selector, err)
+	s.reportStatusChange(snd, key.Selector, err)
 }
 
 // showNews says what is new with a customer's mail.
-func (s *mailServer) showNews(from *sender, selector string, err error) {
+func (s *mailServer) reportStatusChange(snd *sender, selector string, err error) {
 	switch {
-	case err != nil && !from.failing:
-		s.screen.print("%s: receivers cannot verify the mail: %v. Who must do what:  authd check hello@%[1]s", from.from, err)
-	case err == nil && from.signed == "":
-		s.screen.print("%s: mail is signed with the key %s, and verified", from.from, selector)
-	case err == nil && from.signed != selector:
-		s.changed.Store(true)
-		s.screen.print("%s: mail is signed with a new key, %s, and verified. The customer did nothing", from.from, selector)
-	case err == nil && from.failing:
-		s.screen.print("%s: mail is verified again", from.from)
+	case err != nil && !snd.failing:
+		s.screen.printEvent("%s: receivers cannot verify the mail: %v. Who must do what:  authd check hello@%[1]s", snd.from, err)
+	case err == nil && snd.lastSelector == "":
+		s.screen.printEvent("%s: mail is signed with the key %s, and verified", snd.from, selector)
+	case err == nil && snd.lastSelector != selector:
+		s.sawKeyChange.Store(true)
+		s.screen.printEvent("%s: mail is signed with a new key, %s, and verified. The customer did nothing", snd.from, selector)
+	case err == nil && snd.failing:
+		s.screen.printEvent("%s: mail is verified again", snd.from)
 	}
-	if from.failing = err != nil; err == nil {
-		from.signed = selector
+	if snd.failing = err != nil; err == nil {
+		snd.lastSelector = selector
 	}
 }
 
 // keyOf gives the private key that signs for a customer.
-func (s *mailServer) keyOf(ctx context.Context, from *sender) (api.SigningKey, error) {
+func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKey, error) {
 	s.mu.Lock()
-	key := from.key
+	key := snd.key
 	s.mu.Unlock()
 	if key != nil {
 		return *key, nil
 	}
-	signing, err := s.client.SigningKeys(ctx, from.from)
+	signing, err := s.client.SigningKeys(ctx, snd.from)
 	if err != nil {
 		return api.SigningKey{}, err
 	}
-	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Algorithm == devAlgorithm })
+	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Algorithm == signingAlgorithm })
 	if i < 0 {
 		return api.SigningKey{}, errors.New("no key signs: " + signing.Reason)
 	}
@@ -223,17 +223,17 @@ func (s *mailServer) keyOf(ctx context.Context, from *sender) (api.SigningKey, e
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil && fetched.Selector == from.now { // otherwise the node that was asked is behind
-		from.key = &fetched
+	if err == nil && fetched.Selector == snd.activeSelector { // otherwise the node that was asked is behind
+		snd.key = &fetched
 	}
 	return fetched, nil
 }
 
 // signedMessage is a message from a domain, with a DKIM signature.
-func (s *mailServer) signedMessage(from string, key api.SigningKey) ([]byte, error) {
+func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
 	private, err := key.RemoteSigner(from, s.client.SignDigest)
 	if key.Key != "" {
-		private, err = readKey(key)
+		private, err = parsePrivateKey(key)
 	}
 	if err != nil {
 		return nil, err
@@ -248,7 +248,7 @@ func (s *mailServer) signedMessage(from string, key api.SigningKey) ([]byte, err
 	return signed.Bytes(), err
 }
 
-func readKey(key api.SigningKey) (crypto.Signer, error) {
+func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
 	block, _ := pem.Decode([]byte(key.Key))
 	if block == nil {
 		return nil, fmt.Errorf("the key %s is not PEM", key.Selector)
@@ -261,24 +261,24 @@ func readKey(key api.SigningKey) (crypto.Signer, error) {
 }
 
 // client speaks to node i as the admin; 0: to any. With a negative patience it makes each call once.
-func (d *devCluster) client(i int, patience time.Duration) (*api.Client, error) {
-	c, err := d.clientConfig(i, patience)
+func (d *localCluster) newAdminClient(i int, retryTimeout time.Duration) (*api.Client, error) {
+	c, err := d.clientConfig(i, retryTimeout)
 	if err != nil {
 		return nil, err
 	}
 	return api.NewClient(c)
 }
 
-func (d *devCluster) clientConfig(i int, patience time.Duration) (api.Config, error) {
-	c := api.Config{Token: d.token, RetryTimeout: patience, UserAgent: "authd-dev"}
+func (d *localCluster) clientConfig(i int, retryTimeout time.Duration) (api.Config, error) {
+	c := api.Config{Token: d.adminToken, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
 	for node := 1; node <= d.nodes; node++ {
 		if i == 0 || i == node {
-			c.Nodes = append(c.Nodes, d.url(node))
+			c.Nodes = append(c.Nodes, d.apiURL(node))
 		}
 	}
-	if d.tls {
+	if d.useTLS {
 		var err error
-		if c.CA, err = os.ReadFile(d.ca()); err != nil {
+		if c.CA, err = os.ReadFile(d.caFile()); err != nil {
 			return c, err
 		}
 	}

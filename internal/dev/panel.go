@@ -19,111 +19,111 @@ import (
 )
 
 //go:embed panel.html
-var panelText string
+var panelHTML string
 
-var panelPage = template.Must(template.New("panel").Parse(panelText))
+var panelTemplate = template.Must(template.New("panel").Parse(panelHTML))
 
 // panel is the web page of Example DNS, for loopback only.
-type panel struct {
+type controlPanel struct {
 	*exampleDNS
-	client *api.Client // of the cluster, for the records that it asks for
-	http   *http.Server
+	client     *api.Client // of the cluster, for the records that it asks for
+	httpServer *http.Server
 }
 
 // openPanel serves the page, and what else a visitor opens.
-func (d *devCluster) openPanel(client *api.Client) (*panel, error) {
-	p, at := &panel{exampleDNS: d.played, client: client}, d.panel()
+func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, error) {
+	p, addr := &controlPanel{exampleDNS: d.provider, client: client}, d.panelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
-		p.show(w, http.StatusOK, demoRecord{Zone: zoneIn(r)}, "")
+		p.renderPage(w, http.StatusOK, demoRecord{Zone: zoneFromRequest(r)}, "")
 	})
-	for path, change := range map[string]func(r *http.Request) (result string, err error){
-		"/add":    func(r *http.Request) (string, error) { return "added", p.add(recordIn(r)) },
-		"/delete": func(r *http.Request) (string, error) { return "deleted", p.delete(recordIn(r)) },
+	for path, action := range map[string]func(r *http.Request) (result string, err error){
+		"/add":    func(r *http.Request) (string, error) { return "added", p.addRecord(recordFromForm(r)) },
+		"/delete": func(r *http.Request) (string, error) { return "deleted", p.deleteRecord(recordFromForm(r)) },
 		"/all": func(r *http.Request) (string, error) {
-			n, err := p.addAll(r.Context(), p.client, zoneIn(r))
+			n, err := p.addRequiredRecords(r.Context(), p.client, zoneFromRequest(r))
 			if err == nil {
 				// Have the domain verified before the visitor's next command. If this fails, as for
 				// an ambiguous name, the leader finds the records within seconds.
-				_, _ = p.client.VerifyDomain(r.Context(), zoneIn(r))
+				_, _ = p.client.VerifyDomain(r.Context(), zoneFromRequest(r))
 			}
 			return "added " + i18n.FormatCount(n, "record"), err
 		},
 	} {
 		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
-			result, err := change(r)
-			p.reply(w, r, result, err)
+			result, err := action(r)
+			p.writeResult(w, r, result, err)
 		})
 	}
-	mux.HandleFunc("GET /customer", p.openSetup)
+	mux.HandleFunc("GET /customer", p.redirectToSetupPage)
 	mux.HandleFunc("POST /steal", func(w http.ResponseWriter, r *http.Request) {
-		result, err := d.steal(r.Context())
-		p.reply(w, r, result, err)
+		result, err := d.simulateKeyTheft(r.Context())
+		p.writeResult(w, r, result, err)
 	})
-	mux.Handle("/v2/", p.oneClick(at))
-	if err := p.announce(at); err != nil {
+	mux.Handle("/v2/", p.domainConnectProvider(addr))
+	if err := p.publishDomainConnect(addr); err != nil {
 		return nil, err
 	}
-	l, err := net.Listen("tcp", at)
+	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("opening the page of Example DNS: %w", err)
 	}
-	const formBytes = 64 << 10
-	p.http = &http.Server{
-		Handler:           listen.RequireLoopbackHost(http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), formBytes)),
+	const maxFormBytes = 64 << 10
+	p.httpServer = &http.Server{
+		Handler:           listen.RequireLoopbackHost(http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxFormBytes)),
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: time.Minute,
 	}
-	go func() { _ = p.http.Serve(l) }() // it ends with close
+	go func() { _ = p.httpServer.Serve(l) }() // it ends with close
 	return p, nil
 }
 
-func (p *panel) close() error { return errors.Join(p.http.Close(), p.exampleDNS.close()) }
+func (p *controlPanel) close() error { return errors.Join(p.httpServer.Close(), p.exampleDNS.close()) }
 
 // recordIn is the record in a form.
-func recordIn(r *http.Request) demoRecord {
-	text := func(field string) string { return strings.TrimSpace(r.PostFormValue(field)) }
-	return demoRecord{text("name"), strings.ToUpper(text("type")), text("value"), zoneIn(r)}
+func recordFromForm(r *http.Request) demoRecord {
+	formValue := func(field string) string { return strings.TrimSpace(r.PostFormValue(field)) }
+	return demoRecord{formValue("name"), strings.ToUpper(formValue("type")), formValue("value"), zoneFromRequest(r)}
 }
 
 // zoneIn is the customer's domain that a request is about.
-func zoneIn(r *http.Request) string {
+func zoneFromRequest(r *http.Request) string {
 	return cmp.Or(strings.ToLower(strings.TrimSpace(r.FormValue("domain"))), demoZone)
 }
 
 // reply answers a browser with the page, and curl with a line.
-func (p *panel) reply(w http.ResponseWriter, r *http.Request, result string, err error) {
-	browser := strings.Contains(r.Header.Get("Accept"), "text/html")
+func (p *controlPanel) writeResult(w http.ResponseWriter, r *http.Request, result string, err error) {
+	isBrowser := strings.Contains(r.Header.Get("Accept"), "text/html")
 	switch {
-	case err == nil && browser:
-		http.Redirect(w, r, "/?domain="+url.QueryEscape(zoneIn(r)), http.StatusSeeOther)
+	case err == nil && isBrowser:
+		http.Redirect(w, r, "/?domain="+url.QueryEscape(zoneFromRequest(r)), http.StatusSeeOther)
 	case err == nil:
 		fmt.Fprintln(w, result)
-	case browser:
-		p.show(w, http.StatusUnprocessableEntity, recordIn(r), err.Error())
+	case isBrowser:
+		p.renderPage(w, http.StatusUnprocessableEntity, recordFromForm(r), err.Error())
 	default:
 		http.Error(w, err.Error(), http.StatusUnprocessableEntity)
 	}
 }
 
 // show writes the page. typed is what stands in the form, and wrong why it was not taken.
-func (p *panel) show(w http.ResponseWriter, status int, typed demoRecord, wrong string) {
+func (p *controlPanel) renderPage(w http.ResponseWriter, status int, input demoRecord, errText string) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
 	w.WriteHeader(status)
-	all := p.list()
-	_ = panelPage.Execute(w, struct { // an error: the browser is gone
+	records := p.listRecords()
+	_ = panelTemplate.Execute(w, struct { // an error: the browser is gone
 		Zone, ErrorText string
 		Input           demoRecord
 		Types           []string
 		Records         []demoRecord
 		Zones           []string
-	}{typed.Zone, wrong, typed, []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"}, recordsIn(typed.Zone, all), zonesOf(all)})
+	}{input.Zone, errText, input, []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"}, recordsInZone(input.Zone, records), sortedZoneNames(records)})
 }
 
 // openSetup sends the visitor to the set-up page of the new customer, as the platform's link does.
-func (p *panel) openSetup(w http.ResponseWriter, r *http.Request) {
+func (p *controlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Request) {
 	var link api.SetupLink
-	id, err := p.demo(r.Context())
+	id, err := p.demoDomainID(r.Context())
 	if err == nil {
 		link, err = p.client.AddSetupLink(r.Context(), id, api.NewSetupLink{})
 	}
@@ -135,7 +135,7 @@ func (p *panel) openSetup(w http.ResponseWriter, r *http.Request) {
 }
 
 // demo is the ID of the new customer's domain. Visitors may add the same name to other tenants.
-func (p *panel) demo(ctx context.Context) (id string, err error) {
+func (p *controlPanel) demoDomainID(ctx context.Context) (id string, err error) {
 	for d, err := range p.client.Domains(ctx, api.DomainFilter{Tenant: demoTenant}) {
 		if err != nil || d.Domain == demoDomain {
 			return d.ID, err

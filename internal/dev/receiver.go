@@ -17,52 +17,52 @@ import (
 // receiver verifies mail as somebody does who never had mail from this sender. It looks each key up in DNS, from the customer's
 // provider on, and remembers nothing.
 type receiver struct {
-	dns      *zone.Client
-	provider []string // where Example DNS answers
-	nodes    []string // where the nodes answer; one that does not reply is passed over
-	turn     int      // which node is asked first
-	silent   bool     // no server replied to the last question
+	dns           *zone.Client
+	providerAddrs []string // where Example DNS answers
+	nodeAddrs     []string // where the nodes answer; one that does not reply is passed over
+	nextNode      int      // which node is asked first
+	unreachable   bool     // no server replied to the last question
 }
 
 const (
 	// maxLookups is how many delegations and aliases lead to one key at most.
-	maxLookups = 8
+	maxLookupsPerKey = 8
 	// maxTries is how often a message is taken up again for which no name server replied. Real receivers do that for days.
-	maxTries = 5
+	maxVerifyAttempts = 5
 )
 
 // verify says why no signature of a message is valid; nil: one is.
 func (r *receiver) verify(ctx context.Context, message []byte) (err error) {
-	for range maxTries {
-		r.silent = false
-		if err = r.verifyOnce(ctx, message); err == nil || !r.silent {
+	for range maxVerifyAttempts {
+		r.unreachable = false
+		if err = r.verifyOnce(ctx, message); err == nil || !r.unreachable {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(mailPause):
+		case <-time.After(sendInterval):
 		}
 	}
 	return err
 }
 
 func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
-	var keyless error // why there is no key
-	found, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
+	var lookupErr error // why there is no key
+	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
 		LookupTXT: func(name string) (texts []string, err error) {
-			texts, err = r.texts(ctx, name)
-			keyless = err
+			texts, err = r.resolveTXT(ctx, name)
+			lookupErr = err
 			return texts, err
 		},
 	})
-	if keyless != nil {
-		return keyless
+	if lookupErr != nil {
+		return lookupErr
 	}
-	if err == nil && len(found) == 0 {
+	if err == nil && len(verifications) == 0 {
 		err = errors.New("it has no signature")
 	}
-	for _, signature := range found {
+	for _, signature := range verifications {
 		if signature.Err == nil {
 			return nil
 		}
@@ -72,14 +72,14 @@ func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
 }
 
 // texts are the TXT records that a name leads to.
-func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
-	servers := r.provider
-	for range maxLookups {
-		reply, err := r.ask(ctx, servers, name)
+func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error) {
+	servers := r.providerAddrs
+	for range maxLookupsPerKey {
+		reply, err := r.queryTXT(ctx, servers, name)
 		if err != nil {
 			return nil, err
 		}
-		texts, next := read(reply)
+		texts, next := parseTXTReply(reply)
 		switch {
 		case texts != nil:
 			return texts, nil
@@ -87,37 +87,37 @@ func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
 			return nil, fmt.Errorf("no name server answers for %s", name)
 		case next == "":
 			return nil, fmt.Errorf("DNS has no record at %s", name)
-		case !strings.HasSuffix(next, "."+devZone+"."):
+		case !strings.HasSuffix(next, "."+seedPlatformZone+"."):
 			return nil, fmt.Errorf("%s points to %s", name, next)
 		}
 		if reply.Authoritative { // an alias, and no delegation
 			name = strings.TrimSuffix(next, ".")
 		}
-		r.turn++
-		servers = append(r.nodes[r.turn%len(r.nodes):], r.nodes[:r.turn%len(r.nodes)]...)
+		r.nextNode++
+		servers = append(r.nodeAddrs[r.nextNode%len(r.nodeAddrs):], r.nodeAddrs[:r.nextNode%len(r.nodeAddrs)]...)
 	}
 	return nil, fmt.Errorf("too many aliases in the chain from %s", name)
 }
 
 // ask gives the reply of the first server that has one.
-func (r *receiver) ask(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
-	asked, err := zone.ParseName(name)
+func (r *receiver) queryTXT(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
+	qname, err := zone.ParseName(name)
 	if err != nil {
 		return reply, err
 	}
 	for _, server := range servers {
 		var replies [][]byte
-		if replies, err = r.dns.Query(ctx, server, []zone.Question{{Name: asked, Type: zone.TypeTXT}}); err == nil {
+		if replies, err = r.dns.Query(ctx, server, []zone.Question{{Name: qname, Type: zone.TypeTXT}}); err == nil {
 			reply = new(dns.Msg)
 			return reply, reply.Unpack(replies[0])
 		}
 	}
-	r.silent = true
+	r.unreachable = true
 	return reply, err
 }
 
 // read gives the texts in a reply, or the name to which an alias or a delegation leads.
-func read(reply *dns.Msg) (texts []string, next string) {
+func parseTXTReply(reply *dns.Msg) (texts []string, next string) {
 	for _, record := range reply.Answer {
 		switch data := record.(type) {
 		case *dns.TXT:

@@ -15,36 +15,36 @@ import (
 
 // up starts the nodes, waits until all are ready, seeds a new cluster, and
 // prints what to try.
-func (d *devCluster) up() error {
-	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.nodes, "node"), d.shown())
+func (d *localCluster) startCluster() error {
+	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.nodes, "node"), d.displayPath())
 	for i := 1; i <= d.nodes; i++ {
-		if err := d.fleet.start(nodeID(i)); err != nil {
+		if err := d.supervisor.startNode(nodeID(i)); err != nil {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(d.Ctx, devStart)
+	ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
 	defer cancel()
 	for i := 1; i <= d.nodes; i++ {
-		if err := d.awaitNode(ctx, i); err != nil {
+		if err := d.waitForNode(ctx, i); err != nil {
 			return err
 		}
 	}
-	c, err := d.client(0, devSeed)
+	c, err := d.newAdminClient(0, seedTimeout)
 	if err != nil {
 		return err
 	}
-	ctx, cancel = context.WithTimeout(d.Ctx, devSeed)
+	ctx, cancel = context.WithTimeout(d.Ctx, seedTimeout)
 	defer cancel()
-	if err := d.seed(ctx, c); err != nil {
+	if err := d.seedCluster(ctx, c); err != nil {
 		return fmt.Errorf("seeding the cluster: %w", err)
 	}
-	if err := d.noteLeader(ctx, c); err != nil {
+	if err := d.updateLeaderSymlink(ctx, c); err != nil {
 		return err
 	}
-	if err := d.guide(ctx, c); err != nil || !d.demo {
+	if err := d.printGuide(ctx, c); err != nil || !d.simulateDNS {
 		return err
 	}
-	if err := d.playMailServer(ctx, c); err != nil {
+	if err := d.startMailServer(ctx, c); err != nil {
 		return fmt.Errorf("playing a mail server: %w", err)
 	}
 	return nil
@@ -52,23 +52,23 @@ func (d *devCluster) up() error {
 
 // awaitNode waits until a node says that it is ready, knows the token, and knows
 // a leader to send writes to.
-func (d *devCluster) awaitNode(ctx context.Context, i int) error {
-	c, err := d.client(i, -1)
+func (d *localCluster) waitForNode(ctx context.Context, i int) error {
+	c, err := d.newAdminClient(i, -1)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	for {
-		if ended, why := d.fleet.ended(nodeID(i)); ended {
-			return fmt.Errorf("%s ended while starting: %s\n%s", nodeID(i), why, d.fleet.tail(nodeID(i)))
+		if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
+			return fmt.Errorf("%s ended while starting: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
 		}
 		_, err := c.Ready(ctx)
-		switch reply, asked := c.Cluster(ctx); {
-		case asked != nil:
-			err = asked
+		switch reply, clusterErr := c.Cluster(ctx); {
+		case clusterErr != nil:
+			err = clusterErr
 		case reply.Leader == "":
 			err = errors.New("it knows no leader yet")
-		case isUnready(err) && answersSetOff(&reply, nodeID(i)):
+		case isNotReadyError(err) && isServingButMarkedDown(&reply, nodeID(i)):
 			err = nil
 		}
 		if err == nil {
@@ -79,79 +79,79 @@ func (d *devCluster) awaitNode(ctx context.Context, i int) error {
 			if d.Ctx.Err() != nil {
 				return d.Ctx.Err()
 			}
-			return fmt.Errorf("%s is not ready after %s: %w\n%s", nodeID(i), devStart, err, d.fleet.tail(nodeID(i)))
-		case <-time.After(devPoll):
+			return fmt.Errorf("%s is not ready after %s: %w\n%s", nodeID(i), startupTimeout, err, d.supervisor.logTail(nodeID(i)))
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // isUnready says whether a node answered that it is not ready.
-func isUnready(err error) bool {
+func isNotReadyError(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Status == http.StatusServiceUnavailable
 }
 
 // answersSetOff says whether a node answers DNS and is not ready only because
 // somebody declared it off.
-func answersSetOff(c *api.Cluster, id string) bool {
+func isServingButMarkedDown(c *api.Cluster, id string) bool {
 	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.Serving })
 }
 
 // watch tells about nodes that end, and about the one that leads, until the command is stopped.
-func (d *devCluster) watch() {
-	c, err := d.client(0, devStart)
+func (d *localCluster) monitorNodes() {
+	c, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
 		return // up has made one
 	}
 	defer c.Close()
-	tick := time.NewTicker(devAskLeader)
+	tick := time.NewTicker(leaderPollInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-d.Ctx.Done():
 			return
 		case <-tick.C:
-			_ = d.noteLeader(d.Ctx, c) // an error: no node answers, and the visitor reads why
-		case name := <-d.fleet.asks:
-			d.screen.print("%s is handed over to a new process", name)
-			if err := d.fleet.succeed(name); err != nil {
-				d.screen.print("%s: %v", name, err)
+			_ = d.updateLeaderSymlink(d.Ctx, c) // an error: no node answers, and the visitor reads why
+		case name := <-d.supervisor.handoverRequests:
+			d.screen.printEvent("%s is handed over to a new process", name)
+			if err := d.supervisor.startSuccessor(name); err != nil {
+				d.screen.printEvent("%s: %v", name, err)
 			}
-		case e := <-d.fleet.exits:
-			if !e.other { // otherwise one of two ended, and the node runs on
-				d.tellEnded(e)
+		case e := <-d.supervisor.exits:
+			if !e.stillRunning { // otherwise one of two ended, and the node runs on
+				d.reportNodeExit(e)
 			}
 		}
 	}
 }
 
 // tellEnded says what a node's end means, and how to start the node again.
-func (d *devCluster) tellEnded(e exit) {
-	running, means := 0, ""
+func (d *localCluster) reportNodeExit(e nodeExit) {
+	running, consequence := 0, ""
 	for i := range d.nodes {
-		if _, ok := d.fleet.stray(nodeID(i + 1)); ok {
+		if _, ok := d.supervisor.runningPID(nodeID(i + 1)); ok {
 			running++
 		}
 	}
 	if running <= d.nodes/2 {
-		means = "Changes wait until a majority of the nodes runs. "
+		consequence = "Changes wait until a majority of the nodes runs. "
 	}
-	d.screen.print("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.why, means, d.shown(e.name+".toml"), d.shown(e.name, "log"))
+	d.screen.printEvent("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
 }
 
 // noteLeader has DIR/leader point to the data of the node that leads.
-func (d *devCluster) noteLeader(ctx context.Context, c *api.Client) error {
-	view, err := c.Cluster(ctx)
-	if err != nil || view.Leader == "" || view.Leader == d.leader {
+func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) error {
+	cluster, err := c.Cluster(ctx)
+	if err != nil || cluster.Leader == "" || cluster.Leader == d.leaderID {
 		return err
 	}
-	if d.leader != "" {
-		d.screen.print("%s leads now", view.Leader)
+	if d.leaderID != "" {
+		d.screen.printEvent("%s leads now", cluster.Leader)
 	}
-	d.leader = view.Leader
+	d.leaderID = cluster.Leader
 	link := d.path("leader")
 	if err := os.Remove(link); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	return os.Symlink(d.leader, link)
+	return os.Symlink(d.leaderID, link)
 }

@@ -18,123 +18,123 @@ import (
 // answers is what the public would see, and not where it listens. A loopback
 // address there would look right in dig and be wrong in every copy.
 const (
-	devZone = "p-dns.test"
-	devPool = "default"
+	seedPlatformZone = "p-dns.test"
+	seedPoolID       = "default"
 	// devBrand is the word of a platform that nobody has.
-	devBrand = "mailer"
+	seedBrand = "mailer"
 )
 
 var (
-	devNameservers = []struct {
+	seedNameServers = []struct {
 		label     string
 		addresses []string
 	}{
 		{"ns1", []string{"192.0.2.53", "2001:db8::53"}},
 		{"ns2", []string{"198.51.100.53", "2001:db8:1::53"}},
 	}
-	devRecords = []struct{ name, kind, value string }{
+	seedRecords = []struct{ name, rrType, value string }{
 		{"mx1", "A", "192.0.2.25"},
 		{"mx1", "AAAA", "2001:db8::25"},
 	}
-	devPoolSpec = api.PoolSpec{
+	seedPoolSpec = api.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"}, SPFAll: "~all",
-		MX:            []api.MX{{Preference: 10, Host: "mx1." + devZone + "."}},
+		MX:            []api.MX{{Preference: 10, Host: "mx1." + seedPlatformZone + "."}},
 		TrackingHosts: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
 	}
-	devAppearance = api.AppearanceChange{
+	seedAppearance = api.AppearanceChange{
 		Name: new("Mailer"), Help: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
 	}
-	devCustomers = []devCustomer{
+	defaultCustomers = []demoCustomer{
 		{"acme", "Acme", "send.acme.example", "delegated"},
 		{"globex", "Globex", "globex.example", "cname"},
 		{demoTenant, "Initech", demoDomain, "delegated"},
 	}
 	// devRobbed is a customer whose key the visitor steals.
-	devRobbed = devCustomer{"hooli", "Hooli", "send.hooli.example", "delegated"}
+	theftVictim = demoCustomer{"hooli", "Hooli", "send.hooli.example", "delegated"}
 	// devWatched is a customer whose key authd dev changes by itself.
-	devWatched = devCustomer{"umbrella", "Umbrella", "send.umbrella.example", "delegated"}
+	autoRotatedCustomer = demoCustomer{"umbrella", "Umbrella", "send.umbrella.example", "delegated"}
 )
 
 // devCustomer is a domain with its tenant.
-type devCustomer struct{ tenant, name, domain, mode string }
+type demoCustomer struct{ tenant, name, domain, mode string }
 
 // from is the domain in the customer's From: address.
-func (c devCustomer) from() string { return strings.TrimPrefix(c.domain, "send.") }
+func (c demoCustomer) fromDomain() string { return strings.TrimPrefix(c.domain, "send.") }
 
 // seed fills a new cluster, once: a file says that it was done, so that a later
 // start changes nothing. Every step can be repeated, should one be interrupted.
-func (d *devCluster) seed(ctx context.Context, c *api.Client) error {
-	mark := d.path("seeded")
-	if _, err := os.Stat(mark); err == nil {
+func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
+	markerPath := d.path("seeded")
+	if _, err := os.Stat(markerPath); err == nil {
 		return nil
 	} else if !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	for _, n := range devNameservers {
+	for _, n := range seedNameServers {
 		if _, err := c.SetNameServer(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
 			return err
 		}
 	}
-	if _, err := c.SetZone(ctx, devZone, api.ZoneSpec{}); err != nil {
+	if _, err := c.SetZone(ctx, seedPlatformZone, api.ZoneSpec{}); err != nil {
 		return err
 	}
-	for _, r := range devRecords {
+	for _, r := range seedRecords {
 		spec := api.RecordSpec{TTL: 3600, Values: []string{r.value}}
-		if _, err := c.SetRecord(ctx, api.ZoneRecords(devZone), r.name, r.kind, spec); err != nil {
+		if _, err := c.SetRecord(ctx, api.ZoneRecords(seedPlatformZone), r.name, r.rrType, spec); err != nil {
 			return err
 		}
 	}
-	_, err := c.ChangePool(ctx, devPool, func(p *api.PoolSpec) error {
-		*p = devPoolSpec
+	_, err := c.ChangePool(ctx, seedPoolID, func(p *api.PoolSpec) error {
+		*p = seedPoolSpec
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	appearance := devAppearance
-	appearance.Address = new(d.scheme() + d.front())
+	appearance := seedAppearance
+	appearance.Address = new(d.scheme() + d.proxyAddr())
 	if _, err := c.ChangeAppearance(ctx, appearance); err != nil {
 		return err
 	}
-	if d.demo {
+	if d.simulateDNS {
 		if err := d.seedCustomers(ctx, c); err != nil {
 			return err
 		}
 	}
-	if err := d.visible(ctx); err != nil {
+	if err := d.waitForReplication(ctx); err != nil {
 		return err
 	}
-	return node.CreateSecretFile(mark, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
+	return node.CreateSecretFile(markerPath, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
 }
 
 // seedCustomers adds the customers. All but one have added their records.
-func (d *devCluster) seedCustomers(ctx context.Context, c *api.Client) error {
-	if _, err := c.SetDomainConnect(ctx, devZone); err != nil {
+func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
+	if _, err := c.SetDomainConnect(ctx, seedPlatformZone); err != nil {
 		return err
 	}
-	customers := devCustomers
+	customers := defaultCustomers
 	if !d.examples {
-		customers = append(slices.Clip(customers), devRobbed, devWatched)
+		customers = append(slices.Clip(customers), theftVictim, autoRotatedCustomer)
 	}
-	for _, x := range customers {
-		if _, err := addCustomer(ctx, c, x); err != nil {
+	for _, customer := range customers {
+		if _, err := addCustomer(ctx, c, customer); err != nil {
 			return err
 		}
 	}
 	if d.examples {
-		return d.played.seedStates(ctx, c)
+		return d.provider.seedExampleDomains(ctx, c)
 	}
-	for _, x := range customers {
-		if x.tenant == demoTenant {
+	for _, customer := range customers {
+		if customer.tenant == demoTenant {
 			continue
 		}
-		if _, err := d.played.addAll(ctx, c, x.from()); err != nil {
+		if _, err := d.provider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
 		}
-		if _, err := c.VerifyDomain(ctx, x.domain); err != nil {
+		if _, err := c.VerifyDomain(ctx, customer.domain); err != nil {
 			return err
 		}
-		if err := awaitNextKey(ctx, c, x.domain); err != nil {
+		if err := waitForStandbyKey(ctx, c, customer.domain); err != nil {
 			return err
 		}
 	}
@@ -142,7 +142,7 @@ func (d *devCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 }
 
 // awaitNextKey waits until a domain can be rotated: one key signs, and all nodes serve the next.
-func awaitNextKey(ctx context.Context, c *api.Client, domain string) error {
+func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error {
 	for {
 		d, err := c.Domain(ctx, domain)
 		if err != nil {
@@ -156,38 +156,38 @@ func awaitNextKey(ctx context.Context, c *api.Client, domain string) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s has one key: %w", domain, ctx.Err())
-		case <-time.After(devPoll):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // addCustomer adds a domain and its tenant, unless they are there.
-func addCustomer(ctx context.Context, c *api.Client, x devCustomer) (api.Domain, error) {
-	if _, err := c.AddTenant(ctx, api.NewTenant{ID: x.tenant, Name: x.name}); err != nil {
+func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api.Domain, error) {
+	if _, err := c.AddTenant(ctx, api.NewTenant{ID: customer.tenant, Name: customer.name}); err != nil {
 		return api.Domain{}, err
 	}
-	d, err := c.Domain(ctx, x.domain, api.WithPublicKeys())
+	d, err := c.Domain(ctx, customer.domain, api.WithPublicKeys())
 	if api.HasCode(err, api.CodeNotFound) {
-		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: x.tenant, Domain: x.domain, Mode: x.mode, Pool: devPool}); err == nil {
-			d, err = c.Domain(ctx, x.domain, api.WithPublicKeys())
+		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: customer.tenant, Domain: customer.domain, Mode: customer.mode, Pool: seedPoolID}); err == nil {
+			d, err = c.Domain(ctx, customer.domain, api.WithPublicKeys())
 		}
 	}
 	return d, err
 }
 
 // visible waits until every node has what the first has: by then all answer alike.
-func (d *devCluster) visible(ctx context.Context) error {
-	c, err := d.client(1, devStart)
+func (d *localCluster) waitForReplication(ctx context.Context) error {
+	c, err := d.newAdminClient(1, startupTimeout)
 	if err != nil {
 		return err
 	}
 	for {
-		view, err := c.Cluster(ctx)
+		cluster, err := c.Cluster(ctx)
 		if err != nil {
 			return err
 		}
 		low, high := ^uint64(0), uint64(0)
-		for _, n := range view.Nodes {
+		for _, n := range cluster.Nodes {
 			low, high = min(low, n.AppliedIndex), max(high, n.AppliedIndex)
 		}
 		if low == high {
@@ -196,7 +196,7 @@ func (d *devCluster) visible(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("not all nodes have caught up: %w", ctx.Err())
-		case <-time.After(devPoll):
+		case <-time.After(pollInterval):
 		}
 	}
 }
