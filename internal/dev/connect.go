@@ -8,10 +8,11 @@ import (
 	"authd/internal/domainconnect"
 )
 
-// Example DNS knows Domain Connect, and the template of this cluster. So the set-up page has a button that adds all
-// records with one click.
+// Example DNS supports Domain Connect and knows this cluster's template, so the setup page shows a
+// button that adds all records with one click.
 
-// oneClick is the provider's part of Domain Connect.
+// domainConnectProvider returns the handler for the DNS provider's side of Domain Connect, to be
+// served at addr.
 func (p *controlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
 	return &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: "http://" + addr, Zone: demoZone,
@@ -32,7 +33,8 @@ func (p *controlPanel) domainConnectProvider(addr string) *domainconnect.FakePro
 	}
 }
 
-// platformTexts are the TXT records of a name in a platform zone, as the nodes answer them.
+// lookupPlatformTXT returns the TXT records that the nodes serve for a name directly below a
+// platform zone's apex.
 func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
 	_, zone, _ := strings.Cut(name, ".")
 	served, err := c.ServedRecords(ctx, api.ZoneRecords(zone))
@@ -50,7 +52,8 @@ func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts [
 	return texts, nil
 }
 
-// announce says in DNS where the provider's part of Domain Connect is.
+// publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd
+// discovers the provider's Domain Connect endpoint.
 func (e *exampleDNS) publishDomainConnect(addr string) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()

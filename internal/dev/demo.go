@@ -22,15 +22,15 @@ import (
 	"authd/zone"
 )
 
-// The customer whose records the visitor of authd dev adds at Example DNS, a DNS provider that authd dev plays.
-// states.go has more domains of this customer.
+// These constants describe the demo customer, whose records the user of authd dev adds at Example
+// DNS, a simulated DNS provider. [exampleDomains] lists more domains of the same tenant.
 const (
 	demoTenant = "initech"
 	demoZone   = "initech.example"
 	demoDomain = "send." + demoZone
-	// demoTTL is short, because people change records to see what happens.
+	// demoTTL is the TTL at Example DNS, in seconds. It is short so that edits take effect quickly.
 	demoTTL = 60
-	// demoRecords is how many records of one zone the provider takes, and demoZones how many zones.
+	// These limit the size of Example DNS.
 	maxDemoRecordsPerZone = 100
 	maxDemoZones          = 100
 )
@@ -38,13 +38,13 @@ const (
 func mustParseName(text string) zone.Name {
 	name, err := zone.ParseName(text)
 	if err != nil {
-		panic(err) // one of the constants above
+		panic(err) // callers pass only constants
 	}
 	return name
 }
 
-// demoRecord is a record as the provider's panel shows it: the name is without the customer's domain, "@" is
-// the domain itself.
+// A demoRecord is a DNS record as the control panel of Example DNS shows it. Name is relative to
+// Zone, and is "@" for the apex.
 type demoRecord struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
@@ -52,7 +52,8 @@ type demoRecord struct {
 	Zone  string `json:"zone"` // the customer's domain
 }
 
-// demoBefore is what a customer's domain has before they hear of us.
+// initialDemoRecords returns the records that a simulated customer's zone has before the customer
+// sets up mail.
 func initialDemoRecords(domain string) []demoRecord {
 	return []demoRecord{
 		{"@", "MX", "10 mail." + domain, domain},
@@ -62,19 +63,20 @@ func initialDemoRecords(domain string) []demoRecord {
 	}
 }
 
-// exampleDNS is the provider: its records, and the name server that answers them. Its panel is in
-// panel.go. A zone without records is none: questions for it are refused.
+// An exampleDNS is a simulated DNS provider. It stores customers' records and runs a name server
+// for them, and a [controlPanel] edits them. It answers REFUSED for a zone that has no records.
 type exampleDNS struct {
-	file   string // keeps the records
+	file   string // JSON file that stores the records
 	index  *zone.Index
 	server *zone.Server
 
-	mu                sync.Mutex // guards what follows
+	mu                sync.Mutex // guards the fields below
 	records           []demoRecord
-	domainConnectAddr string // where _domainconnect leads; empty: there is no such record
+	domainConnectAddr string // value of the _domainconnect record, or "" for none
 }
 
-// openExampleDNS reads the records and answers them at an address.
+// openExampleDNS loads the records from file, if it exists, and starts a name server for them at
+// addr.
 func openExampleDNS(file string, addr netip.AddrPort) (*exampleDNS, error) {
 	e := &exampleDNS{file: file, index: zone.NewIndex(), records: initialDemoRecords(demoZone)}
 	text, err := os.ReadFile(file)
@@ -102,7 +104,7 @@ func (e *exampleDNS) close() error {
 	return e.server.Close(ctx)
 }
 
-// zonesOf are the zones that records are in, in order.
+// sortedZoneNames returns the distinct zones of records, sorted by name.
 func sortedZoneNames(records []demoRecord) (zones []string) {
 	for _, r := range records {
 		zones = append(zones, r.Zone)
@@ -111,12 +113,13 @@ func sortedZoneNames(records []demoRecord) (zones []string) {
 	return slices.Compact(zones)
 }
 
-// recordsIn are the records of one zone.
+// recordsInZone returns a copy of the records that belong to the named zone.
 func recordsInZone(zoneName string, records []demoRecord) []demoRecord {
 	return slices.DeleteFunc(slices.Clone(records), func(r demoRecord) bool { return r.Zone != zoneName })
 }
 
-// answer makes the name server answer records, all or none.
+// publishRecords atomically replaces the data that the name server serves. On error, the old data
+// remains.
 func (e *exampleDNS) publishRecords(records []demoRecord) error {
 	if e.domainConnectAddr != "" {
 		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, demoZone})
@@ -135,7 +138,7 @@ func (e *exampleDNS) publishRecords(records []demoRecord) error {
 	return nil
 }
 
-// renderDemo makes the answers of one zone.
+// renderDemoZone compiles the records of one zone into answers for the name server.
 func renderDemoZone(number uint32, name string, records []demoRecord) (*zone.Platform, error) {
 	apex, err := zone.ParseName(name)
 	if err != nil {
@@ -182,8 +185,8 @@ func renderDemoZone(number uint32, name string, records []demoRecord) (*zone.Pla
 	return answers, nil
 }
 
-// demoSet makes the records of one name and type. As at most providers, a text is what somebody typed, with its quotation
-// marks and mistakes.
+// buildDemoRRset builds an RRset from values entered in the control panel. Like most providers, it
+// stores TXT values literally, including any quotation marks.
 func buildDemoRRset(owner zone.Name, rrType zone.Type, values []string) (zone.RRset, error) {
 	if rrType != zone.TypeTXT {
 		return zone.ParseRRset(owner, rrType, demoTTL, values)
@@ -203,7 +206,8 @@ func (e *exampleDNS) listRecords() []demoRecord {
 	return slices.Clone(e.records)
 }
 
-// change replaces the records of one zone by what edit makes of them. If they cannot be answered, all stays as it was.
+// editZone replaces the records of one zone with the result of edit, then serves and saves them. If
+// the new records are invalid, it changes nothing.
 func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
 	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
 		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", zoneName, demoZone)
@@ -211,7 +215,9 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	current := recordsInZone(zoneName, e.records)
-	if len(current) == 0 { // a domain has some, so it still answers when the customer has deleted theirs
+	if len(current) == 0 {
+		// Give a new zone some unrelated records, so that it still exists after the customer
+		// deletes the mail records.
 		current = initialDemoRecords(zoneName)
 	}
 	changed := edit(current)
@@ -239,7 +245,8 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 	return nil
 }
 
-// add adds a record as most panels do: they add the customer's domain to each name, also to a whole one.
+// addRecord adds a record. Like most control panels, it treats every name as relative to the zone,
+// even a fully qualified one.
 func (e *exampleDNS) addRecord(r demoRecord) error {
 	if r.Name = strings.TrimSuffix(strings.ToLower(r.Name), "."); r.Name == "" {
 		r.Name = "@"
@@ -250,7 +257,7 @@ func (e *exampleDNS) addRecord(r demoRecord) error {
 	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
 }
 
-// delete deletes a record.
+// deleteRecord deletes r, and returns an error if it does not exist.
 func (e *exampleDNS) deleteRecord(r demoRecord) error {
 	if !slices.Contains(e.listRecords(), r) {
 		return fmt.Errorf("%s has no record %s %s %s", r.Zone, r.Type, r.Name, r.Value)
@@ -260,8 +267,9 @@ func (e *exampleDNS) deleteRecord(r demoRecord) error {
 	})
 }
 
-// addAll adds what the platform asks for in a zone, in place of all that is at its names. If two accounts ask for the same name, the
-// customer follows the set-up page of the newer one: with the records of both, neither would work.
+// addRequiredRecords adds all records that the platform requires in a zone, replaces any that
+// conflict, and returns the number added. If two tenants claim the same domain, it uses the newer
+// claim, because neither would verify with the records of both.
 func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
 	domains := map[string]api.Domain{}
 	for d, err := range c.Domains(ctx, api.DomainFilter{}) {
@@ -276,7 +284,7 @@ func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zone
 		}
 	}
 	var required []api.Record
-	var delegatedSuffixes []string // the customer uses these names for us alone
+	var delegatedSuffixes []string // subdomains that are used only for the platform
 	for _, name := range slices.Sorted(maps.Keys(domains)) {
 		d := domains[name]
 		for _, r := range d.CustomerRecords() {
@@ -296,7 +304,8 @@ func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zone
 	})
 }
 
-// replace adds records to those of a zone, in place of those that cannot stand beside them.
+// mergeDemoRecords returns the records of a zone with added merged in. It drops existing records
+// that conflict with the new ones.
 func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record) (merged []demoRecord) {
 	var present []api.Record
 	for _, r := range records {

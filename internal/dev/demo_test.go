@@ -56,7 +56,8 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 	}
 }
 
-// authd must be able to see that the customer's records are gone.
+// The zone must outlive the customer's mail records, so that authd sees them as missing instead of
+// getting REFUSED.
 func TestExampleDNSKeepsZoneAfterRecordDeleted(t *testing.T) {
 	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
 	record := demoRecord{"send", "NS", "ns1.p-dns.test", "own.example"}
@@ -83,7 +84,8 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 	}
 }
 
-// A visitor adds the domain of the page that they read last. With the records of both accounts, neither domain would be verified.
+// If several tenants claim a domain, the user most likely wants the newest claim. With the records
+// of all of them, none would verify.
 func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	const domain = `{"domain":"send.own.example","state":"pending","created_at":"2026-12-0%dT00:00:00Z","records":[{"name":"send.own.example","type":"NS","value":"%s.p-dns.test."}]}`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -104,7 +106,7 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	}
 }
 
-// recordsAt are the values at a name.
+// recordValuesAt returns the values of all records with the given relative name.
 func recordValuesAt(e *exampleDNS, name string) (values []string) {
 	for _, r := range e.listRecords() {
 		if r.Name == name {

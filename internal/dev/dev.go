@@ -1,4 +1,10 @@
-// Package dev is authd dev: a cluster on loopback, with simulated customers, mail and a key thief.
+// Package dev implements "authd dev", which runs a real cluster on the loopback interface for
+// demonstrations and development. Around the cluster it simulates customers and their DNS provider,
+// a mail server, a receiver that verifies DKIM, and an attacker who steals a key. It is not meant
+// for production.
+//
+// Start with [Command] and localCluster. The nodes run as child processes of a supervisor, and the
+// simulation uses only their public API and DNS.
 package dev
 
 import (
@@ -19,7 +25,8 @@ import (
 	"authd/internal/node"
 )
 
-// Dev runs a whole cluster on loopback.
+// Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields
+// are the command's flags.
 type Command struct {
 	Nodes    *int    `placeholder:"N" help:"Number of nodes, 1 to 9 (default 3)."`
 	Data     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Directory of the cluster (default: ./authd-dev)."`
@@ -31,6 +38,7 @@ type Command struct {
 	TLS      bool    `name:"tls" help:"Serve the API and the pages over TLS, as a real cluster does. The CA is DIR/ca.pem."`
 }
 
+// Help returns the detailed help text of the command.
 func (Command) Help() string {
 	return `See authd at work. This starts real nodes on this machine, each with its own disk, and a mail server that sends for four
 customers all the time. A receiver looks the key of each message up in DNS, and verifies it. The last line counts the messages:
@@ -64,39 +72,45 @@ Examples:
 `
 }
 
-// Bounds of a cluster on loopback.
+// These are the limits, port layout and timeouts of a local cluster.
 const (
-	maxNodes             = 9
-	peerPortOffset       = 2000     // the node link's port is the DNS port and this
-	exampleDNSPortOffset = maxNodes // Example DNS and its page have the ports behind those of the last node
+	maxNodes       = 9
+	peerPortOffset = 2000 // added to a node's DNS port
+	// Example DNS and its control panel use the ports after those of the last possible node.
+	exampleDNSPortOffset = maxNodes
 	proxyPortOffset      = node.PagesPortOffset + maxNodes
-	startupTimeout       = 60 * time.Second // for all nodes to be ready
-	seedTimeout          = 5 * time.Minute  // for the examples: keys are made at the lowest priority, and a busy machine takes long
-	shutdownTimeout      = time.Minute      // for all nodes to stop
-	pollInterval         = 30 * time.Millisecond
-	leaderPollInterval   = time.Second // between two requests for who leads
+	startupTimeout       = 60 * time.Second // for all nodes to become ready
+	// Seeding can be slow on a busy machine, because keys are generated at the lowest priority.
+	seedTimeout        = 5 * time.Minute
+	shutdownTimeout    = time.Minute // for all nodes to stop
+	pollInterval       = 30 * time.Millisecond
+	leaderPollInterval = time.Second
 )
 
-// devCluster is a cluster in a directory.
+// A localCluster is a cluster that runs on the loopback interface and keeps all of its files in one
+// directory.
 type localCluster struct {
 	*cmdenv.Env
 	dir              string
 	nodes            int
 	dnsPort          uint16
 	apiPort          uint16
-	useTLS           bool // the API has the nodes' certificates
-	useRemoteSigning bool // the mail server has no private keys
-	simulateDNS      bool // customers' DNS is played here
-	// examples: only one tenant's is. So no mail is sent, because receivers would not find all keys.
+	useTLS           bool // the API is served with the nodes' certificates
+	useRemoteSigning bool // the nodes sign, and the mail server has no private keys
+	simulateDNS      bool // Example DNS is running
+	// examples is set if Example DNS hosts only the domains of demoTenant. No mail is sent then,
+	// because the receiver would not find the other tenants' keys.
 	examples   bool
-	leaderID   string // its ID
+	leaderID   string
 	adminToken string
 	screen     *statusDisplay
 	supervisor *supervisor
-	provider   *exampleDNS // nil: nobody plays customers' DNS
-	mail       *mailServer // nil: there is none
+	provider   *exampleDNS // nil unless simulateDNS is set
+	mail       *mailServer // nil until the mail server is started
 }
 
+// Run starts the cluster, creating it if necessary, and runs it until the context of env is
+// canceled.
 func (c *Command) Run(env *cmdenv.Env) error {
 	if err := os.MkdirAll(c.Data, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
@@ -113,7 +127,7 @@ func (c *Command) Run(env *cmdenv.Env) error {
 	if d.supervisor, err = newSupervisor(d); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
-	// Before anything is written, since a directory keeps its ports.
+	// Check the ports before writing any configuration, because it fixes the ports for good.
 	if err := d.checkPortsFree(); err != nil {
 		return err
 	}
@@ -142,8 +156,8 @@ func (c *Command) Run(env *cmdenv.Env) error {
 	return errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
 }
 
-// lockDirectory keeps two clusters out of one directory. Closing the file, or
-// the end of the process, unlocks it.
+// lockDirectory takes an exclusive lock on dir, so that only one cluster uses it. The lock is
+// released when the returned file is closed or the process exits.
 func lockDirectory(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -156,8 +170,8 @@ func lockDirectory(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// settle decides size and ports: those the directory was made with, which flags
-// must not contradict, or those of the flags.
+// resolveOptions determines the cluster's size, ports and mode. For a new cluster they come from
+// the flags. An existing cluster keeps its own, and conflicting flags are an error.
 func (d *localCluster) resolveOptions(c *Command) error {
 	d.nodes, d.dnsPort, d.apiPort = 3, 5301, 8301
 	configPath := d.path("node-1.toml")
@@ -212,7 +226,7 @@ func (d *localCluster) resolveOptions(c *Command) error {
 	return nil
 }
 
-// play starts Example DNS, with its page.
+// startExampleDNS starts the simulated DNS provider and its control panel.
 func (d *localCluster) startExampleDNS() (*controlPanel, error) {
 	client, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
@@ -230,7 +244,7 @@ func (d *localCluster) startExampleDNS() (*controlPanel, error) {
 	return p, nil
 }
 
-// portsFree says which port another program has, and what to do.
+// checkPortsFree returns an error with advice if any port that the cluster needs is in use.
 func (d *localCluster) checkPortsFree() error {
 	type port struct{ network, address string }
 	needed := []port{{"tcp", d.proxyAddr()}}
@@ -273,7 +287,8 @@ func (d *localCluster) path(elements ...string) string {
 	return filepath.Join(append([]string{d.dir}, elements...)...)
 }
 
-// shown is a path as people can copy it: relative to where they are, if it lies below.
+// displayPath returns a path in the cluster's directory for display. It is relative to the working
+// directory if it lies below it.
 func (d *localCluster) displayPath(elements ...string) string {
 	path := d.path(elements...)
 	cwd, err := os.Getwd()
@@ -288,7 +303,8 @@ func (d *localCluster) displayPath(elements ...string) string {
 
 func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 
-// dns, link, api and pages are node i's addresses; nodes count from 1.
+// dnsAddr, peerAddr, apiAddr and pagesAddr return the listening addresses of node i. Nodes are
+// numbered from 1.
 func (d *localCluster) dnsAddr(i int) string { return loopbackAddr(int(d.dnsPort) + i - 1) }
 func (d *localCluster) peerAddr(i int) string {
 	return loopbackAddr(int(d.dnsPort) + peerPortOffset + i - 1)
@@ -298,17 +314,17 @@ func (d *localCluster) pagesAddr(i int) string {
 	return loopbackAddr(int(d.apiPort) + node.PagesPortOffset + i - 1)
 }
 
-// front is where browsers find the pages of a node that runs.
+// proxyAddr returns the address of the proxy through which browsers reach the nodes' web pages.
 func (d *localCluster) proxyAddr() string { return loopbackAddr(int(d.apiPort) + proxyPortOffset) }
 
-// demoDNS and panel are the addresses of Example DNS, and of its page.
+// exampleDNSAddr and panelAddr return the addresses of the simulated DNS provider's name server and
+// control panel.
 func (d *localCluster) exampleDNSAddr() string {
 	return loopbackAddr(int(d.dnsPort) + exampleDNSPortOffset)
 }
 func (d *localCluster) panelAddr() string { return loopbackAddr(int(d.apiPort) + exampleDNSPortOffset) }
 
-// url is where node i's API is, and ca the file with the CA that vouches for it; empty: none
-// is needed.
+// apiURL returns the base URL of the API of node i.
 func (d *localCluster) apiURL(i int) string { return d.scheme() + d.apiAddr(i) }
 
 func (d *localCluster) scheme() string {
@@ -318,6 +334,7 @@ func (d *localCluster) scheme() string {
 	return "http://"
 }
 
+// caFile returns the path of the CA certificate for the API, or "" if TLS is off.
 func (d *localCluster) caFile() string {
 	if d.useTLS {
 		return d.path("ca.pem")
@@ -329,8 +346,8 @@ func loopbackAddr(port int) string {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port)).String()
 }
 
-// prepare writes what is not there yet: secrets first, then a file for every
-// node, node 1's last, because settle takes it as the sign of a whole directory.
+// writeClusterFiles creates any missing secrets and node configurations. It writes the
+// configuration of node 1 last, because that file marks the directory as complete.
 func (d *localCluster) writeClusterFiles() error {
 	token, err := node.EnsureAdminToken(d.dir)
 	if err != nil {
@@ -376,7 +393,8 @@ func (d *localCluster) writeClusterFiles() error {
 	return nil
 }
 
-// writeEnvironment writes what a second terminal needs: the nodes' addresses, the token, and the program itself by its name.
+// writeEnvFile writes the shell script DIR/env, which sets the API addresses and the admin token,
+// and adds this executable to PATH as "authd".
 func (d *localCluster) writeEnvFile() error {
 	program := d.path("bin", "authd")
 	if err := os.MkdirAll(filepath.Dir(program), 0o700); err != nil {
@@ -404,7 +422,8 @@ func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) 
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
 	}
-	// The code for the console logs in once, whichever node takes it.
+	// All nodes share one login file, so that a console login code works only once in the whole
+	// cluster.
 	if err := os.Symlink(filepath.Join("..", node.LoginFile), d.path(name, node.LoginFile)); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
@@ -419,7 +438,8 @@ func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) 
 		file.APICert, file.APIKey = file.PeerCert, file.PeerKey
 	}
 	file.BufferedPairs = pregeneratedKeysPerNode
-	// Written anew, by rename: an interrupted first start left another cluster id.
+	// Replace any existing file atomically. An interrupted first start may have left one with a
+	// different cluster ID.
 	tmp := d.path(name + ".toml.new")
 	if err := os.WriteFile(tmp, file.Render(), 0o644); err != nil {
 		return err
@@ -427,6 +447,6 @@ func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) 
 	return os.Rename(tmp, d.path(name+".toml"))
 }
 
-// devStock is how many keys each node of a demo keeps ready: enough to add a
-// few customers without waiting, few enough to leave the machine in peace.
+// pregeneratedKeysPerNode is the number of spare DKIM keys that each node keeps ready. It is enough
+// to add a few customers without waiting, and small enough not to load the machine.
 const pregeneratedKeysPerNode = 8

@@ -15,28 +15,28 @@ import (
 	"authd/internal/node"
 )
 
-// fleet are the processes of a cluster on loopback.
+// A supervisor starts and stops the node processes of a local cluster.
 type supervisor struct {
 	executable       string
 	dir              string
-	exits            chan nodeExit // one for every process that ended, as it ended
-	handoverRequests chan string   // nodes that want a successor
+	exits            chan nodeExit // receives one value for each process that exits
+	handoverRequests chan string   // names of nodes that request a successor process
 
 	mu       sync.Mutex     // guards children
-	children []*nodeProcess // the latest of a node last
+	children []*nodeProcess // in the order in which they were started
 }
 
-// exit is the end of a node's process.
+// A nodeExit reports that a node's process has exited.
 type nodeExit struct {
 	name, status string
-	stillRunning bool // another process runs this node
+	stillRunning bool // another process is running the same node
 }
 
 type nodeProcess struct {
 	name   string
 	cmd    *exec.Cmd
-	done   chan struct{} // closed when it ended
-	status string        // valid once done
+	done   chan struct{} // closed when the process has exited
+	status string        // exit status; valid after done is closed
 }
 
 func newSupervisor(d *localCluster) (*supervisor, error) {
@@ -56,12 +56,12 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 	return s, nil
 }
 
-// start starts a node in a process group of its own, so that control-C reaches
-// this process alone, which then stops the nodes in order. Should this process
-// be killed, the nodes' standard input ends, and they stop too.
+// startNode starts a node in its own process group, so that Ctrl-C reaches only this process, which
+// then shuts the nodes down. If this process is killed, the nodes see EOF on standard input and
+// stop too.
 //
-// A node asks for a successor on a pipe: it is started here, as a child of ours,
-// and takes over from the one that runs.
+// A node requests a handover by writing to a pipe. The supervisor then starts the successor as its
+// own child, and the successor takes over from the running process.
 func (s *supervisor) startNode(name string, extraArgs ...string) error {
 	log, err := os.OpenFile(filepath.Join(s.dir, name, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -94,7 +94,8 @@ func (s *supervisor) startNode(name string, extraArgs ...string) error {
 	return nil
 }
 
-// listen passes on that a node wants a successor, until its process ends.
+// forwardHandoverRequests sends name to handoverRequests each time the node writes to the pipe. It
+// returns when the node's process exits.
 func (s *supervisor) forwardHandoverRequests(name string, readPipe *os.File) {
 	defer readPipe.Close()
 	buf := make([]byte, 1)
@@ -104,14 +105,14 @@ func (s *supervisor) forwardHandoverRequests(name string, readPipe *os.File) {
 		}
 		select {
 		case s.handoverRequests <- name:
-		default: // it asks again
+		default: // the node will repeat its request
 		}
 	}
 }
 
-// wait notes the end of a process.
+// waitForExit waits for a node's process to exit, and reports that on the exits channel.
 func (s *supervisor) waitForExit(c *nodeProcess) {
-	// How it ended is in the state; a node that was killed is no error of ours.
+	// ProcessState records how the process ended. A killed node is not an error here.
 	_ = c.cmd.Wait()
 	c.status = c.cmd.ProcessState.String()
 	close(c.done)
@@ -132,7 +133,7 @@ func (c *nodeProcess) hasExited() bool {
 	}
 }
 
-// running is how many processes of ours run a node.
+// countRunning returns the number of live child processes for the named node.
 func (s *supervisor) countRunning(name string) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +145,8 @@ func (s *supervisor) countRunning(name string) (n int) {
 	return n
 }
 
-// succeed starts a node's successor unless one is on its way.
+// startSuccessor starts a process that takes over from the named node, unless a handover is already
+// in progress or the node is not running.
 func (s *supervisor) startSuccessor(name string) error {
 	if s.countRunning(name) != 1 {
 		return nil
@@ -152,7 +154,8 @@ func (s *supervisor) startSuccessor(name string) error {
 	return s.startNode(name, "--take-over")
 }
 
-// ended says whether a node's process is gone, and how it ended.
+// exitStatus reports whether all child processes of the named node have exited, and if so returns
+// the status of the last one.
 func (s *supervisor) exitStatus(name string) (bool, string) {
 	if s.countRunning(name) > 0 {
 		return false, ""
@@ -167,7 +170,7 @@ func (s *supervisor) exitStatus(name string) (bool, string) {
 	return true, "never started"
 }
 
-// tail is the end of a node's log.
+// logTail returns the last lines of a node's log, indented for use in an error message.
 func (s *supervisor) logTail(name string) string {
 	const maxLines = 10
 	text, err := os.ReadFile(filepath.Join(s.dir, name, "log"))
@@ -178,14 +181,14 @@ func (s *supervisor) logTail(name string) string {
 	return "  " + strings.Join(logLines[max(0, len(logLines)-maxLines):], "\n  ")
 }
 
-// stop ends all nodes, also those that somebody brought back by hand: first
-// politely, after the limit by force. It returns when all are gone.
+// stopAll sends SIGTERM to all nodes, including those that the user restarted manually, and waits
+// for them to exit. After the timeout it kills its own child processes.
 func (s *supervisor) stopAll(timeout time.Duration) error {
 	s.mu.Lock()
 	children := slices.Clone(s.children)
 	s.mu.Unlock()
 	for _, c := range children {
-		// An error means that it ended already.
+		// An error means that the process has already exited.
 		_ = c.cmd.Process.Signal(syscall.SIGTERM)
 	}
 	unmanaged := s.unmanagedPIDs()
@@ -214,11 +217,12 @@ func (s *supervisor) stopAll(timeout time.Duration) error {
 	return errors.Join(errs...)
 }
 
-// strays are nodes of this directory that run and that we did not start.
+// unmanagedPIDs returns the process IDs of running nodes in the cluster's directory that the
+// supervisor did not start.
 func (s *supervisor) unmanagedPIDs() []int {
 	files, err := filepath.Glob(filepath.Join(s.dir, "node-*", "pid"))
 	if err != nil {
-		return nil // the pattern is ours
+		return nil // Glob fails only for a malformed pattern
 	}
 	var pids []int
 	for _, file := range files {
@@ -233,8 +237,8 @@ func (s *supervisor) unmanagedPIDs() []int {
 	return pids
 }
 
-// stray is the process that a node's pid file names, where it really is that
-// node: a number may belong to another process by now.
+// runningPID returns the process ID in a node's PID file, and reports whether the node is running.
+// It also checks that the data directory is in use, because the ID may have been reused.
 func (s *supervisor) runningPID(name string) (int, bool) {
 	pid, err := node.ReadPIDFile(filepath.Join(s.dir, name, "pid"))
 	if err != nil || !isProcessAlive(pid) {

@@ -6,11 +6,12 @@ import (
 	"net"
 )
 
-// front is an address of authd dev itself, for browsers. It passes each connection on to the pages of a node that runs. So a link still
-// works after the visitor has killed the node that made it.
+// A pagesProxy is a TCP proxy that forwards each browser connection to the web pages of a running
+// node. Links point to the proxy, so they keep working after the user kills the node that created
+// them.
 type pagesProxy struct {
 	net.Listener
-	backends []string // of all nodes
+	backends []string // page addresses of all nodes
 }
 
 func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
@@ -22,7 +23,7 @@ func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
 	for i := range d.nodes {
 		p.backends = append(p.backends, d.pagesAddr(i+1))
 	}
-	go p.acceptLoop() // it ends with Close
+	go p.acceptLoop() // returns when the listener is closed
 	return p, nil
 }
 
@@ -36,7 +37,8 @@ func (p *pagesProxy) acceptLoop() {
 	}
 }
 
-// pass connects a browser to the first node that runs. If none does, the browser says that nobody answers.
+// forwardConn connects a browser to the first node that accepts a connection. If none does, it
+// closes the browser's connection.
 func (p *pagesProxy) forwardConn(browser net.Conn) {
 	defer browser.Close()
 	for _, addr := range p.backends {
@@ -46,7 +48,7 @@ func (p *pagesProxy) forwardConn(browser net.Conn) {
 		}
 		defer backend.Close()
 		go func() {
-			_, _ = io.Copy(backend, browser) // an error: one of both is gone
+			_, _ = io.Copy(backend, browser) // an error means that one side has disconnected
 			backend.Close()
 		}()
 		_, _ = io.Copy(browser, backend)

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// Each page and each form comes from a node that runs, and that node sees the address that the browser has.
+// The proxy must forward each request to a running node, and must preserve the browser's Host
+// header.
 func TestPagesProxyFailsOverToRunningNode(t *testing.T) {
 	var nodes []*httptest.Server
 	proxy := &pagesProxy{}
@@ -36,6 +37,6 @@ func TestPagesProxyFailsOverToRunningNode(t *testing.T) {
 		if err != nil || string(text) != want+" at "+proxy.Addr().String() {
 			t.Errorf("want a page of %s, and got %q, %v", want, text, err)
 		}
-		nodes[0].Close() // the browser had a connection to it
+		nodes[0].Close() // also closes the client's open connection
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"authd/internal/node"
 )
 
-// Commands that authd dev tells visitors to type.
+// rotateCommand, emergencyRotateCommand and revokeKeyCommand return command lines to suggest to the
+// user.
 func rotateCommand(domain string) string { return "authd rotate " + domain }
 
 func emergencyRotateCommand(domain string) string {
@@ -20,7 +21,8 @@ func revokeKeyCommand(domain, selector string) string {
 	return fmt.Sprintf("authd key revoke %s %s --reason stolen", domain, selector)
 }
 
-// demonstration says what a visitor can do. It fits on one screen.
+// demoGuideText is the format string for the list of things that the user can try. It must fit on
+// one screen.
 const demoGuideText = `
 Your platform sends mail for four customers. authd has their keys, and answers DNS. A receiver verifies each
 message, and the last line counts them. Soon, a key changes by itself. Try what else your customers' mail survives:
@@ -39,9 +41,10 @@ This demo has no DNS caches, so new keys sign at once. In production, they first
 
 `
 
-// guide prints what to try.
+// printGuide prints how to connect to the cluster and what to try.
 func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
-	// Links to set-up pages begin with it. The ports may be others since the last start.
+	// Setup links begin with this address. Update it, because the ports may have changed since the
+	// last start.
 	if appearance, err := c.Appearance(ctx); err != nil {
 		return err
 	} else if address := d.scheme() + d.proxyAddr(); appearance.Address != address {
@@ -70,10 +73,11 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	return err
 }
 
-// untilChange is how long visitors can read before a key changes by itself.
+// autoRotationDelay is the time that the user has to read the guide before the demo rotates a key.
 const autoRotationDelay = 15 * time.Second
 
-// changeKey changes a customer's key, for visitors who only watch and have seen no new key yet.
+// rotateKeyAfterDelay rotates one customer's key after autoRotationDelay, so that a user who only
+// watches also sees a rotation. It does nothing if a key has changed already.
 func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
 	select {
 	case <-d.Ctx.Done():
@@ -83,7 +87,7 @@ func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
 	if d.mail.sawKeyChange.Load() {
 		return
 	}
-	// On an error, the visitor has removed the domain or stopped the nodes.
+	// An error means that the user has removed the domain or stopped the nodes.
 	if _, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain, api.RotateRequest{}); err == nil {
 		d.screen.printEvent("%s: authd dev has changed this customer's key by itself. Change another one:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}

@@ -26,42 +26,44 @@ import (
 )
 
 const (
-	// devMailServer is what the mail server calls itself that authd dev plays.
+	// mailServerName is the signer name of the simulated mail server.
 	mailServerName = "demo-mail-server"
-	// mailPause is the time between two messages.
+	// sendInterval is the time between two simulated messages.
 	sendInterval = 200 * time.Millisecond
-	// devAlgorithm is what it signs with. All receivers know it.
+	// signingAlgorithm is the DKIM algorithm that the simulated mail server uses. All receivers
+	// support it.
 	signingAlgorithm = "rsa"
-	// maxSenders is for how many customers mail is sent.
+	// maxSenders limits the number of customers for which mail is sent.
 	maxSenders = 100
 )
 
-// mailServer is a platform's: it sends mail for all customers, one after the other, and signs it with the keys that authd gives a
-// mail server. A receiver verifies each message at once.
+// A mailServer simulates the platform's mail server. It sends mail for each customer in turn, and
+// signs it with keys fetched from authd. A simulated receiver verifies each message immediately.
 type mailServer struct {
-	client       *api.Client // with the token of a mail server
+	client       *api.Client // uses a signer token
 	admin        *api.Client
 	receiver     *receiver
 	screen       *statusDisplay
-	sawKeyChange atomic.Bool // a customer's mail is signed with a new key
+	sawKeyChange atomic.Bool // set once a customer's mail is signed with a new key
 
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	senders   map[string]*sender
 	stolenKey *keyTheft
 }
 
-// sender is a customer, by the domain in their From: address.
+// A sender is a customer for which the mail server sends, identified by its From domain.
 type sender struct {
 	from           string
-	activeSelector string          // the selector that signs, as authd said last
-	key            *api.SigningKey // nil: it has to be fetched
+	activeSelector string          // latest active selector reported by authd
+	key            *api.SigningKey // cached key, or nil if it must be fetched
 
-	lastSelector string // the selector of the last message that was verified
-	failing      bool   // the last message was not
+	lastSelector string // selector of the last verified message
+	failing      bool   // the last message failed verification
 }
 
-// playMailServer starts the mail server. If receivers cannot find the customers' records, it only learns which keys sign. Without it,
-// authd would say of every customer that nobody signs their mail.
+// startMailServer starts the simulated mail server. With --examples it follows key changes but
+// sends no mail. It is still needed then, because authd would otherwise report that no signer
+// handles the customers' mail.
 func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) error {
 	client, err := d.newMailServerClient(ctx, admin)
 	if err != nil {
@@ -72,7 +74,7 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 		r.nodeAddrs = append(r.nodeAddrs, d.dnsAddr(i+1))
 	}
 	d.mail = &mailServer{client: client, admin: admin, receiver: r, screen: d.screen, senders: map[string]*sender{}}
-	go d.mail.followKeyChanges(d.Ctx) // both end with authd dev
+	go d.mail.followKeyChanges(d.Ctx) // runs until the command exits
 	if !d.examples {
 		go d.mail.sendLoop(d.Ctx)
 		go d.rotateKeyAfterDelay(admin)
@@ -104,16 +106,17 @@ func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Clien
 	return api.NewClient(c)
 }
 
-// follow learns which keys sign, and each change.
+// followKeyChanges keeps the list of senders up to date from the API's feed of signing keys, until
+// ctx is canceled.
 func (s *mailServer) followKeyChanges(ctx context.Context) {
 	for page, err := range s.client.FollowSigningChanges(ctx, "") {
-		if err != nil { // the visitor stopped the nodes, or revoked the token
+		if err != nil { // the user stopped the nodes or revoked the token
 			time.Sleep(pollInterval)
 			continue
 		}
 		s.mu.Lock()
 		for _, item := range page.Items {
-			if item.RegisteredDomain == "" { // otherwise it is a name below one that is in the list too
+			if item.RegisteredDomain == "" { // skip subdomains of a domain that is also in the feed
 				s.updateSender(item)
 			}
 		}
@@ -121,7 +124,7 @@ func (s *mailServer) followKeyChanges(ctx context.Context) {
 	}
 }
 
-// learn takes in which keys sign for one customer. The caller has the lock.
+// updateSender adds, updates or removes the sender for one From domain. The caller must hold s.mu.
 func (s *mailServer) updateSender(item api.FromDomainKeys) {
 	existing, i := s.senders[item.From], slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == signingAlgorithm })
 	switch {
@@ -134,7 +137,8 @@ func (s *mailServer) updateSender(item api.FromDomainKeys) {
 	}
 }
 
-// run sends until ctx ends.
+// sendLoop sends one message per sendInterval, plus a forged one if a key was stolen, until ctx is
+// canceled.
 func (s *mailServer) sendLoop(ctx context.Context) {
 	tick := time.NewTicker(sendInterval)
 	defer tick.Stop()
@@ -161,7 +165,8 @@ func (s *mailServer) sendLoop(ctx context.Context) {
 	}
 }
 
-// send sends one message for a customer. Without a signature, a mail server tries again later.
+// sendMessage signs and verifies one message for a customer. A message that cannot be signed is not
+// counted, because a real mail server would defer it.
 func (s *mailServer) sendMessage(ctx context.Context, snd *sender) {
 	key, err := s.signingKey(ctx, snd)
 	if err != nil {
@@ -183,7 +188,8 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sender) {
 	s.reportStatusChange(snd, key.Selector, err)
 }
 
-// showNews says what is new with a customer's mail.
+// reportStatusChange prints an event if a customer's mail has begun to fail, has begun to verify,
+// or uses a new key.
 func (s *mailServer) reportStatusChange(snd *sender, selector string, err error) {
 	switch {
 	case err != nil && !snd.failing:
@@ -201,7 +207,7 @@ func (s *mailServer) reportStatusChange(snd *sender, selector string, err error)
 	}
 }
 
-// keyOf gives the private key that signs for a customer.
+// signingKey returns the active key of a sender, and fetches it from authd if it is not cached.
 func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKey, error) {
 	s.mu.Lock()
 	key := snd.key
@@ -218,18 +224,20 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKe
 		return api.SigningKey{}, errors.New("no key signs: " + signing.Reason)
 	}
 	fetched := signing.Selectors[i]
-	if fetched.Key != "" { // authd ends a stolen key as soon as no mail server has it any more
+	if fetched.Key != "" {
+		// Report the key in use, so that authd can revoke a stolen key once no mail server uses it.
 		_, err = s.client.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil && fetched.Selector == snd.activeSelector { // otherwise the node that was asked is behind
+	if err == nil && fetched.Selector == snd.activeSelector { // do not cache the answer of a lagging node
 		snd.key = &fetched
 	}
 	return fetched, nil
 }
 
-// signedMessage is a message from a domain, with a DKIM signature.
+// buildSignedMessage returns a sample message from the given domain with a DKIM signature made by
+// key.
 func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
 	private, err := key.RemoteSigner(from, s.client.SignDigest)
 	if key.Key != "" {
@@ -257,10 +265,11 @@ func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reading the key %s: %w", key.Selector, err)
 	}
-	return private.(crypto.Signer), nil // all keys of x509 are
+	return private.(crypto.Signer), nil // true for all key types that authd generates
 }
 
-// client speaks to node i as the admin; 0: to any. With a negative patience it makes each call once.
+// newAdminClient returns an API client with the admin token for node i, or for any node if i is 0.
+// A negative retryTimeout disables retries.
 func (d *localCluster) newAdminClient(i int, retryTimeout time.Duration) (*api.Client, error) {
 	c, err := d.clientConfig(i, retryTimeout)
 	if err != nil {

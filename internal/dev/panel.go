@@ -23,14 +23,15 @@ var panelHTML string
 
 var panelTemplate = template.Must(template.New("panel").Parse(panelHTML))
 
-// panel is the web page of Example DNS, for loopback only.
+// A controlPanel is the web interface of Example DNS. It accepts only requests for loopback hosts.
 type controlPanel struct {
 	*exampleDNS
-	client     *api.Client // of the cluster, for the records that it asks for
+	client     *api.Client // used to look up the records that the platform requires
 	httpServer *http.Server
 }
 
-// openPanel serves the page, and what else a visitor opens.
+// startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
+// endpoints /customer and /steal.
 func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, error) {
 	p, addr := &controlPanel{exampleDNS: d.provider, client: client}, d.panelAddr()
 	mux := http.NewServeMux()
@@ -43,8 +44,8 @@ func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, err
 		"/all": func(r *http.Request) (string, error) {
 			n, err := p.addRequiredRecords(r.Context(), p.client, zoneFromRequest(r))
 			if err == nil {
-				// Have the domain verified before the visitor's next command. If this fails, as for
-				// an ambiguous name, the leader finds the records within seconds.
+				// Have the domain verified before the user's next command. If this fails, as for an
+				// ambiguous name, the leader finds the records within seconds.
 				_, _ = p.client.VerifyDomain(r.Context(), zoneFromRequest(r))
 			}
 			return "added " + i18n.FormatCount(n, "record"), err
@@ -73,24 +74,26 @@ func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, err
 		Handler:           listen.RequireLoopbackHost(http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxFormBytes)),
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: time.Minute,
 	}
-	go func() { _ = p.httpServer.Serve(l) }() // it ends with close
+	go func() { _ = p.httpServer.Serve(l) }() // Serve returns when the panel is closed
 	return p, nil
 }
 
 func (p *controlPanel) close() error { return errors.Join(p.httpServer.Close(), p.exampleDNS.close()) }
 
-// recordIn is the record in a form.
+// recordFromForm returns the DNS record described by the request's form fields.
 func recordFromForm(r *http.Request) demoRecord {
 	formValue := func(field string) string { return strings.TrimSpace(r.PostFormValue(field)) }
 	return demoRecord{formValue("name"), strings.ToUpper(formValue("type")), formValue("value"), zoneFromRequest(r)}
 }
 
-// zoneIn is the customer's domain that a request is about.
+// zoneFromRequest returns the customer zone named by the request's "domain" parameter, or demoZone
+// by default.
 func zoneFromRequest(r *http.Request) string {
 	return cmp.Or(strings.ToLower(strings.TrimSpace(r.FormValue("domain"))), demoZone)
 }
 
-// reply answers a browser with the page, and curl with a line.
+// writeResult reports the outcome of an action: as a page or redirect to a browser, and as one line
+// of text to other clients.
 func (p *controlPanel) writeResult(w http.ResponseWriter, r *http.Request, result string, err error) {
 	isBrowser := strings.Contains(r.Header.Get("Accept"), "text/html")
 	switch {
@@ -105,13 +108,14 @@ func (p *controlPanel) writeResult(w http.ResponseWriter, r *http.Request, resul
 	}
 }
 
-// show writes the page. typed is what stands in the form, and wrong why it was not taken.
+// renderPage writes the control panel's page. It fills the form from input, and shows errText if
+// that is not empty.
 func (p *controlPanel) renderPage(w http.ResponseWriter, status int, input demoRecord, errText string) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
 	w.WriteHeader(status)
 	records := p.listRecords()
-	_ = panelTemplate.Execute(w, struct { // an error: the browser is gone
+	_ = panelTemplate.Execute(w, struct { // an error means that the browser has disconnected
 		Zone, ErrorText string
 		Input           demoRecord
 		Types           []string
@@ -120,7 +124,8 @@ func (p *controlPanel) renderPage(w http.ResponseWriter, status int, input demoR
 	}{input.Zone, errText, input, []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"}, recordsInZone(input.Zone, records), sortedZoneNames(records)})
 }
 
-// openSetup sends the visitor to the set-up page of the new customer, as the platform's link does.
+// redirectToSetupPage creates a setup link for the demo customer's domain and redirects the browser
+// to it.
 func (p *controlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Request) {
 	var link api.SetupLink
 	id, err := p.demoDomainID(r.Context())
@@ -134,7 +139,8 @@ func (p *controlPanel) redirectToSetupPage(w http.ResponseWriter, r *http.Reques
 	http.Redirect(w, r, link.URL, http.StatusSeeOther)
 }
 
-// demo is the ID of the new customer's domain. Visitors may add the same name to other tenants.
+// demoDomainID returns the ID of the demo customer's domain, or its name if it is not found. The
+// name alone can be ambiguous, because the user may add it to other tenants.
 func (p *controlPanel) demoDomainID(ctx context.Context) (id string, err error) {
 	for d, err := range p.client.Domains(ctx, api.DomainFilter{Tenant: demoTenant}) {
 		if err != nil || d.Domain == demoDomain {

@@ -14,24 +14,26 @@ import (
 	"authd/zone"
 )
 
-// receiver verifies mail as somebody does who never had mail from this sender. It looks each key up in DNS, from the customer's
-// provider on, and remembers nothing.
+// A receiver simulates a mail receiver with no DNS cache. It resolves each DKIM key from scratch,
+// starting at the customer's DNS provider.
 type receiver struct {
 	dns           *zone.Client
-	providerAddrs []string // where Example DNS answers
-	nodeAddrs     []string // where the nodes answer; one that does not reply is passed over
-	nextNode      int      // which node is asked first
-	unreachable   bool     // no server replied to the last question
+	providerAddrs []string // name servers of Example DNS
+	nodeAddrs     []string // DNS addresses of the nodes, tried in turn
+	nextNode      int      // selects the node that is queried first
+	unreachable   bool     // no server replied to the last query
 }
 
 const (
-	// maxLookups is how many delegations and aliases lead to one key at most.
+	// maxLookupsPerKey limits the delegations and CNAMEs that the receiver follows to find one key.
 	maxLookupsPerKey = 8
-	// maxTries is how often a message is taken up again for which no name server replied. Real receivers do that for days.
+	// maxVerifyAttempts limits the attempts to verify a message while no name server replies. Real
+	// receivers retry for days.
 	maxVerifyAttempts = 5
 )
 
-// verify says why no signature of a message is valid; nil: one is.
+// verify returns nil if message has a valid DKIM signature, and the reason otherwise. It retries
+// while no name server replies.
 func (r *receiver) verify(ctx context.Context, message []byte) (err error) {
 	for range maxVerifyAttempts {
 		r.unreachable = false
@@ -48,7 +50,7 @@ func (r *receiver) verify(ctx context.Context, message []byte) (err error) {
 }
 
 func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
-	var lookupErr error // why there is no key
+	var lookupErr error
 	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
 		LookupTXT: func(name string) (texts []string, err error) {
 			texts, err = r.resolveTXT(ctx, name)
@@ -71,7 +73,8 @@ func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
 	return err
 }
 
-// texts are the TXT records that a name leads to.
+// resolveTXT returns the TXT records of name, following CNAMEs and delegations into the platform
+// zone.
 func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error) {
 	servers := r.providerAddrs
 	for range maxLookupsPerKey {
@@ -90,7 +93,7 @@ func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error
 		case !strings.HasSuffix(next, "."+seedPlatformZone+"."):
 			return nil, fmt.Errorf("%s points to %s", name, next)
 		}
-		if reply.Authoritative { // an alias, and no delegation
+		if reply.Authoritative { // a CNAME, not a referral
 			name = strings.TrimSuffix(next, ".")
 		}
 		r.nextNode++
@@ -99,7 +102,7 @@ func (r *receiver) resolveTXT(ctx context.Context, name string) ([]string, error
 	return nil, fmt.Errorf("too many aliases in the chain from %s", name)
 }
 
-// ask gives the reply of the first server that has one.
+// queryTXT sends a TXT query for name to each server in turn, and returns the first reply.
 func (r *receiver) queryTXT(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
 	qname, err := zone.ParseName(name)
 	if err != nil {
@@ -116,7 +119,7 @@ func (r *receiver) queryTXT(ctx context.Context, servers []string, name string) 
 	return reply, err
 }
 
-// read gives the texts in a reply, or the name to which an alias or a delegation leads.
+// parseTXTReply returns the TXT values in reply, and the target of its CNAME or referral, if any.
 func parseTXTReply(reply *dns.Msg) (texts []string, next string) {
 	for _, record := range reply.Answer {
 		switch data := record.(type) {

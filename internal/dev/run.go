@@ -13,8 +13,8 @@ import (
 	"authd/internal/i18n"
 )
 
-// up starts the nodes, waits until all are ready, seeds a new cluster, and
-// prints what to try.
+// startCluster starts the nodes and waits until all are ready. It then seeds a new cluster, prints
+// the guide and starts the mail server.
 func (d *localCluster) startCluster() error {
 	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.nodes, "node"), d.displayPath())
 	for i := 1; i <= d.nodes; i++ {
@@ -50,8 +50,7 @@ func (d *localCluster) startCluster() error {
 	return nil
 }
 
-// awaitNode waits until a node says that it is ready, knows the token, and knows
-// a leader to send writes to.
+// waitForNode waits until node i is ready, accepts the admin token and knows a leader.
 func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 	c, err := d.newAdminClient(i, -1)
 	if err != nil {
@@ -85,23 +84,24 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 	}
 }
 
-// isUnready says whether a node answered that it is not ready.
+// isNotReadyError reports whether err is a node's reply that it is not ready.
 func isNotReadyError(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Status == http.StatusServiceUnavailable
 }
 
-// answersSetOff says whether a node answers DNS and is not ready only because
-// somebody declared it off.
+// isServingButMarkedDown reports whether a node answers DNS but has been marked down. Such a node
+// never reports that it is ready.
 func isServingButMarkedDown(c *api.Cluster, id string) bool {
 	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.Serving })
 }
 
-// watch tells about nodes that end, and about the one that leads, until the command is stopped.
+// monitorNodes reports node exits and leader changes, and handles handover requests, until the
+// command is interrupted.
 func (d *localCluster) monitorNodes() {
 	c, err := d.newAdminClient(0, startupTimeout)
 	if err != nil {
-		return // up has made one
+		return // cannot happen, because startCluster created the same client
 	}
 	defer c.Close()
 	tick := time.NewTicker(leaderPollInterval)
@@ -111,21 +111,23 @@ func (d *localCluster) monitorNodes() {
 		case <-d.Ctx.Done():
 			return
 		case <-tick.C:
-			_ = d.updateLeaderSymlink(d.Ctx, c) // an error: no node answers, and the visitor reads why
+			// An error means that no node answers. The node exits are reported separately.
+			_ = d.updateLeaderSymlink(d.Ctx, c)
 		case name := <-d.supervisor.handoverRequests:
 			d.screen.printEvent("%s is handed over to a new process", name)
 			if err := d.supervisor.startSuccessor(name); err != nil {
 				d.screen.printEvent("%s: %v", name, err)
 			}
 		case e := <-d.supervisor.exits:
-			if !e.stillRunning { // otherwise one of two ended, and the node runs on
+			if !e.stillRunning { // after a handover, the node runs in another process
 				d.reportNodeExit(e)
 			}
 		}
 	}
 }
 
-// tellEnded says what a node's end means, and how to start the node again.
+// reportNodeExit prints that a node has exited, whether the cluster has lost its quorum, and how to
+// restart the node.
 func (d *localCluster) reportNodeExit(e nodeExit) {
 	running, consequence := 0, ""
 	for i := range d.nodes {
@@ -139,7 +141,8 @@ func (d *localCluster) reportNodeExit(e nodeExit) {
 	d.screen.printEvent("%s ended (%s). %sStart it again:  authd serve --config %s 2>>%s &", e.name, e.status, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
 }
 
-// noteLeader has DIR/leader point to the data of the node that leads.
+// updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
+// event if the leader has changed.
 func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) error {
 	cluster, err := c.Cluster(ctx)
 	if err != nil || cluster.Leader == "" || cluster.Leader == d.leaderID {

@@ -12,22 +12,22 @@ import (
 	"authd/internal/i18n"
 )
 
-// screen shows what happened and, below it, one line that counts the mail. On a terminal, this line is written again and again.
-// Elsewhere, it follows each event.
+// A statusDisplay prints events and running message counts. On a terminal, the counts are a status
+// line below the events that is redrawn in place. Otherwise they are appended to each event.
 type statusDisplay struct {
 	out        io.Writer
 	isTerminal bool
 	width      int
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	counts mailCounts
-	drawn  bool // the line is on the terminal
+	drawn  bool // the status line is on the screen
 }
 
-// mailCounts are messages.
+// mailCounts counts simulated messages by outcome.
 type mailCounts struct {
 	sent, verified int
-	// believed and refused are those of a thief.
+	// forgedAccepted and forgedRejected count the messages signed with a stolen key.
 	forgedAccepted, forgedRejected int
 }
 
@@ -43,12 +43,12 @@ func newStatusDisplay(out io.Writer) *statusDisplay {
 	s := &statusDisplay{out: out}
 	if f, ok := cmdenv.UnderlyingFile(out); ok && term.IsTerminal(int(f.Fd())) {
 		s.isTerminal = true
-		s.width, _, _ = term.GetSize(int(f.Fd())) // 0: not known
+		s.width, _, _ = term.GetSize(int(f.Fd())) // width stays 0 if it is unknown
 	}
 	return s
 }
 
-// count adds messages.
+// addCounts adds delta to the message counts and redraws the status line.
 func (s *statusDisplay) addCounts(delta mailCounts) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +59,7 @@ func (s *statusDisplay) addCounts(delta mailCounts) {
 	s.drawStatusLine()
 }
 
-// print shows an event.
+// printEvent prints a line with the current time and the formatted text.
 func (s *statusDisplay) printEvent(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,7 +72,7 @@ func (s *statusDisplay) printEvent(format string, args ...any) {
 	s.drawStatusLine()
 }
 
-// end leaves the last counts on the terminal, and shows them elsewhere.
+// finish prints the final message counts as an ordinary line.
 func (s *statusDisplay) finish() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,7 +81,7 @@ func (s *statusDisplay) finish() {
 	}
 }
 
-// clear removes the line.
+// clearStatusLine erases the status line. The caller must hold s.mu.
 func (s *statusDisplay) clearStatusLine() {
 	if s.drawn {
 		fmt.Fprint(cmdenv.RawWriter(s.out), "\r\x1b[K")
@@ -89,13 +89,13 @@ func (s *statusDisplay) clearStatusLine() {
 	s.drawn = false
 }
 
-// draw writes the line again.
+// drawStatusLine redraws the status line if the output is a terminal. The caller must hold s.mu.
 func (s *statusDisplay) drawStatusLine() {
 	if !s.isTerminal || s.counts.sent == 0 {
 		return
 	}
 	line := []rune(s.counts.String())
-	if s.width > 0 && len(line) >= s.width { // a line that is too long would fill the screen
+	if s.width > 0 && len(line) >= s.width { // a line that wraps cannot be redrawn in place
 		line = line[:s.width-1]
 	}
 	fmt.Fprintf(cmdenv.RawWriter(s.out), "\r%s\x1b[K", string(line))

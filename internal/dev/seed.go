@@ -13,14 +13,14 @@ import (
 	"authd/internal/node"
 )
 
-// What a new cluster on loopback holds. All addresses are of the documentation
-// ranges (RFC 5737, RFC 3849), also those of the name servers: what a node
-// answers is what the public would see, and not where it listens. A loopback
-// address there would look right in dig and be wrong in every copy.
+// These values are the initial data of a local cluster. All addresses are in the documentation
+// ranges (RFC 5737, RFC 3849), including those of the name servers, so that DNS answers look as
+// they would in production. A loopback address would look right in dig, but would be wrong wherever
+// the records are copied.
 const (
 	seedPlatformZone = "p-dns.test"
 	seedPoolID       = "default"
-	// devBrand is the word of a platform that nobody has.
+	// seedBrand is the brand of the fictional platform.
 	seedBrand = "mailer"
 )
 
@@ -49,20 +49,20 @@ var (
 		{"globex", "Globex", "globex.example", "cname"},
 		{demoTenant, "Initech", demoDomain, "delegated"},
 	}
-	// devRobbed is a customer whose key the visitor steals.
+	// theftVictim is the customer whose key the user can steal.
 	theftVictim = demoCustomer{"hooli", "Hooli", "send.hooli.example", "delegated"}
-	// devWatched is a customer whose key authd dev changes by itself.
+	// autoRotatedCustomer is the customer whose key the demo rotates on its own.
 	autoRotatedCustomer = demoCustomer{"umbrella", "Umbrella", "send.umbrella.example", "delegated"}
 )
 
-// devCustomer is a domain with its tenant.
+// A demoCustomer is a simulated customer: a tenant with one domain.
 type demoCustomer struct{ tenant, name, domain, mode string }
 
-// from is the domain in the customer's From: address.
+// fromDomain returns the domain that the customer uses in the From header.
 func (c demoCustomer) fromDomain() string { return strings.TrimPrefix(c.domain, "send.") }
 
-// seed fills a new cluster, once: a file says that it was done, so that a later
-// start changes nothing. Every step can be repeated, should one be interrupted.
+// seedCluster fills a new cluster with sample data. It then writes a marker file, so that later
+// starts change nothing. Every step is idempotent, so an interrupted run can be repeated.
 func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 	markerPath := d.path("seeded")
 	if _, err := os.Stat(markerPath); err == nil {
@@ -107,7 +107,8 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 	return node.CreateSecretFile(markerPath, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
 }
 
-// seedCustomers adds the customers. All but one have added their records.
+// seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
+// of all but the demo customer, which are left for the user to add.
 func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	if _, err := c.SetDomainConnect(ctx, seedPlatformZone); err != nil {
 		return err
@@ -141,7 +142,8 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	return nil
 }
 
-// awaitNextKey waits until a domain can be rotated: one key signs, and all nodes serve the next.
+// waitForStandbyKey waits until a domain can be rotated: it has an active key, and all nodes serve
+// its standby key.
 func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error {
 	for {
 		d, err := c.Domain(ctx, domain)
@@ -161,7 +163,7 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 	}
 }
 
-// addCustomer adds a domain and its tenant, unless they are there.
+// addCustomer adds a customer's tenant and domain unless they exist, and returns the domain.
 func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api.Domain, error) {
 	if _, err := c.AddTenant(ctx, api.NewTenant{ID: customer.tenant, Name: customer.name}); err != nil {
 		return api.Domain{}, err
@@ -175,7 +177,8 @@ func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api
 	return d, err
 }
 
-// visible waits until every node has what the first has: by then all answer alike.
+// waitForReplication waits until all nodes have the same applied index, and therefore give the same
+// answers.
 func (d *localCluster) waitForReplication(ctx context.Context) error {
 	c, err := d.newAdminClient(1, startupTimeout)
 	if err != nil {

@@ -8,11 +8,13 @@ import (
 	"authd/api"
 )
 
-// devStates are domains whose names say their state, so that developers can build pages and programs against them.
-// Their customer is the one whose records nobody counts as found: each state follows from what authd finds in DNS.
+// exampleDomains lists the domains that --examples adds. Each is named after the state or
+// misconfiguration that it shows, for developers to test against. They belong to demoTenant, the
+// only tenant whose DNS is really checked, so each state results from an actual check.
 var exampleDomains = []struct {
 	domain string
-	// dns is what the customer has at Example DNS, one after the other. None: the provider does not know the domain.
+	// edits are the customer's successive changes at Example DNS. If there are none, the zone does
+	// not exist there.
 	edits []customerEdit
 }{
 	{"doubled.example", []customerEdit{doubleZoneSuffix}},
@@ -24,20 +26,22 @@ var exampleDomains = []struct {
 	{"lost.example", []customerEdit{enterCorrectRecords, pointAtOtherTenant}},
 }
 
-// Two more states come from the platform, and not from DNS.
+// These customers show two states that the platform causes, and not the customer's DNS.
 var (
 	suspendedCustomer = demoCustomer{"suspended", "Suspended", "suspended.example", "cname"}
 	rotatingCustomer  = demoCustomer{"globex", "Globex", "rotating.example", "cname"}
 )
 
-// customerDNS is what a customer makes of the records that they must add. Another tenant's domain has others.
+// A customerEdit simulates a customer who enters the required records, possibly with a mistake, and
+// returns the records that end up in DNS. The others argument holds the records of another tenant's
+// domain.
 type customerEdit func(records, others []api.Record) []api.Record
 
 func enterCorrectRecords(records, _ []api.Record) []api.Record { return records }
 
 func deleteAllRecords(_, _ []api.Record) []api.Record { return nil }
 
-// anothers: the records point to somebody else's domain.
+// pointAtOtherTenant is a customerEdit that points the records at another tenant's domain.
 func pointAtOtherTenant(records, others []api.Record) []api.Record {
 	for i := range records {
 		records[i].Value = others[i].Value
@@ -45,7 +49,8 @@ func pointAtOtherTenant(records, others []api.Record) []api.Record {
 	return records
 }
 
-// namesDoubled: the customer typed whole names, and the provider added the domain to each.
+// doubleZoneSuffix is a customerEdit in which the customer enters fully qualified names, and the
+// provider appends the zone name again.
 func doubleZoneSuffix(records, _ []api.Record) []api.Record {
 	for i, r := range records {
 		records[i].Name = r.Name + r.Name[len(r.Host):]
@@ -53,7 +58,8 @@ func doubleZoneSuffix(records, _ []api.Record) []api.Record {
 	return records
 }
 
-// exchanged: the customer entered each value as the name, and each name as the value.
+// swapNamesAndValues is a customerEdit that enters each record's value as its name, and its name as
+// its value.
 func swapNamesAndValues(records, _ []api.Record) []api.Record {
 	for i, r := range records {
 		records[i].Name, records[i].Value = strings.TrimSuffix(r.Value, ".")+r.Name[len(r.Host):], r.Name+"."
@@ -61,7 +67,8 @@ func swapNamesAndValues(records, _ []api.Record) []api.Record {
 	return records
 }
 
-// proxied: DNS answers with addresses of the provider's proxy, and not with the CNAME records.
+// proxyRecords is a customerEdit in which the provider answers with the address of its HTTP proxy
+// instead of the CNAME records.
 func proxyRecords(records, _ []api.Record) []api.Record {
 	for i := range records {
 		records[i].Type, records[i].Value = "A", "192.0.2.91"
@@ -69,7 +76,8 @@ func proxyRecords(records, _ []api.Record) []api.Record {
 	return records
 }
 
-// keyInQuotes: the customer pasted the key with quotation marks, and the provider took them for a part of it.
+// pasteQuotedKey is a customerEdit in which the customer pastes a key with quotation marks, and the
+// provider stores them as part of the value.
 func pasteQuotedKey(records, _ []api.Record) []api.Record {
 	i := slices.IndexFunc(records, func(r api.Record) bool { return r.TXTValue != "" })
 	if i < 0 {
@@ -79,7 +87,8 @@ func pasteQuotedKey(records, _ []api.Record) []api.Record {
 	return records[i : i+1]
 }
 
-// seedStates adds the domains, and has authd check what their customers did.
+// seedExampleDomains adds the example domains, applies each customer's edits, and has authd check
+// the result.
 func (e *exampleDNS) seedExampleDomains(ctx context.Context, c *api.Client) error {
 	other, err := addCustomer(ctx, c, rotatingCustomer)
 	if err != nil {
@@ -102,7 +111,8 @@ func (e *exampleDNS) seedExampleDomains(ctx context.Context, c *api.Client) erro
 			}
 		}
 	}
-	// It stops after one of the tenant's two domains, so it is under way for as long as somebody likes.
+	// The rotation pauses after one of the tenant's two domains, so it stays in progress until it
+	// is resumed.
 	if _, err := c.StartRotation(ctx, api.NewBulkRotation{
 		Scope: api.RotationScope{Tenant: rotatingCustomer.tenant}, Canary: []int{50, 100}, Reason: "an example",
 	}); err != nil {

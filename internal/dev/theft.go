@@ -12,18 +12,18 @@ import (
 	"authd/keys"
 )
 
-// Somebody breaks into the mail server of authd dev, and copies a key. Receivers believe the mail that the thief signs, until the
-// platform replaces the key.
+// This file simulates an attacker who breaks into the mail server and copies a private key.
+// Receivers accept the attacker's mail until the key is revoked.
 
-// theft is a key that somebody copied.
+// A keyTheft is the state of a simulated theft of a private key.
 type keyTheft struct {
 	from           string
 	key            api.SigningKey
-	windowReported bool // the visitor has read until when receivers believe the thief
-	rejected       bool // no receiver believes the thief any more
+	windowReported bool // the user has been told how long forged mail will verify
+	rejected       bool // forged mail no longer verifies
 }
 
-// stolenKey is what the visitor reads after a theft.
+// stolenKeyText is the format string for the reply to a successful theft.
 const stolenKeyText = `This is the private key %s of %s:
 
 %s
@@ -31,12 +31,12 @@ const stolenKeyText = `This is the private key %s of %s:
 A thief signs mail with it now, and receivers believe that it is the customer's. Replace the key:
   %s`
 
-// keptKey is what the visitor reads if the keys stay on the nodes.
+// noKeyToStealText is the reply to a theft when the private keys stay on the nodes.
 const noKeyToStealText = `The mail server has no private key: not on its disk, and not in its memory. The thief has its access token.
 Once you revoke that, nodes sign nothing more for it:
   authd token list; authd token revoke ID`
 
-// steal is for the visitor.
+// simulateKeyTheft steals the key of theftVictim, and returns the text to show to the user.
 func (d *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
 	if d.mail == nil || d.examples {
 		return "", errors.New("no mail is sent, so there is no key to steal")
@@ -44,7 +44,8 @@ func (d *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
 	return d.mail.stealKey(ctx, theftVictim.fromDomain())
 }
 
-// steal copies the key that signs for a customer now.
+// stealKey copies the active key of a From domain, so that the mail server starts to send forged
+// mail with it. It returns the text to show to the user.
 func (s *mailServer) stealKey(ctx context.Context, from string) (text string, err error) {
 	s.mu.Lock()
 	victim := s.senders[from]
@@ -67,14 +68,15 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.Key)), emergencyRotateCommand(key.Domain)), nil
 }
 
-// forge sends a message of the thief's.
+// sendForgedMessage signs a message with the stolen key, and counts whether the receiver accepts
+// it.
 func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 	message, err := s.buildSignedMessage(t.from, t.key)
 	if err == nil {
 		err = s.receiver.verify(ctx, message)
 	}
 	switch {
-	case ctx.Err() != nil || s.receiver.unreachable: // nobody knows
+	case ctx.Err() != nil || s.receiver.unreachable: // the outcome is unknown
 		return
 	case err == nil:
 		s.screen.addCounts(mailCounts{forgedAccepted: 1})
@@ -91,7 +93,8 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 	t.rejected = true
 }
 
-// tellUntil says why receivers still believe the thief after the key was replaced, and until when.
+// reportExposureWindow prints why and for how long a stolen key still verifies after it was
+// retired. It reports whether it printed anything, which it does not while the key is still active.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
 	d, err := s.admin.Domain(ctx, t.key.Domain)
 	i := slices.IndexFunc(d.Keys, func(k api.Key) bool { return k.Selector == t.key.Selector && k.Stage == "retired" && k.DueAt != nil })
