@@ -90,7 +90,7 @@ func openExampleDNS(file string, addr netip.AddrPort) (*exampleDNS, error) {
 		err = e.publishRecords(e.records)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reading the demo customer's records: %s: %w; delete the file to start over", file, err)
+		return nil, fmt.Errorf("load Example DNS records from %s: %w; delete the file to start over", file, err)
 	}
 	e.server, err = zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{addr}, Workers: 1, Index: e.index, Logger: slog.New(slog.DiscardHandler),
@@ -210,7 +210,7 @@ func (e *exampleDNS) listRecords() []demoRecord {
 // the new records are invalid, it changes nothing.
 func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
 	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
-		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", zoneName, demoZone)
+		return fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", zoneName, demoZone)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -222,14 +222,14 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 	}
 	changed := edit(current)
 	if len(changed) > maxDemoRecordsPerZone {
-		return fmt.Errorf("at most %d records fit into a domain at Example DNS", maxDemoRecordsPerZone)
+		return fmt.Errorf("too many records: Example DNS allows at most %d per domain", maxDemoRecordsPerZone)
 	}
 	for i := range changed {
 		changed[i].Zone = zoneName
 	}
 	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == zoneName }), changed...)
 	if len(sortedZoneNames(next)) > maxDemoZones {
-		return fmt.Errorf("at most %d domains fit into Example DNS", maxDemoZones)
+		return fmt.Errorf("too many domains: Example DNS allows at most %d", maxDemoZones)
 	}
 	if err := e.publishRecords(next); err != nil {
 		return err
@@ -239,7 +239,7 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 		err = os.WriteFile(e.file, append(text, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("keeping the records: %w", err)
+		return fmt.Errorf("save Example DNS records: %w", err)
 	}
 	e.records = next
 	return nil

@@ -27,14 +27,14 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 		record demoRecord
 		want   string
 	}{
-		"twice":         {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "there already"},
-		"beside a cut":  {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
-		"beside others": {demoRecord{"www", "CNAME", "x.example", demoZone}, "other records beside a CNAME"},
-		"no such type":  {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
-		"no address":    {demoRecord{"a", "A", "<script>", demoZone}, "not an address"},
-		"no value":      {demoRecord{"a", "A", "", demoZone}, "reading A value"},
-		"blank in name": {demoRecord{"a b", "A", "192.0.2.1", demoZone}, `"a b`},
-		"endless name":  {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},
+		"duplicate":             {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "there already"},
+		"at a zone cut":         {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
+		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "other records beside a CNAME"},
+		"unknown type":          {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
+		"invalid address":       {demoRecord{"a", "A", "<script>", demoZone}, "not an address"},
+		"empty value":           {demoRecord{"a", "A", "", demoZone}, "reading A value"},
+		"space in name":         {demoRecord{"a b", "A", "192.0.2.1", demoZone}, `"a b`},
+		"name too long":         {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("POST", "/add", strings.NewReader(url.Values{"name": {tt.record.Name}, "type": {tt.record.Type}, "value": {tt.record.Value}}.Encode()))
@@ -44,15 +44,15 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 			p.writeResult(w, r, "", e.addRecord(recordFromForm(r)))
 			text := w.Body.String()
 			if w.Code != http.StatusUnprocessableEntity || !strings.Contains(strings.ReplaceAll(text, "&#34;", `"`), tt.want) || strings.Contains(text, "<script>") {
-				t.Errorf("%d, without %q:\n%s", w.Code, tt.want, text)
+				t.Errorf("POST /add = %d, want 422 and an escaped page with %q:\n%s", w.Code, tt.want, text)
 			}
 			if !slices.Equal(e.listRecords(), before) {
-				t.Errorf("the records are now %v", e.listRecords())
+				t.Errorf("records after a rejected add = %v, want %v", e.listRecords(), before)
 			}
 		})
 	}
 	if reopened := openTestExampleDNS(t, file); !slices.Equal(reopened.listRecords(), before) {
-		t.Errorf("after a restart: %v", reopened.listRecords())
+		t.Errorf("records after a restart = %v, want %v", reopened.listRecords(), before)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestExampleDNSKeepsZoneAfterRecordDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := recordsInZone("own.example", e.listRecords()); !slices.Equal(got, initialDemoRecords("own.example")) {
-		t.Errorf("left are %v", got)
+		t.Errorf("records after delete = %v, want %v", got, initialDemoRecords("own.example"))
 	}
 }
 
@@ -79,7 +79,7 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := openExampleDNS(file, netip.MustParseAddrPort("127.0.0.1:0")); err == nil || !strings.Contains(err.Error(), file) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("openExampleDNS with contents %q = %v, want an error that names the file", text, err)
 		}
 	}
 }
@@ -99,10 +99,10 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	}
 	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "records"))
 	if n, err := e.addRequiredRecords(t.Context(), c, "own.example"); n != 1 || err != nil {
-		t.Errorf("%d records, %v", n, err)
+		t.Errorf("addRequiredRecords() = %d, %v, want 1, nil", n, err)
 	}
 	if got := recordValuesAt(e, "send"); !slices.Equal(got, []string{"newest.p-dns.test"}) && !slices.Equal(got, []string{"newest.p-dns.test."}) {
-		t.Errorf("the customer's DNS has %q", got)
+		t.Errorf("values at send = %q, want only newest.p-dns.test", got)
 	}
 }
 

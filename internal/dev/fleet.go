@@ -50,7 +50,7 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 	}
 	for i := 1; i <= d.nodes; i++ {
 		if pid, ok := s.runningPID(nodeID(i)); ok {
-			return nil, fmt.Errorf("%s still runs as process %d: stop it first: kill %d", nodeID(i), pid, pid)
+			return nil, fmt.Errorf("%s is still running as process %d; stop it first: kill %d", nodeID(i), pid, pid)
 		}
 	}
 	return s, nil

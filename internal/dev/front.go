@@ -17,7 +17,7 @@ type pagesProxy struct {
 func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
 	l, err := net.Listen("tcp", d.proxyAddr())
 	if err != nil {
-		return nil, fmt.Errorf("opening the address for browsers: %w", err)
+		return nil, fmt.Errorf("start proxy for web pages: %w", err)
 	}
 	p := &pagesProxy{Listener: l}
 	for i := range d.nodes {

@@ -35,7 +35,7 @@ func TestPagesProxyFailsOverToRunningNode(t *testing.T) {
 		text, err := io.ReadAll(reply.Body)
 		reply.Body.Close()
 		if err != nil || string(text) != want+" at "+proxy.Addr().String() {
-			t.Errorf("want a page of %s, and got %q, %v", want, text, err)
+			t.Errorf("GET through the proxy = %q, %v, want a page from %s with the proxy's host", text, err, want)
 		}
 		nodes[0].Close() // also closes the client's open connection
 	}

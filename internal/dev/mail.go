@@ -221,7 +221,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sender) (api.SigningKe
 	}
 	i := slices.IndexFunc(signing.Selectors, func(k api.SigningKey) bool { return k.Algorithm == signingAlgorithm })
 	if i < 0 {
-		return api.SigningKey{}, errors.New("no key signs: " + signing.Reason)
+		return api.SigningKey{}, errors.New("no active key: " + signing.Reason)
 	}
 	fetched := signing.Selectors[i]
 	if fetched.Key != "" {
@@ -259,11 +259,11 @@ func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte
 func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
 	block, _ := pem.Decode([]byte(key.Key))
 	if block == nil {
-		return nil, fmt.Errorf("the key %s is not PEM", key.Selector)
+		return nil, fmt.Errorf("parse key %s: no PEM data", key.Selector)
 	}
 	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("reading the key %s: %w", key.Selector, err)
+		return nil, fmt.Errorf("parse key %s: %w", key.Selector, err)
 	}
 	return private.(crypto.Signer), nil // true for all key types that authd generates
 }

@@ -67,7 +67,7 @@ func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, err
 	}
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("opening the page of Example DNS: %w", err)
+		return nil, fmt.Errorf("start Example DNS control panel: %w", err)
 	}
 	const maxFormBytes = 64 << 10
 	p.httpServer = &http.Server{

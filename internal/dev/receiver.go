@@ -62,7 +62,7 @@ func (r *receiver) verifyOnce(ctx context.Context, message []byte) error {
 		return lookupErr
 	}
 	if err == nil && len(verifications) == 0 {
-		err = errors.New("it has no signature")
+		err = errors.New("message has no signature")
 	}
 	for _, signature := range verifications {
 		if signature.Err == nil {

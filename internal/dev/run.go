@@ -45,7 +45,7 @@ func (d *localCluster) startCluster() error {
 		return err
 	}
 	if err := d.startMailServer(ctx, c); err != nil {
-		return fmt.Errorf("playing a mail server: %w", err)
+		return fmt.Errorf("starting the simulated mail server: %w", err)
 	}
 	return nil
 }
@@ -66,7 +66,7 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 		case clusterErr != nil:
 			err = clusterErr
 		case reply.Leader == "":
-			err = errors.New("it knows no leader yet")
+			err = errors.New("no known leader")
 		case isNotReadyError(err) && isServingButMarkedDown(&reply, nodeID(i)):
 			err = nil
 		}

@@ -17,7 +17,7 @@ func TestDisplayPrintsPlainLinesToPipe(t *testing.T) {
 	lines := strings.Split(out.String(), "\n")
 	counts := "1,204 sent · 1,203 verified · 1 failed · the thief's: 0 believed, 1 refused"
 	if len(lines) != 4 || !strings.HasSuffix(lines[0], "  begun") || !strings.HasSuffix(lines[1], "  node-2 leads now ("+counts+")") || lines[2] != counts {
-		t.Errorf("%q", lines)
+		t.Errorf("output lines = %q, want two events, then %q after the second event and on its own line", lines, counts)
 	}
 }
 
@@ -28,6 +28,6 @@ func TestDisplayRedrawsStatusLineOnTerminal(t *testing.T) {
 	s.addCounts(mailCounts{sent: 1, verified: 1})
 	s.printEvent("begun")
 	if _, after, ok := strings.Cut(out.String(), "\r1 sent · \x1b[K\r\x1b[K"); !ok || !strings.HasSuffix(after, "  begun\n\r1 sent · \x1b[K") {
-		t.Errorf("%q", out.String())
+		t.Errorf("terminal output = %q, want the truncated status line erased before the event and redrawn after it", out.String())
 	}
 }

@@ -157,7 +157,7 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s has one key: %w", domain, ctx.Err())
+			return fmt.Errorf("waiting for the standby key of %s: %w", domain, ctx.Err())
 		case <-time.After(pollInterval):
 		}
 	}
