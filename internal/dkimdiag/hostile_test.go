@@ -48,16 +48,16 @@ func isValid(message string) bool {
 	return valid
 }
 
-type verdict struct {
+type messageTest struct {
 	name, message string
 	valid         bool
 }
 
-func unusualMessages(t testing.TB) []verdict {
+func unusualMessages(t testing.TB) []messageTest {
 	const message = testHeader + testBody
 	signature := signatureFor(t, message)
 	const other = "DKIM-Signature: v=1; d=relay.example; s=x\r\n"
-	return []verdict{
+	return []messageTest{
 		{"plain", signature + message, true},
 		{"name that only ToLower matches", "DK\u0130M-Signature: v=1\r\n" + signature + message, true},
 		{"name that only EqualFold matches", "DKIM-\u017fignature: v=1\r\n" + signature + message, true},
@@ -105,15 +105,15 @@ func TestCheckWorkIsLinear(t *testing.T) {
 }
 
 func TestReadMessageLimits(t *testing.T) {
-	for _, selector := range []string{"a,b", "\x1b[2J", "\u0130", strings.Repeat("a", maxKeyName)} {
+	for _, selector := range []string{"a,b", "\x1b[2J", "\u0130", strings.Repeat("a", maxKeyNameLen)} {
 		m, err := ReadMessage(strings.NewReader("DKIM-Signature: d=bank.example; s=" + selector + "\r\n" + testHeader))
 		if err != nil || len(m.Keys) != 0 {
 			t.Errorf("ReadMessage(s=%.20q) = %+v, %v, want no keys", selector, m, err)
 		}
 	}
 	for _, from := range []string{
-		strings.Repeat("a", maxFromField) + " <a@bank.example>",
-		strings.Repeat("a", maxShown-len("@bank.example")) + "@bank.example.evil.example",
+		strings.Repeat("a", maxFromFieldLen) + " <a@bank.example>",
+		strings.Repeat("a", maxSanitizedLen-len("@bank.example")) + "@bank.example.evil.example",
 	} {
 		if m, err := ReadMessage(strings.NewReader("From: " + from + "\r\n")); err == nil {
 			t.Errorf("ReadMessage(From of %d bytes) = %q, want an error", len(from), m.From)
@@ -126,9 +126,9 @@ func TestCheckIgnoresOversizedRecord(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	record := testRecord() + "; n=" + strings.Repeat("a", maxRecord)
-	if valid, _, wrong := m.Check(map[string]string{testKeyName: record}); valid || wrong != nil {
-		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, wrong)
+	record := testRecord() + "; n=" + strings.Repeat("a", maxKeyRecordLen)
+	if valid, _, diagnosis := m.Check(map[string]string{testKeyName: record}); valid || diagnosis != nil {
+		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, diagnosis)
 	}
 }
 
@@ -142,10 +142,10 @@ func FuzzCheck(f *testing.F) {
 		if !isValid(string(raw)) {
 			return
 		}
-		found, err := dkim.VerifyWithOptions(bytes.NewReader(StripMboxFromLine(raw)), &dkim.VerifyOptions{
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(StripMboxFromLine(raw)), &dkim.VerifyOptions{
 			LookupTXT: func(string) ([]string, error) { return []string{testRecord()}, nil },
 		})
-		if !slices.ContainsFunc(found, func(v *dkim.Verification) bool { return v.Err == nil }) {
+		if !slices.ContainsFunc(results, func(v *dkim.Verification) bool { return v.Err == nil }) {
 			t.Errorf("Check(%q) = true, but dkim.Verify finds no valid signature (error %v)", raw, err)
 		}
 	})

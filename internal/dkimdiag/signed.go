@@ -31,7 +31,7 @@ type Message struct {
 
 	headers    []string // each with all of its lines; verify skips empty ones
 	body       []byte
-	costly     bool
+	tooCostly  bool
 	signatures []signature
 }
 
@@ -43,20 +43,20 @@ type signature struct {
 }
 
 const (
-	maxMessage = 16 << 20 // bytes
+	maxMessageSize = 16 << 20 // bytes
 	// maxKeys is how many signatures of a message count.
-	maxKeys = 16
+	maxSignatures = 16
 	// maxInFront bounds what is searched for in front of a Subject, such as "[a list's name]".
-	maxInFront = 100
+	maxSubjectPrefixLen = 100
 	// maxKeyName is the length of the longest domain name.
-	maxKeyName = 253
+	maxKeyNameLen = 253
 	// maxRecord bounds a key record, and with it the cost of RSA. An 8,192-bit key fits.
-	maxRecord = 2 << 10
+	maxKeyRecordLen = 2 << 10
 
 	// The search for a changed header verifies the whole message once per guess. It stops after
 	// maxGuesses guesses, or when it has read maxGuessBytes bytes of the body.
 	maxGuesses    = 64
-	maxGuessBytes = 4 * maxMessage
+	maxGuessBytes = 4 * maxMessageSize
 )
 
 // Codes of what is wrong with a message that has a signature.
@@ -67,33 +67,33 @@ const (
 
 // ReadMessage reads a message, or its headers alone.
 func ReadMessage(in io.Reader) (*Message, error) {
-	raw, err := io.ReadAll(io.LimitReader(in, maxMessage+1))
+	raw, err := io.ReadAll(io.LimitReader(in, maxMessageSize+1))
 	switch {
 	case err != nil:
 		return nil, err
-	case len(raw) > maxMessage:
-		return nil, fmt.Errorf("it has more than %d MiB: give its headers alone", maxMessage>>20)
+	case len(raw) > maxMessageSize:
+		return nil, fmt.Errorf("it has more than %d MiB: give its headers alone", maxMessageSize>>20)
 	}
 	raw = StripMboxFromLine(raw)
 	head := HeaderSection(raw)
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("its first line is indented: want a header field such as From")
 	}
-	m := &Message{Keys: []string{}, body: raw[len(head):], costly: TooCostlyToVerify(raw)}
+	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostly: TooCostlyToVerify(raw)}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside ASCII.
 		switch name, value := cutField(header); {
 		case strings.EqualFold(name, "From"):
 			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
-		case strings.EqualFold(name, signatureField) && len(m.Keys) < maxKeys:
+		case strings.EqualFold(name, signatureField) && len(m.Keys) < maxSignatures:
 			if s, ok := parseSignature(value); ok {
 				s.index = len(m.headers)
 				m.signatures = append(m.signatures, s)
 				m.Keys = append(m.Keys, s.key)
 			}
 		}
-		if !m.costly {
+		if !m.tooCostly {
 			m.headers = append(m.headers, header)
 		}
 	}
@@ -139,7 +139,7 @@ func parseSignature(value string) (s signature, ok bool) {
 	}
 	key := s.tags["s"] + "._domainkey." + s.tags["d"]
 	invalid := func(c rune) bool { return c <= ' ' || c > '~' || c == ',' } // the API splits at commas
-	if s.tags["s"] == "" || s.tags["d"] == "" || len(key) > maxKeyName || strings.ContainsFunc(key, invalid) {
+	if s.tags["s"] == "" || s.tags["d"] == "" || len(key) > maxKeyNameLen || strings.ContainsFunc(key, invalid) {
 		return s, false
 	}
 	s.key = strings.ToLower(key)
@@ -148,27 +148,27 @@ func parseSignature(value string) (s signature, ok bool) {
 
 // Check verifies the signatures with the TXT records of their keys, which it finds by name. One valid signature is enough. If there is none,
 // wrong says what broke the first one. If wrong is nil too, nobody knows.
-func (m *Message) Check(records map[string]string) (valid bool, explanation string, wrong *api.Diagnosis) {
-	if m.costly {
+func (m *Message) Check(records map[string]string) (valid bool, explanation string, diagnosis *api.Diagnosis) {
+	if m.tooCostly {
 		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
 	}
 	for _, s := range m.signatures {
-		record, known := records[s.key]
-		if !known || len(record) > maxRecord {
+		record, ok := records[s.key]
+		if !ok || len(record) > maxKeyRecordLen {
 			continue
 		}
 		err := m.verify(s, record)
 		if err == nil {
 			return true, "The signature with the key " + s.tags["s"] + " is valid: nobody has changed the message since.", nil
 		}
-		if wrong == nil {
-			wrong = m.broken(s, record, err)
+		if diagnosis == nil {
+			diagnosis = m.diagnoseFailure(s, record, err)
 		}
 	}
-	if len(bytes.TrimSpace(m.body)) == 0 && wrong != nil && wrong.Code == CodeMessageChanged {
+	if len(bytes.TrimSpace(m.body)) == 0 && diagnosis != nil && diagnosis.Code == CodeMessageChanged {
 		return false, "authd has only the headers of the message. So it did not verify the signature.", nil
 	}
-	return false, "authd could not verify a signature of the message.", wrong
+	return false, "authd could not verify a signature of the message.", diagnosis
 }
 
 // verify checks one signature as receivers do. It moves the signature to the top, so that the
@@ -178,36 +178,36 @@ func (m *Message) verify(s signature, record string) error {
 	headers := slices.Concat(m.headers[s.index:s.index+1], m.headers[:s.index], m.headers[s.index+1:])
 	headers = slices.DeleteFunc(headers, func(h string) bool { return h == "" })
 	message := io.MultiReader(strings.NewReader(strings.Join(headers, "\n")+"\n\n"), bytes.NewReader(m.body))
-	found, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
+	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
 		LookupTXT:        func(string) ([]string, error) { return []string{record}, nil },
 		MaxVerifications: 1,
 	})
-	if len(found) == 0 {
+	if len(results) == 0 {
 		return cmp.Or(err, errors.New("signature not found"))
 	}
-	return found[0].Err
+	return results[0].Err
 }
 
 // broken says why a signature is not valid. It takes back what mailing lists and scanners do to messages, until the signature is valid.
-func (m *Message) broken(s signature, record string, err error) *api.Diagnosis {
+func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Diagnosis {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Diagnosis{
 			Code: CodeSignatureInvalid, Responsible: "mail_admin", Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
 			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], ErrorText(err)),
 		}
 	}
-	before, changes := *m, []string(nil)
-	switch end := signedLines(m.body, s.tags); {
+	original, changes := *m, []string(nil)
+	switch end := signedBodyLen(m.body, s.tags); {
 	case end < 0:
 		changes = []string{"its body is not the one that was signed"}
 	default:
-		before.body = m.body[:end]
+		original.body = m.body[:end]
 		if added := bytes.TrimSpace(m.body[end:]); len(added) > 0 {
 			first, _, _ := bytes.Cut(added, []byte("\n"))
 			changes = []string{fmt.Sprintf("lines were added at the end of its body, from %q on", Sanitize(string(first)))}
 		}
-		if before.verify(s, record) != nil {
-			changes = append(changes, before.changedHeader(s, record))
+		if original.verify(s, record) != nil {
+			changes = append(changes, original.describeHeaderChange(s, record))
 		}
 	}
 	return &api.Diagnosis{
@@ -219,7 +219,7 @@ func (m *Message) broken(s signature, record string, err error) *api.Diagnosis {
 
 // signedLines finds how much of a body was signed, if the rest was added behind it; -1: the body was changed otherwise. It goes through the lines
 // as RFC 6376 section 3.4 says.
-func signedLines(body []byte, tags map[string]string) int {
+func signedBodyLen(body []byte, tags map[string]string) int {
 	want, err := base64.StdEncoding.DecodeString(tags["bh"])
 	if err != nil {
 		return -1
@@ -266,18 +266,18 @@ func appendRelaxed(dst, line []byte) []byte {
 }
 
 // changedHeader describes the change to a signed header that broke s.
-func (m *Message) changedHeader(s signature, record string) string {
+func (m *Message) describeHeaderChange(s signature, record string) string {
 	signed := strings.Split(strings.ToLower(s.tags["h"]), ":")
-	left := min(maxGuesses, maxGuessBytes/max(1, len(m.body)))
-	for g := range m.guesses(signed) {
-		if left == 0 {
+	remaining := min(maxGuesses, maxGuessBytes/max(1, len(m.body)))
+	for g := range m.headerGuesses(signed) {
+		if remaining == 0 {
 			break
 		}
-		left--
-		before := *m
-		before.headers = slices.Clone(m.headers)
-		before.headers[g.index] = g.original
-		if before.verify(s, record) == nil {
+		remaining--
+		original := *m
+		original.headers = slices.Clone(m.headers)
+		original.headers[g.index] = g.original
+		if original.verify(s, record) == nil {
 			return g.change
 		}
 	}
@@ -285,32 +285,32 @@ func (m *Message) changedHeader(s signature, record string) string {
 }
 
 // A guess is a change that may have been made to one header field after signing.
-type guess struct {
+type headerGuess struct {
 	index    int    // in Message.headers
 	original string // the field before the change, or "" if it was added
 	change   string // a description for the user
 }
 
 // guesses yields the changes that mailing lists and forwarders commonly make to the signed fields.
-func (m *Message) guesses(signed []string) iter.Seq[guess] {
-	return func(yield func(guess) bool) {
+func (m *Message) headerGuesses(signed []string) iter.Seq[headerGuess] {
+	return func(yield func(headerGuess) bool) {
 		for i, header := range m.headers {
 			name, value := cutField(header)
 			if !slices.Contains(signed, strings.ToLower(name)) || strings.EqualFold(name, signatureField) {
 				continue
 			}
-			if !yield(guess{i, "", "the header " + Sanitize(name) + " was added"}) {
+			if !yield(headerGuess{i, "", "the header " + Sanitize(name) + " was added"}) {
 				return
 			}
 			if !strings.EqualFold(name, "Subject") {
 				continue
 			}
-			for end := range value[:min(len(value), maxInFront)] {
+			for end := range value[:min(len(value), maxSubjectPrefixLen)] {
 				if !strings.ContainsRune(" \t]:", rune(value[end])) {
 					continue
 				}
 				change := fmt.Sprintf("%q was put in front of its Subject", strings.TrimSpace(value[:end+1]))
-				if !yield(guess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
+				if !yield(headerGuess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
 					return
 				}
 			}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestMessagesNameTheirKeys(t *testing.T) {
+func TestReadMessageExtractsKeyNames(t *testing.T) {
 	for name, c := range map[string]struct {
 		message, address string
 		keys             []string
@@ -17,13 +17,13 @@ func TestMessagesNameTheirKeys(t *testing.T) {
 		},
 		"none, and no body":          {"From: orders@customer.example\n", "orders@customer.example", nil},
 		"a signature without a name": {"DKIM-Signature: v=1; d=customer.example\nFrom: a@customer.example\n\n", "a@customer.example", nil},
-		"too many":                   {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) + "From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxKeys)},
+		"too many":                   {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) + "From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxSignatures)},
 	} {
 		if m, err := ReadMessage(strings.NewReader(c.message)); err != nil || m.From != c.address || !slices.Equal(m.Keys, c.keys) {
 			t.Errorf("%s: %+v, %v", name, m, err)
 		}
 	}
-	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n", "From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessage+1)} {
+	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n", "From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessageSize+1)} {
 		if m, err := ReadMessage(strings.NewReader(bad)); err == nil {
 			t.Errorf("%.30q: %+v", bad, m)
 		}
