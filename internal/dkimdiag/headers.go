@@ -11,16 +11,16 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what the DKIM library can check quickly. It joins the lines of a header one by one, and copies empty lines again and again. And it
-// looks for each header that a signature names among all that there are.
+// These limits keep the DKIM library fast. It takes quadratic time to join the lines of a field, to
+// skip empty lines, and to find each field that a signature names.
 const (
-	maxHeaderSize          = 32 << 10 // bytes
-	maxHeaderLines         = 500      // in all headers
-	maxHeaderColons        = 1000     // in all headers: each has one, and so has each name in a signature
-	maxConsecutiveNewlines = 8 << 10  // bytes in a row
+	maxHeaderSize          = 32 << 10 // in bytes
+	maxHeaderLines         = 500
+	maxHeaderColons        = 1000    // bounds both the fields and the names in signatures
+	maxConsecutiveNewlines = 8 << 10 // CR and LF bytes in a row
 )
 
-// TooCostly says whether the DKIM library would take long for a message.
+// TooCostlyToVerify reports whether the DKIM library would take too long to verify the message raw.
 func TooCostlyToVerify(raw []byte) bool {
 	if header := HeaderSection(raw); len(header) > maxHeaderSize || bytes.Count(header, []byte("\n")) > maxHeaderLines || bytes.Count(header, []byte(":")) > maxHeaderColons {
 		return true
@@ -36,8 +36,9 @@ func TooCostlyToVerify(raw []byte) bool {
 	return false
 }
 
-// Head returns a message up to and including its first empty line. It must agree with the DKIM
-// library about where the header ends, or a message could evade the limits of [TooCostly].
+// HeaderSection returns a message up to and including its first empty line. It must agree with the
+// DKIM library about where the header ends, or a message could evade the limits of
+// [TooCostlyToVerify].
 func HeaderSection(raw []byte) []byte {
 	end := 0
 	for line := range bytes.Lines(raw) {
@@ -49,20 +50,22 @@ func HeaderSection(raw []byte) []byte {
 	return raw[:end]
 }
 
-// Reason is why the DKIM library refuses something, for people.
+// ErrorText returns the message of an error from the DKIM library, sanitized for display.
 func ErrorText(err error) string { return Sanitize(strings.TrimPrefix(err.Error(), "dkim: ")) }
 
-// Limits of the From field, in bytes.
+// These limits of the From field are in bytes.
 const (
 	maxFromFieldLen = 4 << 10 // net/mail does not promise linear time
 	maxAddressLen   = 254     // RFC 5321, section 4.5.3.1.3
 )
 
-// From is the address in the only From: header. With two of them, one could be signed, and the other be read.
+// FromAddress returns the address in the message's From field, in lower case. It returns an error
+// unless there is exactly one such field with exactly one address, because with two fields one
+// could be signed and the other displayed.
 func FromAddress(header mail.Header) (string, error) {
 	var all []string
 	for name, values := range header {
-		// "From :" is one too, for those who check signatures.
+		// DKIM verifiers also treat "From :" as a From field.
 		if strings.EqualFold(strings.TrimSpace(name), "From") {
 			all = append(all, values...)
 		}
@@ -73,22 +76,23 @@ func FromAddress(header mail.Header) (string, error) {
 	if len(all[0]) > maxFromFieldLen {
 		return "", fmt.Errorf("the From: header has more than %d bytes", maxFromFieldLen)
 	}
-	anyCharset := func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // only the address counts
+	anyCharset := func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // only the address matters
 	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
 	list, err := parser.ParseList(all[0])
 	if err != nil || len(list) != 1 {
 		return "", fmt.Errorf("the From: header %q does not have exactly one address", Sanitize(all[0]))
 	}
-	if len(list[0].Address) > maxAddressLen { // Clean would truncate it to another domain
+	if len(list[0].Address) > maxAddressLen { // Sanitize would truncate it to another domain
 		return "", fmt.Errorf("the address in the From: header has more than %d bytes", maxAddressLen)
 	}
 	return strings.ToLower(Sanitize(list[0].Address)), nil
 }
 
-// maxShown bounds a text from a stranger, in characters.
+// maxSanitizedLen limits the result of [Sanitize], in characters.
 const maxSanitizedLen = 255
 
-// Clean is a text from a stranger that can be shown to people: without line ends and control characters, and not too long.
+// Sanitize makes untrusted text safe to display. It collapses white space, removes non-printable
+// characters and truncates the result to 255 characters.
 func Sanitize(text string) string {
 	if len(text) > 4*maxSanitizedLen {
 		text = text[:4*maxSanitizedLen]
@@ -103,7 +107,8 @@ func Sanitize(text string) string {
 	return kept.String()
 }
 
-// WithoutMark is a message without the line with which mailboxes on disk begin it.
+// StripMboxFromLine removes the "From " line that precedes a message in an mbox file, if raw has
+// one.
 func StripMboxFromLine(raw []byte) []byte {
 	if bytes.HasPrefix(raw, []byte("From ")) {
 		_, raw, _ = bytes.Cut(raw, []byte("\n"))

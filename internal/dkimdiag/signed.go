@@ -1,9 +1,10 @@
-// Package dkimdiag reads a message that was sent with a DKIM signature, and says what broke the signature if it is not valid.
+// Package dkimdiag verifies the DKIM signatures of a sent message and, if none is valid, explains
+// what broke them. Start with [ReadMessage] and [Message.Check].
 //
-// It asks nobody: whoever has the message also says which records its keys have.
+// It sends no DNS queries: the caller supplies the key records.
 //
-// Messages are untrusted. The package verifies a message a bounded number of times, and only if
-// its header is within the limits of [TooCostly], so its work is linear in the message's size.
+// Messages are untrusted. The package verifies a message a bounded number of times, and only if its
+// header is within the limits of [TooCostlyToVerify], so its work is linear in the message's size.
 package dkimdiag
 
 import (
@@ -24,33 +25,34 @@ import (
 	"authd/api"
 )
 
-// Message is one that was sent. It tells whether its DKIM signatures are valid, and otherwise what broke them.
+// A Message is a parsed mail message whose DKIM signatures can be checked.
 type Message struct {
-	From string   // the address of its sender
-	Keys []string // the names of the keys in its DKIM-Signature headers
+	From string   // the address in the From field
+	Keys []string // DNS names of the keys that its signatures use
 
-	headers    []string // each with all of its lines; verify skips empty ones
+	headers    []string // whole fields, with continuation lines; verify skips empty ones
 	body       []byte
 	tooCostly  bool
 	signatures []signature
 }
 
-// signature is a DKIM-Signature header.
+// A signature is a parsed DKIM-Signature field.
 type signature struct {
 	index int    // in Message.headers
-	key   string // its name in DNS
+	key   string // DNS name of the key record
 	tags  map[string]string
 }
 
 const (
-	maxMessageSize = 16 << 20 // bytes
-	// maxKeys is how many signatures of a message count.
+	maxMessageSize = 16 << 20 // in bytes
+	// maxSignatures limits the signatures of a message that are considered.
 	maxSignatures = 16
-	// maxInFront bounds what is searched for in front of a Subject, such as "[a list's name]".
+	// maxSubjectPrefixLen limits the search for a prefix that was added to the Subject, such as
+	// "[list-name]".
 	maxSubjectPrefixLen = 100
-	// maxKeyName is the length of the longest domain name.
+	// maxKeyNameLen is the length of the longest domain name.
 	maxKeyNameLen = 253
-	// maxRecord bounds a key record, and with it the cost of RSA. An 8,192-bit key fits.
+	// maxKeyRecordLen bounds a key record, and with it the cost of RSA. An 8,192-bit key fits.
 	maxKeyRecordLen = 2 << 10
 
 	// The search for a changed header verifies the whole message once per guess. It stops after
@@ -59,13 +61,13 @@ const (
 	maxGuessBytes = 4 * maxMessageSize
 )
 
-// Codes of what is wrong with a message that has a signature.
+// These are the codes of the diagnoses that [Message.Check] returns.
 const (
 	CodeMessageChanged   = "message_changed"
 	CodeSignatureInvalid = "signature_invalid"
 )
 
-// ReadMessage reads a message, or its headers alone.
+// ReadMessage reads a message, or only its header section, from in.
 func ReadMessage(in io.Reader) (*Message, error) {
 	raw, err := io.ReadAll(io.LimitReader(in, maxMessageSize+1))
 	switch {
@@ -82,7 +84,8 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostly: TooCostlyToVerify(raw)}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
-		// Names are compared as the DKIM library compares them. strings.ToLower differs outside ASCII.
+		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
+		// ASCII.
 		switch name, value := cutField(header); {
 		case strings.EqualFold(name, "From"):
 			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
@@ -146,8 +149,9 @@ func parseSignature(value string) (s signature, ok bool) {
 	return s, true
 }
 
-// Check verifies the signatures with the TXT records of their keys, which it finds by name. One valid signature is enough. If there is none,
-// wrong says what broke the first one. If wrong is nil too, nobody knows.
+// Check verifies the message's signatures against records, which maps the names in m.Keys to their
+// TXT records. One valid signature is enough. If there is none, diagnosis explains the first
+// failure, or is nil if the cause is unknown.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, diagnosis *api.Diagnosis) {
 	if m.tooCostly {
 		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
@@ -188,7 +192,8 @@ func (m *Message) verify(s signature, record string) error {
 	return results[0].Err
 }
 
-// broken says why a signature is not valid. It takes back what mailing lists and scanners do to messages, until the signature is valid.
+// diagnoseFailure explains why s failed to verify. It undoes the changes that mailing lists and
+// scanners commonly make until the signature is valid.
 func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Diagnosis {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Diagnosis{
@@ -217,8 +222,8 @@ func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Di
 	}
 }
 
-// signedLines finds how much of a body was signed, if the rest was added behind it; -1: the body was changed otherwise. It goes through the lines
-// as RFC 6376 section 3.4 says.
+// signedBodyLen returns the length of the prefix of body that matches the signature's body hash, or
+// -1 if none does. It canonicalizes lines as in RFC 6376, section 3.4.
 func signedBodyLen(body []byte, tags map[string]string) int {
 	want, err := base64.StdEncoding.DecodeString(tags["bh"])
 	if err != nil {
@@ -234,7 +239,7 @@ func signedBodyLen(body []byte, tags map[string]string) int {
 			buf = appendRelaxed(buf[:0], line)
 			line = buf
 		}
-		if len(line) == 0 { // it counts only if another line follows
+		if len(line) == 0 { // empty lines count only if another line follows
 			empty++
 			continue
 		}
@@ -265,7 +270,7 @@ func appendRelaxed(dst, line []byte) []byte {
 	return dst
 }
 
-// changedHeader describes the change to a signed header that broke s.
+// describeHeaderChange describes the change to a signed header field that broke s.
 func (m *Message) describeHeaderChange(s signature, record string) string {
 	signed := strings.Split(strings.ToLower(s.tags["h"]), ":")
 	remaining := min(maxGuesses, maxGuessBytes/max(1, len(m.body)))
@@ -284,14 +289,15 @@ func (m *Message) describeHeaderChange(s signature, record string) string {
 	return "a signed header is another one, or was signed with another private key. Signed are " + Sanitize(strings.Join(signed, ", "))
 }
 
-// A guess is a change that may have been made to one header field after signing.
+// A headerGuess is a change that may have been made to one header field after signing.
 type headerGuess struct {
 	index    int    // in Message.headers
 	original string // the field before the change, or "" if it was added
 	change   string // a description for the user
 }
 
-// guesses yields the changes that mailing lists and forwarders commonly make to the signed fields.
+// headerGuesses yields the changes that mailing lists and forwarders commonly make to the signed
+// fields.
 func (m *Message) headerGuesses(signed []string) iter.Seq[headerGuess] {
 	return func(yield func(headerGuess) bool) {
 		for i, header := range m.headers {
