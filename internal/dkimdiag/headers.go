@@ -71,19 +71,19 @@ func FromAddress(header mail.Header) (string, error) {
 		}
 	}
 	if len(all) != 1 {
-		return "", fmt.Errorf("the message has %d From: headers, and must have one", len(all))
+		return "", fmt.Errorf("message has %d From: headers, want exactly one", len(all))
 	}
 	if len(all[0]) > maxFromFieldLen {
-		return "", fmt.Errorf("the From: header has more than %d bytes", maxFromFieldLen)
+		return "", fmt.Errorf("invalid From: header: more than %d bytes", maxFromFieldLen)
 	}
 	anyCharset := func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // only the address matters
 	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
 	list, err := parser.ParseList(all[0])
 	if err != nil || len(list) != 1 {
-		return "", fmt.Errorf("the From: header %q does not have exactly one address", Sanitize(all[0]))
+		return "", fmt.Errorf("invalid From: header %q: does not have exactly one address", Sanitize(all[0]))
 	}
 	if len(list[0].Address) > maxAddressLen { // Sanitize would truncate it to another domain
-		return "", fmt.Errorf("the address in the From: header has more than %d bytes", maxAddressLen)
+		return "", fmt.Errorf("invalid From: header: address has more than %d bytes", maxAddressLen)
 	}
 	return strings.ToLower(Sanitize(list[0].Address)), nil
 }

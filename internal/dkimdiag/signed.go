@@ -74,12 +74,12 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	case err != nil:
 		return nil, err
 	case len(raw) > maxMessageSize:
-		return nil, fmt.Errorf("it has more than %d MiB: give its headers alone", maxMessageSize>>20)
+		return nil, fmt.Errorf("message is larger than %d MiB: provide only its headers", maxMessageSize>>20)
 	}
 	raw = StripMboxFromLine(raw)
 	head := HeaderSection(raw)
 	if bytes.IndexAny(head, " \t") == 0 {
-		return nil, errors.New("its first line is indented: want a header field such as From")
+		return nil, errors.New("first line of message is indented: want a header field such as From")
 	}
 	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostly: TooCostlyToVerify(raw)}
 	from := mail.Header{}
