@@ -13,29 +13,29 @@ const (
 	maxLineEnds = 8 << 10
 )
 
-func BenchmarkMail(b *testing.B) {
+func BenchmarkAuthenticateAndRead(b *testing.B) {
 	row := strings.Replace(oneRow, "</record>", "<auth_results><dkim><domain>customer.example</domain><selector>s1</selector><result>pass</result></dkim></auth_results></record>\n", 1)
-	packed := func(text string) []byte {
-		return append([]byte("From: a@receiver.example\r\nContent-Transfer-Encoding: base64\r\n\r\n"), made(b, map[string][]byte{"x": []byte(text)}, []string{"x", "gzip", "base64"})...)
+	compressedMessage := func(text string) []byte {
+		return append([]byte("From: a@receiver.example\r\nContent-Transfer-Encoding: base64\r\n\r\n"), encodePart(b, map[string][]byte{"x": []byte(text)}, []string{"x", "gzip", "base64"})...)
 	}
-	signed := func(raw []byte, times int) []byte {
-		for range times {
-			raw = sign(b, raw, "receiver.example")
+	signed := func(raw []byte, n int) []byte {
+		for range n {
+			raw = signMessage(b, raw, "receiver.example")
 		}
 		return raw
 	}
 	names := "DKIM-Signature: v=1; a=ed25519-sha256; d=receiver.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" + strings.Repeat(":a", maxColons/2)
 	for name, raw := range map[string][]byte{
-		"usual":                  signed(packed(head+strings.Repeat(row, 3)+rest), 1),
+		"usual":                  signed(compressedMessage(reportStart+strings.Repeat(row, 3)+reportEnd), 1),
 		"3 MiB and 4 signatures": signed(append([]byte("From: a@receiver.example\r\n\r\n"), strings.Repeat("all work and no play\r\n", 3<<20/22)...), 4),
 		"many names":             []byte("From: a@receiver.example\r\n" + names + "\r\n" + strings.Repeat("b:\r\n", maxColons/2-10) + "\r\n"),
-		"50,000 rows":            signed(packed(head+strings.Repeat(row, 50_000)+rest), 1),
-		"many tags":              signed(packed(head+strings.Repeat("<a/>", MaxReportSize/4-1000)), 1),
-		"long texts":             signed(packed(head+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxReportSize/2010)), 1),
+		"50,000 rows":            signed(compressedMessage(reportStart+strings.Repeat(row, 50_000)+reportEnd), 1),
+		"many tags":              signed(compressedMessage(reportStart+strings.Repeat("<a/>", MaxReportSize/4-1000)), 1),
+		"long texts":             signed(compressedMessage(reportStart+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxReportSize/2010)), 1),
 	} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				keys := PrefetchKeys(b.Context(), raw, keyOf)
+				keys := PrefetchKeys(b.Context(), raw, fakeLookupTXT)
 				if sender := Authenticate(b.Context(), raw, keys); sender.Authenticated {
 					_, _ = ReadReport(sender, raw, MaxReportSize) // some are no reports
 				}

@@ -20,22 +20,22 @@ import (
 
 // Bounds of the XML.
 const (
-	maxOpen    = 32       // elements within elements
-	maxTags    = 4 << 20  // tags. A row has fewer than 80
-	maxToken   = 64 << 10 // bytes of one tag with the text before it
-	maxResults = 16       // DKIM results of a row. The rest is left out
-	maxCount   = 1 << 40  // messages in a row
+	maxElementDepth = 32       // elements within elements
+	maxTags         = 4 << 20  // tags. A row has fewer than 80
+	maxTokenSize    = 64 << 10 // bytes of one tag with the text before it
+	maxDKIMResults  = 16       // DKIM results of a row. The rest is left out
+	maxMessageCount = 1 << 40  // messages in a row
 )
 
 // parser reads the elements of a report. Receivers have written them in many ways, so it goes by the names of elements
 // and by what they are in. Order, namespaces and all other elements don't matter.
 type parser struct {
-	report api.DMARCReport
-	open   []element // that have begun, from the outermost
-	text   []byte    // since the last tag
-	ended  bool
-	tags   int
-	rows   int // also those that nobody can read
+	report  api.DMARCReport
+	stack   []element // that have begun, from the outermost
+	text    []byte    // since the last tag
+	done    bool
+	numTags int
+	numRows int // also those that nobody can read
 
 	// The record that is being read.
 	row           api.ReportRow
@@ -49,29 +49,29 @@ type parser struct {
 type element struct{ name, section string }
 
 // parse reads a report's XML.
-func parse(from *bufio.Reader, f form) (api.DMARCReport, error) {
-	in := &characters{from: from}
-	switch f {
-	case xmlLittleEndian:
-		in.wide = func(b [2]byte) rune { return rune(b[0]) | rune(b[1])<<8 }
-	case xmlBigEndian:
-		in.wide = func(b [2]byte) rune { return rune(b[1]) | rune(b[0])<<8 }
+func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
+	in := &utf8Reader{r: r}
+	switch format {
+	case formatUTF16LE:
+		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[0]) | rune(b[1])<<8 }
+	case formatUTF16BE:
+		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[1]) | rune(b[0])<<8 }
 	}
-	all := tags{in: in}
+	scanner := tagScanner{in: in}
 	p := &parser{keys: map[api.ReportKey]*api.ReportKey{}}
-	for !p.ended {
-		next, err := all.next()
-		if p.tags++; p.tags > maxTags {
+	for !p.done {
+		next, err := scanner.next()
+		if p.numTags++; p.numTags > maxTags {
 			return api.DMARCReport{}, fmt.Errorf("more than %d tags: no receiver sends such a report", maxTags)
 		}
 		if err == io.EOF {
 			err = errors.New("it ends in the middle")
 			if p.report.Domain == "" {
-				err = errNoReport
+				err = errNotReport
 			}
 		}
 		if err == nil {
-			err = p.take(next, all.text)
+			err = p.handleTag(next, scanner.text)
 		}
 		if err != nil {
 			return api.DMARCReport{}, err
@@ -81,57 +81,57 @@ func parse(from *bufio.Reader, f form) (api.DMARCReport, error) {
 }
 
 // take takes a tag, and the text before it.
-func (p *parser) take(next tag, text []byte) error {
+func (p *parser) handleTag(next tag, text []byte) error {
 	p.text = append(p.text, text...)
 	name := next.name
-	if next.begins {
-		if len(p.open) == 0 && name != "feedback" && name != "schema" { // IKEA begins with one of these
-			return fmt.Errorf("%w: it begins with <%s>", errNoReport, dkimdiag.Sanitize(name))
+	if next.isStart {
+		if len(p.stack) == 0 && name != "feedback" && name != "schema" { // IKEA begins with one of these
+			return fmt.Errorf("%w: it begins with <%s>", errNotReport, dkimdiag.Sanitize(name))
 		}
-		if len(p.open) == maxOpen {
-			return fmt.Errorf("more than %d nested elements", maxOpen)
+		if len(p.stack) == maxElementDepth {
+			return fmt.Errorf("more than %d nested elements", maxElementDepth)
 		}
 		p.text = p.text[:0]
-		p.begin(name)
-		section := p.section()
-		if sections[name] {
+		p.startElement(name)
+		section := p.currentSection()
+		if sectionElements[name] {
 			section = name
 		}
-		p.open = append(p.open, element{name, section})
+		p.stack = append(p.stack, element{name, section})
 	}
-	if !next.ends {
+	if !next.isEnd {
 		return nil
 	}
-	at := len(p.open) - 1
-	for at >= 0 && p.open[at].name != name {
-		at--
+	i := len(p.stack) - 1
+	for i >= 0 && p.stack[i].name != name {
+		i--
 	}
-	if at < 0 {
+	if i < 0 {
 		return nil // it never began
 	}
-	p.open = p.open[:at] // some receivers forget to end others
-	p.ended = name == "feedback"
+	p.stack = p.stack[:i] // some receivers forget to end others
+	p.done = name == "feedback"
 	value := dkimdiag.Sanitize(string(p.text))
 	p.text = p.text[:0]
-	return p.end(name, value)
+	return p.endElement(name, value)
 }
 
 // sections are the elements that say what the ones in them mean.
-var sections = map[string]bool{
+var sectionElements = map[string]bool{
 	"report_metadata": true, "date_range": true, "policy_published": true, "row": true, "policy_evaluated": true, "reason": true,
 	"identifiers": true, "identities": true, "auth_results": true, "dkim": true, "spf": true,
 }
 
 // section is the innermost section that is open.
-func (p *parser) section() string {
-	if len(p.open) == 0 {
+func (p *parser) currentSection() string {
+	if len(p.stack) == 0 {
 		return ""
 	}
-	return p.open[len(p.open)-1].section
+	return p.stack[len(p.stack)-1].section
 }
 
-func (p *parser) begin(name string) {
-	switch p.section() + " " + name { // one within a person's name or a comment begins nothing
+func (p *parser) startElement(name string) {
+	switch p.currentSection() + " " + name { // one within a person's name or a comment begins nothing
 	case " record":
 		p.row = api.ReportRow{}
 		p.source, p.count = "", ""
@@ -141,16 +141,16 @@ func (p *parser) begin(name string) {
 }
 
 // end takes the value of an element.
-func (p *parser) end(name, value string) (err error) {
-	word := strings.ToLower(value)
-	domain := strings.TrimSuffix(word, ".")
-	switch p.section() + " " + name {
+func (p *parser) endElement(name, value string) (err error) {
+	lower := strings.ToLower(value)
+	domain := strings.TrimSuffix(lower, ".")
+	switch p.currentSection() + " " + name {
 	case "report_metadata report_id":
 		p.report.ID = strings.Trim(value, "<>")
 	case "date_range begin":
-		p.report.Begin, err = moment(value)
+		p.report.Begin, err = parseUnixTime(value)
 	case "date_range end":
-		p.report.End, err = moment(value)
+		p.report.End, err = parseUnixTime(value)
 	case "policy_published domain":
 		p.report.Domain = domain
 
@@ -159,9 +159,9 @@ func (p *parser) end(name, value string) (err error) {
 	case "row count":
 		p.count = value
 	case "policy_evaluated dkim":
-		p.row.DKIMAligns = word == "pass"
+		p.row.DKIMAligns = lower == "pass"
 	case "policy_evaluated spf":
-		p.row.SPFAligns = word == "pass"
+		p.row.SPFAligns = lower == "pass"
 	case "identifiers header_from", "identities header_from":
 		p.row.From = domain
 
@@ -170,9 +170,9 @@ func (p *parser) end(name, value string) (err error) {
 	case "dkim selector":
 		p.dkim.Selector = domain
 	case "dkim result":
-		p.dkim.Result = result(word)
+		p.dkim.Result = normalizeResult(lower)
 	case "auth_results dkim":
-		if p.dkim.Domain != "" && len(p.row.DKIM) < maxResults {
+		if p.dkim.Domain != "" && len(p.row.DKIM) < maxDKIMResults {
 			p.row.DKIM = append(p.row.DKIM, p.dkim)
 		}
 	case " record":
@@ -182,14 +182,14 @@ func (p *parser) end(name, value string) (err error) {
 }
 
 // result is a result in the words of RFC 8601.
-func result(word string) string {
-	switch word {
+func normalizeResult(lower string) string {
+	switch lower {
 	case "":
 		return "none"
 	case "hardfail", "invalid":
 		return "fail"
 	}
-	return word
+	return lower
 }
 
 // endRow counts a row. One that nobody can read does not spoil the others.
@@ -197,18 +197,18 @@ func (p *parser) endRow() error {
 	if p.source == "" && (p.count == "" || p.count == "0") {
 		return nil // some receivers send a report about no mail
 	}
-	if p.rows++; p.rows > maxRows {
+	if p.numRows++; p.numRows > maxRows {
 		return fmt.Errorf("more than %d rows: no receiver sends such a report", maxRows)
 	}
-	source, wrong := netip.ParseAddr(p.source)
+	source, addrErr := netip.ParseAddr(p.source)
 	count, err := strconv.ParseUint(p.count, 10, 64)
-	if wrong != nil || err != nil || count > maxCount {
+	if addrErr != nil || err != nil || count > maxMessageCount {
 		return nil //nolint:nilerr // the row is left out
 	}
 	p.row.Source, p.row.Count = source.Unmap().WithZone("").String(), count
 	p.report.Rows = append(p.report.Rows, p.row)
 	p.report.Messages += count
-	p.countKeys()
+	p.addRowToKeyTotals()
 	return nil
 }
 
@@ -226,17 +226,17 @@ func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
 }
 
 // countKeys adds the row to the sums of its keys.
-func (p *parser) countKeys() {
+func (p *parser) addRowToKeyTotals() {
 	for key, ok := range DKIMResultsByKey(&p.row) {
-		sum := p.keys[key]
-		if sum == nil {
-			sum = &api.ReportKey{Domain: key.Domain, Selector: key.Selector}
-			p.keys[key] = sum
+		totals := p.keys[key]
+		if totals == nil {
+			totals = &api.ReportKey{Domain: key.Domain, Selector: key.Selector}
+			p.keys[key] = totals
 		}
 		if ok {
-			sum.Passed += p.row.Count
+			totals.Passed += p.row.Count
 		} else {
-			sum.Failed += p.row.Count
+			totals.Failed += p.row.Count
 		}
 	}
 }
@@ -266,7 +266,7 @@ func (p *parser) finish() (api.DMARCReport, error) {
 }
 
 // moment reads seconds since 1970. Some receivers add a fraction.
-func moment(text string) (time.Time, error) {
+func parseUnixTime(text string) (time.Time, error) {
 	seconds, _, _ := strings.Cut(text, ".")
 	n, err := strconv.ParseInt(seconds, 10, 64)
 	if err != nil || n <= 0 || n >= 1<<37 {
@@ -277,54 +277,54 @@ func moment(text string) (time.Time, error) {
 
 // characters gives a report as UTF-8, whatever its encoding is. All that counts in a report is ASCII, which is
 // the same in nearly all of them. Other characters may only be in names of receivers.
-type characters struct {
-	from  *bufio.Reader
-	wide  func([2]byte) rune // reads a character of UTF-16; nil: it is something else
-	rest  []byte             // of the last character
-	token int                // bytes since the last tag
+type utf8Reader struct {
+	r           *bufio.Reader
+	decodeUTF16 func([2]byte) rune // reads a character of UTF-16; nil: it is something else
+	pending     []byte             // of the last character
+	tokenSize   int                // bytes since the last tag
 }
 
-func (c *characters) ReadByte() (byte, error) {
-	if c.token++; c.token > maxToken {
-		return 0, fmt.Errorf("more than %d KiB without a tag", maxToken>>10)
+func (u *utf8Reader) ReadByte() (byte, error) {
+	if u.tokenSize++; u.tokenSize > maxTokenSize {
+		return 0, fmt.Errorf("more than %d KiB without a tag", maxTokenSize>>10)
 	}
-	for len(c.rest) == 0 {
-		if c.wide == nil { // nearly all are ASCII, and most of the time goes here
-			switch b, err := c.from.ReadByte(); {
+	for len(u.pending) == 0 {
+		if u.decodeUTF16 == nil { // nearly all are ASCII, and most of the time goes here
+			switch b, err := u.r.ReadByte(); {
 			case err != nil:
 				return 0, err
 			case b >= ' ' && b < utf8.RuneSelf || b == '\n' || b == '\t':
 				return b, nil
 			}
-			_ = c.from.UnreadByte() // it was just read
+			_ = u.r.UnreadByte() // it was just read
 		}
-		r, err := c.next()
+		r, err := u.readRune()
 		if err != nil {
 			return 0, err
 		}
 		if r >= ' ' && r < 0xfffe || r == '\n' || r == '\t' || r > 0xffff { // XML has no others
-			c.rest = utf8.AppendRune(c.rest, r)
+			u.pending = utf8.AppendRune(u.pending, r)
 		}
 	}
-	b := c.rest[0]
-	c.rest = c.rest[1:]
+	b := u.pending[0]
+	u.pending = u.pending[1:]
 	return b, nil
 }
 
-func (c *characters) next() (rune, error) {
-	if c.wide == nil {
-		r, size, err := c.from.ReadRune()
-		if r == utf8.RuneError && size == 1 && c.from.UnreadRune() == nil {
-			b, err := c.from.ReadByte() // not UTF-8: taken for Latin-1
+func (u *utf8Reader) readRune() (rune, error) {
+	if u.decodeUTF16 == nil {
+		r, size, err := u.r.ReadRune()
+		if r == utf8.RuneError && size == 1 && u.r.UnreadRune() == nil {
+			b, err := u.r.ReadByte() // not UTF-8: taken for Latin-1
 			return rune(b), err
 		}
 		return r, err
 	}
 	var b [2]byte
-	if _, err := io.ReadFull(c.from, b[:]); err != nil {
+	if _, err := io.ReadFull(u.r, b[:]); err != nil {
 		return 0, io.EOF
 	}
-	if r := c.wide(b); !utf16.IsSurrogate(r) {
+	if r := u.decodeUTF16(b); !utf16.IsSurrogate(r) {
 		return r, nil
 	}
 	return utf8.RuneError, nil

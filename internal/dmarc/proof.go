@@ -21,42 +21,42 @@ import (
 const maxSignatures = 4
 
 // once asks DNS once for each name: a message may have several signatures with one key.
-func once(txt LookupTXT) LookupTXT {
+func memoizeLookup(lookup LookupTXT) LookupTXT {
 	type answer struct {
 		texts []string
 		err   error
 	}
 	var mu sync.Mutex // guards known. The signatures of a message are checked at the same time
-	known := map[string]answer{}
+	cache := map[string]answer{}
 	return func(ctx context.Context, name string) ([]string, error) {
 		mu.Lock()
 		defer mu.Unlock()
-		found, asked := known[name]
-		if !asked {
-			found.texts, found.err = txt(ctx, name)
-			known[name] = found
+		entry, ok := cache[name]
+		if !ok {
+			entry.texts, entry.err = lookup(ctx, name)
+			cache[name] = entry
 		}
-		return found.texts, found.err
+		return entry.texts, entry.err
 	}
 }
 
 // AskKeys asks DNS for the keys that can prove who sent a message. The result knows these answers, and asks nobody.
-func PrefetchKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
+func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 	var mu sync.Mutex // guards names. The signatures of a message are checked at the same time
 	var names []string
-	prove(ctx, dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw)), func(_ context.Context, name string) ([]string, error) {
+	authenticateMessage(ctx, dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw)), func(_ context.Context, name string) ([]string, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		names = append(names, name)
-		return nil, errNotAsked // so nothing is checked yet: that takes more time than all else
+		return nil, errNotPrefetched // so nothing is checked yet: that takes more time than all else
 	})
-	ended := false
-	keys := once(func(ctx context.Context, name string) ([]string, error) {
-		if ended {
-			return nil, errNotAsked
+	sealed := false
+	keys := memoizeLookup(func(ctx context.Context, name string) ([]string, error) {
+		if sealed {
+			return nil, errNotPrefetched
 		}
-		texts, err := txt(ctx, name)
-		if slices.ContainsFunc(texts, func(text string) bool { return len(text) > maxKey }) {
+		texts, err := lookup(ctx, name)
+		if slices.ContainsFunc(texts, func(text string) bool { return len(text) > maxKeyRecordLen }) {
 			return nil, errors.New("it has more than 4096 bits")
 		}
 		return texts, err
@@ -64,18 +64,18 @@ func PrefetchKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
 	for _, name := range names {
 		_, _ = keys(ctx, name) // it is remembered
 	}
-	ended = true
+	sealed = true
 	return keys
 }
 
-var errNotAsked = errors.New("DNS was not asked for it")
+var errNotPrefetched = errors.New("DNS was not asked for it")
 
 // Prove says who sent the message with a report, and whether that is true.
-func Authenticate(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
-	if formOf(raw) != unknownForm {
+func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
+	if detectFormat(raw) != formatUnknown {
 		return api.ReportSender{Reason: "this is only the file. The signature is in the message with which it came"}
 	}
-	return prove(ctx, dkimdiag.StripMboxFromLine(raw), txt)
+	return authenticateMessage(ctx, dkimdiag.StripMboxFromLine(raw), lookup)
 }
 
 // prove says who sent a message, and whether that is true: it has a valid DKIM signature that aligns with its From: header. RFC
@@ -83,7 +83,7 @@ func Authenticate(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSend
 //
 // Trust the whole address, and not its domain: users of a mail provider can send mail with a valid signature of the provider, and write
 // into it what they like.
-func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
+func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
 	if dkimdiag.TooCostlyToVerify(raw) {
 		return api.ReportSender{Reason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
 	}
@@ -97,12 +97,12 @@ func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 	}
 	sender := api.ReportSender{Address: address}
 	domain := address[strings.LastIndexByte(address, '@')+1:]
-	found, err := dkim.VerifyWithOptions(bytes.NewReader(raw), &dkim.VerifyOptions{
+	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(raw), &dkim.VerifyOptions{
 		LookupTXT: func(name string) ([]string, error) {
-			if _, signer, _ := strings.Cut(name, "._domainkey."); !aligned(signer, domain) {
+			if _, signer, _ := strings.Cut(name, "._domainkey."); !isRelaxedAligned(signer, domain) {
 				return nil, errors.New("it proves nothing")
 			}
-			return txt(ctx, name)
+			return lookup(ctx, name)
 		},
 		MaxVerifications: maxSignatures,
 	})
@@ -111,8 +111,8 @@ func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 		return sender
 	}
 	sender.Reason = "it has no DKIM signature of " + domain
-	for _, signature := range found {
-		if !aligned(signature.Domain, domain) {
+	for _, signature := range verifications {
+		if !isRelaxedAligned(signature.Domain, domain) {
 			continue
 		}
 		if signature.Err == nil {
@@ -125,15 +125,15 @@ func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 }
 
 // maxKey bounds a key's record, in bytes: enough for 4096 bits, and others take long.
-const maxKey = 1000
+const maxKeyRecordLen = 1000
 
 // aligned says whether two domains are of the same organisation.
-func aligned(signer, from string) bool {
+func isRelaxedAligned(signer, from string) bool {
 	signer = strings.ToLower(signer)
 	if signer == from {
 		return true
 	}
-	one, errOne := publicsuffix.EffectiveTLDPlusOne(signer)
-	other, errOther := publicsuffix.EffectiveTLDPlusOne(from)
-	return errOne == nil && errOther == nil && one == other
+	signerOrg, signerErr := publicsuffix.EffectiveTLDPlusOne(signer)
+	fromOrg, fromErr := publicsuffix.EffectiveTLDPlusOne(from)
+	return signerErr == nil && fromErr == nil && signerOrg == fromOrg
 }

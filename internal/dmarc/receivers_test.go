@@ -31,7 +31,7 @@ var update = flag.Bool("update", false, "write what is read from each report ane
 //	@ report.xml | gzip | base64
 //
 // stands for another part of the same file, after these steps.
-func TestReportsOfReceivers(t *testing.T) {
+func TestReadRealReceiverReports(t *testing.T) {
 	names, err := filepath.Glob("testdata/receivers/*.txt")
 	if err != nil || len(names) < 20 {
 		t.Fatalf("%d files, %v", len(names), err)
@@ -42,7 +42,7 @@ func TestReportsOfReceivers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := describe(read(rawOf(t, archive)))
+			got := formatReport(authenticateAndRead(buildInput(t, archive)))
 			last := len(archive.Files) - 1
 			if *update {
 				if archive.Files[last].Name == "read" {
@@ -60,15 +60,15 @@ func TestReportsOfReceivers(t *testing.T) {
 }
 
 // read does with a message what a node does. A file alone gets a message.
-func read(raw []byte) (api.DMARCReport, error) {
-	if formOf(raw) != unknownForm {
+func authenticateAndRead(raw []byte) (api.DMARCReport, error) {
+	if detectFormat(raw) != formatUnknown {
 		raw = append([]byte("From: a@receiver.example\n\n"), raw...)
 	}
-	return ReadReport(Authenticate(context.Background(), raw, keyOf), raw, MaxReportSize)
+	return ReadReport(Authenticate(context.Background(), raw, fakeLookupTXT), raw, MaxReportSize)
 }
 
 // rawOf makes the message or file of a test file.
-func rawOf(t testing.TB, archive *txtar.Archive) []byte {
+func buildInput(t testing.TB, archive *txtar.Archive) []byte {
 	t.Helper()
 	parts := map[string][]byte{}
 	for _, f := range archive.Files {
@@ -81,7 +81,7 @@ func rawOf(t testing.TB, archive *txtar.Archive) []byte {
 	var raw []byte
 	for line := range bytes.Lines(text) {
 		if steps, ok := bytes.CutPrefix(line, []byte("@ ")); ok {
-			line = made(t, parts, strings.Split(strings.TrimSpace(string(steps)), " | "))
+			line = encodePart(t, parts, strings.Split(strings.TrimSpace(string(steps)), " | "))
 		}
 		raw = append(raw, line...)
 	}
@@ -89,12 +89,12 @@ func rawOf(t testing.TB, archive *txtar.Archive) []byte {
 		raw = bytes.ReplaceAll(raw, []byte("\n"), []byte("\r\n"))
 	}
 	if signer := strings.TrimSpace(string(parts["signed by"])); signer != "" {
-		raw = sign(t, raw, signer)
+		raw = signMessage(t, raw, signer)
 	}
 	return raw
 }
 
-func made(t testing.TB, parts map[string][]byte, steps []string) []byte {
+func encodePart(t testing.TB, parts map[string][]byte, steps []string) []byte {
 	t.Helper()
 	data, ok := parts[steps[0]]
 	if !ok {
@@ -143,7 +143,7 @@ func made(t testing.TB, parts map[string][]byte, steps []string) []byte {
 // The key with which messages in tests are signed, for any domain.
 var testKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
-func sign(t testing.TB, raw []byte, domain string) []byte {
+func signMessage(t testing.TB, raw []byte, domain string) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	if err := dkim.Sign(&out, bytes.NewReader(raw), &dkim.SignOptions{
@@ -156,7 +156,7 @@ func sign(t testing.TB, raw []byte, domain string) []byte {
 }
 
 // lookUp has the key s1 of each domain, but for two.
-func keyOf(_ context.Context, name string) ([]string, error) {
+func fakeLookupTXT(_ context.Context, name string) ([]string, error) {
 	switch {
 	case strings.HasSuffix(name, ".silent.example"):
 		return nil, &net.DNSError{Err: "no answer", Name: name, IsTimeout: true}
@@ -168,7 +168,7 @@ func keyOf(_ context.Context, name string) ([]string, error) {
 }
 
 // describe writes a report as the test files have it.
-func describe(r api.DMARCReport, err error) string {
+func formatReport(r api.DMARCReport, err error) string {
 	if err != nil {
 		return "error: " + err.Error() + "\n"
 	}

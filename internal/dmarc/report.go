@@ -28,10 +28,10 @@ const MaxReportSize = 32 << 20
 type LookupTXT func(ctx context.Context, name string) ([]string, error)
 
 // errNoReport is about something else than a report, such as the text of a message.
-var errNoReport = errors.New("this is no DMARC aggregate report")
+var errNotReport = errors.New("this is no DMARC aggregate report")
 
 // Read reads the report in a message of a sender who is proven, if it has no more than so many bytes after unpacking. Don't read those of
 // others: a stranger's few bytes may be packed so that they take a thousand times as much memory.
-func ReadReport(sender api.ReportSender, raw []byte, most int) (api.DMARCReport, error) {
-	return (&reader{sender: sender, most: most}).message(raw, 0)
+func ReadReport(sender api.ReportSender, raw []byte, maxSize int) (api.DMARCReport, error) {
+	return (&extractor{sender: sender, maxSize: maxSize}).readMessage(raw, 0)
 }

@@ -17,155 +17,155 @@ import (
 
 // head and rest are a report without its rows.
 const (
-	head = "<feedback><report_metadata><org_name>r.example</org_name><report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range>" +
+	reportStart = "<feedback><report_metadata><org_name>r.example</org_name><report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range>" +
 		"</report_metadata><policy_published><domain>customer.example</domain></policy_published>"
-	rest   = "</feedback>"
-	oneRow = "<record><row><source_ip>192.0.2.1</source_ip><count>1</count></row></record>"
+	reportEnd = "</feedback>"
+	oneRow    = "<record><row><source_ip>192.0.2.1</source_ip><count>1</count></row></record>"
 )
 
-func TestHostileReportsAreRefused(t *testing.T) {
+func TestReadRejectsHostileReports(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	pack := func(text string, steps ...string) string {
-		return string(made(t, map[string][]byte{"x": []byte(text)}, append([]string{"x"}, steps...)))
+	encode := func(text string, steps ...string) string {
+		return string(encodePart(t, map[string][]byte{"x": []byte(text)}, append([]string{"x"}, steps...)))
 	}
-	locked := []byte(pack("<feedback/>", "zip"))
-	locked[6] |= 1
+	encrypted := []byte(encode("<feedback/>", "zip"))
+	encrypted[6] |= 1
 	for name, c := range map[string]struct{ raw, want string }{
-		"a bomb":            {pack(head+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
-		"a bomb of nothing": {pack(pack("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
-		"too many rows":     {pack(head+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
-		"a long word":       {head + "<x>" + strings.Repeat("y", maxToken+1), "more than 64 KiB without a tag"},
-		"a long comment":    {head + "<!--" + strings.Repeat("<", maxToken+1), "more than 64 KiB without a tag"},
-		"too many tags":     {pack(head+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
-		"deep elements":     {head + strings.Repeat("<x>", maxOpen), "more than 32 nested elements"},
-		"packed again":      {pack("x", "gzip", "gzip", "gzip", "gzip"), "packed more than 3 times"},
-		"many packed files": {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + pack("<x/>", "gzip") + "\n--b\n\n" + pack(head+rest, "gzip") + "\n--b--\n", "the packed file is no DMARC aggregate report"},
-		"half a file":       {pack(head+oneRow+rest, "gzip")[:60], "unexpected EOF"},
-		"half a report":     {head + oneRow, "it ends in the middle"},
-		"a password":        {string(locked), "has a password"},
+		"a bomb":            {encode(reportStart+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
+		"a bomb of nothing": {encode(encode("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
+		"too many rows":     {encode(reportStart+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
+		"a long word":       {reportStart + "<x>" + strings.Repeat("y", maxTokenSize+1), "more than 64 KiB without a tag"},
+		"a long comment":    {reportStart + "<!--" + strings.Repeat("<", maxTokenSize+1), "more than 64 KiB without a tag"},
+		"too many tags":     {encode(reportStart+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
+		"deep elements":     {reportStart + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
+		"packed again":      {encode("x", "gzip", "gzip", "gzip", "gzip"), "packed more than 3 times"},
+		"many packed files": {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportStart+reportEnd, "gzip") + "\n--b--\n", "the packed file is no DMARC aggregate report"},
+		"half a file":       {encode(reportStart+oneRow+reportEnd, "gzip")[:60], "unexpected EOF"},
+		"half a report":     {reportStart + oneRow, "it ends in the middle"},
+		"a password":        {string(encrypted), "has a password"},
 		"no domain":         {"<feedback></feedback>", "does not say which domain"},
 		"no days":           {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "does not say which days"},
-		"no time":           {strings.Replace(head, "1764547200", "yesterday", 1) + rest, `"yesterday" is not a time`},
-		"a time long past":  {strings.Replace(head, "1764547200", "-5", 1) + rest, `"-5" is not a time`},
-		"an end before":     {strings.Replace(head, "1764633599", "5", 1) + rest, "before it begins"},
+		"no time":           {strings.Replace(reportStart, "1764547200", "yesterday", 1) + reportEnd, `"yesterday" is not a time`},
+		"a time long past":  {strings.Replace(reportStart, "1764547200", "-5", 1) + reportEnd, `"-5" is not a time`},
+		"an end before":     {strings.Replace(reportStart, "1764633599", "5", 1) + reportEnd, "before it begins"},
 		"a web page":        {"<!DOCTYPE html><html>", "begins with <html>"},
 		"a text":            {"hello\nworld", "neither a message nor a report"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := read([]byte(c.raw)); err == nil || !strings.Contains(err.Error(), c.want) {
+			if _, err := authenticateAndRead([]byte(c.raw)); err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%v, want %q", err, c.want)
 			}
 		})
 	}
 }
 
-func TestEntitiesStayAsTheyAre(t *testing.T) {
+func TestCustomEntitiesAreNotExpanded(t *testing.T) {
 	raw := `<!DOCTYPE feedback [<!ENTITY a "aaaa"><!ENTITY b "&a;&a;"><!ENTITY c SYSTEM "file:///etc/passwd">]>` +
-		strings.Replace(head, "<report_id>1", "<report_id>&b;&c;&amp;\x1b[31m", 1) + rest
-	report, err := read([]byte(raw))
+		strings.Replace(reportStart, "<report_id>1", "<report_id>&b;&c;&amp;\x1b[31m", 1) + reportEnd
+	report, err := authenticateAndRead([]byte(raw))
 	if err != nil || report.ID != "&b;&c;&[31m" {
 		t.Errorf("%q, %v", report.ID, err)
 	}
 }
 
-func TestOnlyAValidSignatureOfTheSenderProvesAReport(t *testing.T) {
-	body := "Content-Type: text/xml\r\n\r\n" + head + rest + "\r\n"
+func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
+	body := "Content-Type: text/xml\r\n\r\n" + reportStart + reportEnd + "\r\n"
 	message := func(from string) []byte { return []byte("From: " + from + "\r\n" + body) }
 	for name, c := range map[string]struct {
-		raw    []byte
-		proven bool
-		want   string // the address if it is proven, otherwise why not
+		raw           []byte
+		authenticated bool
+		want          string // the address if it is proven, otherwise why not
 	}{
-		"its own signature":               {sign(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"a name in an unknown encoding":   {sign(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"of the domain above":             {sign(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
-		"and one of a relay":              {sign(t, sign(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
-		"as a mailbox on disk has it":     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(sign(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
+		"its own signature":               {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
+		"a name in an unknown encoding":   {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
+		"of the domain above":             {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
+		"and one of a relay":              {signMessage(t, signMessage(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
+		"as a mailbox on disk has it":     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
 		"none":                            {message("a@receiver.example"), false, "it has no DKIM signature of receiver.example"},
-		"of somebody else":                {sign(t, message("a@receiver.example"), "thief.example"), false, "it has no DKIM signature of receiver.example"},
-		"of a domain that many share":     {sign(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "it has no DKIM signature of receiver.co.uk"},
-		"another report":                  {bytes.Replace(sign(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
-		"a key that is gone":              {sign(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
-		"two senders":                     {append([]byte("From: b@receiver.example\r\n"), sign(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
-		"two senders, and one is in mask": {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(sign(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
-		"headers that cost hours":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), sign(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
-		"more names than headers need":    {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), sign(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
-		"empty lines that cost minutes":   {append(sign(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
+		"of somebody else":                {signMessage(t, message("a@receiver.example"), "thief.example"), false, "it has no DKIM signature of receiver.example"},
+		"of a domain that many share":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "it has no DKIM signature of receiver.co.uk"},
+		"another report":                  {bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
+		"a key that is gone":              {signMessage(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
+		"two senders":                     {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
+		"two senders, and one is in mask": {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
+		"headers that cost hours":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
+		"more names than headers need":    {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
+		"empty lines that cost minutes":   {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
 		"no sender":                       {[]byte(body), false, "0 From: headers"},
 		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			report, err := read(c.raw)
+			report, err := authenticateAndRead(c.raw)
 			got := report.Sender.Address
 			if !report.Sender.Authenticated {
 				got = report.Sender.Reason
 			}
-			if err != nil || report.Sender.Authenticated != c.proven || !strings.Contains(got, c.want) || report.Sender.Retryable {
+			if err != nil || report.Sender.Authenticated != c.authenticated || !strings.Contains(got, c.want) || report.Sender.Retryable {
 				t.Errorf("%+v, %v", report.Sender, err)
 			}
 		})
 	}
-	report, err := read(sign(t, message("a@silent.example"), "silent.example"))
+	report, err := authenticateAndRead(signMessage(t, message("a@silent.example"), "silent.example"))
 	if err != nil || report.Sender.Authenticated || !report.Sender.Retryable {
 		t.Errorf("DNS is silent, and a later try may help: %+v, %v", report.Sender, err)
 	}
 }
 
 // A stranger's few bytes may unpack to gigabytes.
-func TestOnlyProvenReportsAreUnpacked(t *testing.T) {
-	packed := "From: a@receiver.example\r\n\r\n" + string(made(t, map[string][]byte{"x": []byte("no report")}, []string{"x", "gzip"}))
-	questions := 0
-	ask := func(ctx context.Context, name string) ([]string, error) {
-		questions++
-		return keyOf(ctx, name)
+func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
+	compressed := "From: a@receiver.example\r\n\r\n" + string(encodePart(t, map[string][]byte{"x": []byte("no report")}, []string{"x", "gzip"}))
+	queries := 0
+	lookup := func(ctx context.Context, name string) ([]string, error) {
+		queries++
+		return fakeLookupTXT(ctx, name)
 	}
 	read := func(raw []byte) string {
-		sender := Authenticate(t.Context(), raw, PrefetchKeys(t.Context(), raw, ask))
+		sender := Authenticate(t.Context(), raw, PrefetchKeys(t.Context(), raw, lookup))
 		if !sender.Authenticated {
 			return sender.Reason
 		}
 		_, err := ReadReport(sender, raw, MaxReportSize)
 		return fmt.Sprint(err)
 	}
-	signed := sign(t, []byte(packed), "receiver.example")
+	signed := signMessage(t, []byte(compressed), "receiver.example")
 	for name, c := range map[string]struct {
 		raw  []byte
 		want string
 	}{
-		"unsigned":                 {[]byte(packed), "it has no DKIM signature"},
-		"signed by somebody else":  {sign(t, []byte(packed), "thief.example"), "it has no DKIM signature"},
+		"unsigned":                 {[]byte(compressed), "it has no DKIM signature"},
+		"signed by somebody else":  {signMessage(t, []byte(compressed), "thief.example"), "it has no DKIM signature"},
 		"changed":                  {append(signed[:len(signed):len(signed)], 'x'), "body hash did not verify"},
-		"only the file":            {[]byte(packed[strings.Index(packed, "\x1f"):]), "this is only the file"},
+		"only the file":            {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "this is only the file"},
 		"proven, so it is read":    {signed, "the packed file is no XML"},
 		"with a million headers":   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "very long headers"},
-		"proven, and a million in": {sign(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
+		"proven, and a million in": {signMessage(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
 	} {
 		if got := read(c.raw); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}
-	if questions != 3 {
-		t.Errorf("%d questions about three messages with a signature that may prove something", questions)
+	if queries != 3 {
+		t.Errorf("%d questions about three messages with a signature that may prove something", queries)
 	}
-	wrapped := sign(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+head+rest), "reports.example")
-	if report, err := ReadReport(Authenticate(t.Context(), wrapped, keyOf), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
+	wrapped := signMessage(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+reportStart+reportEnd), "reports.example")
+	if report, err := ReadReport(Authenticate(t.Context(), wrapped, fakeLookupTXT), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
 		t.Errorf("a message in a proven one: %+v, %v", report, err)
 	}
 }
 
-func TestTheBestSignatureOfAMessageCounts(t *testing.T) {
+func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	signature := "<dkim><domain>customer.example</domain><selector>s1</selector><result>%s</result></dkim>"
 	row := strings.Replace(oneRow, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
-	report, err := read([]byte(head + row + rest))
+	report, err := authenticateAndRead([]byte(reportStart + row + reportEnd))
 	if err != nil || len(report.Keys) != 1 || report.Keys[0].Passed != 1 || report.Keys[0].Failed != 0 {
 		t.Errorf("%+v, %v", report.Keys, err)
 	}
 }
 
 // People write names and comments, and forget that some characters have a meaning in XML.
-func TestATextThatDoesNotCountSpoilsNoNumber(t *testing.T) {
+func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	report := func(text string) string {
 		return "<feedback><report_metadata><org_name>" + text + "</org_name><email>" + text + "</email><extra_contact_info>" + text + "</extra_contact_info>" +
 			"<report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range></report_metadata>" +
@@ -174,8 +174,8 @@ func TestATextThatDoesNotCountSpoilsNoNumber(t *testing.T) {
 			"<identifiers><header_from>customer.example</header_from></identifiers><auth_results><dkim><domain>customer.example</domain><selector>s1</selector><human_result>" + text + "</human_result>" +
 			"<result>pass</result></dkim><spf><domain>customer.example</domain><result>fail</result></spf></auth_results></record></feedback>"
 	}
-	try := func(name, raw string) {
-		got, err := read([]byte(raw))
+	check := func(name, raw string) {
+		got, err := authenticateAndRead([]byte(raw))
 		want := api.ReportKey{Domain: "customer.example", Selector: "s1", Passed: 7}
 		if err != nil || got.Messages != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.ReportKey{want}) || !got.Rows[0].DKIMAligns {
 			t.Errorf("%s: %+v, %v", name, got, err)
@@ -201,10 +201,10 @@ func TestATextThatDoesNotCountSpoilsNoNumber(t *testing.T) {
 		"a declaration":            "<!important> <?>",
 		"what looks like a number": "<count>",
 	} {
-		try(name, report(text))
+		check(name, report(text))
 	}
 	for _, end := range []string{"</org_name>", "</email>", "</extra_contact_info>", "</comment>", "</human_result>"} {
-		try("without "+end, strings.Replace(report("Receiver"), end, "", 1))
+		check("without "+end, strings.Replace(report("Receiver"), end, "", 1))
 	}
 }
 
@@ -218,23 +218,23 @@ func FuzzRead(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(rawOf(f, archive))
+		f.Add(buildInput(f, archive))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		report, err := read(raw)
+		report, err := authenticateAndRead(raw)
 		if err != nil {
 			return
 		}
-		sum := uint64(0)
+		total := uint64(0)
 		for _, row := range report.Rows {
-			sum += row.Count
+			total += row.Count
 		}
-		if sum != report.Messages {
-			t.Errorf("%d messages in rows, and %d in all", sum, report.Messages)
+		if total != report.Messages {
+			t.Errorf("%d messages in rows, and %d in all", total, report.Messages)
 		}
 		for _, key := range report.Keys {
-			if key.Passed+key.Failed > sum {
-				t.Errorf("key %+v has more than %d messages", key, sum)
+			if key.Passed+key.Failed > total {
+				t.Errorf("key %+v has more than %d messages", key, total)
 			}
 		}
 		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.Reason} {
@@ -246,18 +246,18 @@ func FuzzRead(f *testing.F) {
 }
 
 // A receiver sends each report in a message of its own. If one does not, somebody has to hear of it.
-func TestASecondReportOfAMessageIsNotDroppedInSilence(t *testing.T) {
+func TestMessageWithTwoReportsIsRejected(t *testing.T) {
 	message := func(parts ...string) string {
 		return "From: a@receiver.example\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\n" + strings.Join(parts, "\r\n--b\r\n\r\n") + "\r\n--b--\r\n"
 	}
-	long := head + strings.Repeat(oneRow, 1000) + rest
+	long := reportStart + strings.Repeat(oneRow, 1000) + reportEnd
 	for name, c := range map[string]struct{ raw, want string }{
-		"one and a text":     {message(head+rest, "Hello", "<html>Hello</html>"), "<nil>"},
-		"one and an archive": {message(head+rest, string(made(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
-		"two":                {message("Hello", head+rest, head+rest), "several reports"},
+		"one and a text":     {message(reportStart+reportEnd, "Hello", "<html>Hello</html>"), "<nil>"},
+		"one and an archive": {message(reportStart+reportEnd, string(encodePart(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
+		"two":                {message("Hello", reportStart+reportEnd, reportStart+reportEnd), "several reports"},
 		"two long ones":      {message(long, long), "several reports"},
 	} {
-		report, err := read([]byte(c.raw))
+		report, err := authenticateAndRead([]byte(c.raw))
 		if !strings.Contains(fmt.Sprint(err), c.want) || err == nil && report.Domain != "customer.example" {
 			t.Errorf("%s: %v, want %s", name, err, c.want)
 		}

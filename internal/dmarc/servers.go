@@ -8,8 +8,8 @@ import (
 
 // Servers are the addresses in SPF records of the platform. They say whose servers sent the mail that failed.
 type SourceClassifier struct {
-	addresses []netip.Prefix
-	others    bool // a mail vendor has more, which its own SPF record names
+	prefixes   []netip.Prefix
+	hasInclude bool // a mail vendor has more, which its own SPF record names
 }
 
 // Add adds the terms of an SPF record, such as ip4:192.0.2.0/24, ip6:2001:db8::1 and include:vendor.example.
@@ -17,11 +17,11 @@ func (s *SourceClassifier) AddSPF(spf []string) {
 	for _, term := range spf {
 		kind, text, _ := strings.Cut(term, ":")
 		if address, err := netip.ParseAddr(text); err == nil {
-			s.addresses = append(s.addresses, netip.PrefixFrom(address, address.BitLen()))
+			s.prefixes = append(s.prefixes, netip.PrefixFrom(address, address.BitLen()))
 		} else if network, err := netip.ParsePrefix(text); err == nil {
-			s.addresses = append(s.addresses, network)
+			s.prefixes = append(s.prefixes, network)
 		}
-		s.others = s.others || kind == "include"
+		s.hasInclude = s.hasInclude || kind == "include"
 	}
 }
 
@@ -29,9 +29,9 @@ func (s *SourceClassifier) AddSPF(spf []string) {
 // no addresses.
 func (s *SourceClassifier) Classify(source netip.Addr) string {
 	switch {
-	case slices.ContainsFunc(s.addresses, func(p netip.Prefix) bool { return p.Contains(source) }):
+	case slices.ContainsFunc(s.prefixes, func(p netip.Prefix) bool { return p.Contains(source) }):
 		return "platform"
-	case s.others || len(s.addresses) == 0:
+	case s.hasInclude || len(s.prefixes) == 0:
 		return "unknown"
 	}
 	return "other"

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSPFRecordsSayWhoseServersFailed(t *testing.T) {
+func TestClassifySourceBySPF(t *testing.T) {
 	literal, vendor := []string{"ip4:192.0.2.0/24", "ip6:2001:db8::1"}, []string{"include:vendor.example"}
 	for _, c := range []struct {
 		spf          [][]string
@@ -18,11 +18,11 @@ func TestSPFRecordsSayWhoseServersFailed(t *testing.T) {
 		{[][]string{literal, vendor}, "203.0.113.9", "unknown"},
 		{nil, "192.0.2.25", "unknown"},
 	} {
-		var own SourceClassifier
+		var classifier SourceClassifier
 		for _, spf := range c.spf {
-			own.AddSPF(spf)
+			classifier.AddSPF(spf)
 		}
-		if got := own.Classify(netip.MustParseAddr(c.source)); got != c.want {
+		if got := classifier.Classify(netip.MustParseAddr(c.source)); got != c.want {
 			t.Errorf("%s with %q: %s, want %s", c.source, c.spf, got, c.want)
 		}
 	}

@@ -8,21 +8,21 @@ import (
 
 // tags cuts a report into its tags and the text between them. encoding/xml refuses a whole report for one "<" in the name
 // of a receiver. Here, what is no tag is text.
-type tags struct {
-	in   *characters
+type tagScanner struct {
+	in   *utf8Reader
 	text []byte // before the last tag
-	open []byte // what follows a "<"
+	buf  []byte // what follows a "<"
 }
 
 // tag begins an element, ends it, or both.
 type tag struct {
-	name         string
-	begins, ends bool
+	name           string
+	isStart, isEnd bool
 }
 
 // next reads up to the end of the next tag.
-func (s *tags) next() (tag, error) {
-	s.in.token, s.text = 0, s.text[:0]
+func (s *tagScanner) next() (tag, error) {
+	s.in.tokenSize, s.text = 0, s.text[:0]
 	for {
 		b, err := s.in.ReadByte()
 		if err != nil {
@@ -32,7 +32,7 @@ func (s *tags) next() (tag, error) {
 			s.text = append(s.text, b)
 			continue
 		}
-		if t, err := s.opened(); t.name != "" || err != nil {
+		if t, err := s.scanTag(); t.name != "" || err != nil {
 			if bytes.IndexByte(s.text, '&') >= 0 {
 				s.text = []byte(html.UnescapeString(string(s.text)))
 			}
@@ -42,40 +42,40 @@ func (s *tags) next() (tag, error) {
 }
 
 // opened reads what follows a "<". If it is no tag, the result has no name, and the text goes on.
-func (s *tags) opened() (tag, error) {
-	for s.open = s.open[:0]; ; {
+func (s *tagScanner) scanTag() (tag, error) {
+	for s.buf = s.buf[:0]; ; {
 		b, err := s.in.ReadByte()
 		if err != nil {
 			return tag{}, err
 		}
-		comment, data := bytes.HasPrefix(s.open, []byte("!--")), bytes.HasPrefix(s.open, []byte("![CDATA["))
+		comment, cdata := bytes.HasPrefix(s.buf, []byte("!--")), bytes.HasPrefix(s.buf, []byte("![CDATA["))
 		switch {
-		case b == '<' && !comment && !data: // so the one before began nothing
-			s.text = append(append(s.text, '<'), s.open...)
-			s.open = s.open[:0]
+		case b == '<' && !comment && !cdata: // so the one before began nothing
+			s.text = append(append(s.text, '<'), s.buf...)
+			s.buf = s.buf[:0]
 			continue
-		case b != '>', comment && !bytes.HasSuffix(s.open, []byte("--")), data && !bytes.HasSuffix(s.open, []byte("]]")):
-			s.open = append(s.open, b)
+		case b != '>', comment && !bytes.HasSuffix(s.buf, []byte("--")), cdata && !bytes.HasSuffix(s.buf, []byte("]]")):
+			s.buf = append(s.buf, b)
 			continue
-		case data:
-			inside := s.open[len("![CDATA[") : len(s.open)-len("]]")]
+		case cdata:
+			inside := s.buf[len("![CDATA[") : len(s.buf)-len("]]")]
 			s.text = append(s.text, html.EscapeString(string(inside))...) // next takes that back
 			return tag{}, nil
-		case len(s.open) > 0 && (s.open[0] == '!' || s.open[0] == '?'):
+		case len(s.buf) > 0 && (s.buf[0] == '!' || s.buf[0] == '?'):
 			return tag{}, nil
 		}
-		t := tagOf(string(s.open))
+		t := parseTag(string(s.buf))
 		if t.name == "" {
-			s.text = append(append(append(s.text, '<'), s.open...), '>')
+			s.text = append(append(append(s.text, '<'), s.buf...), '>')
 		}
 		return t, nil
 	}
 }
 
 // tagOf reads what is between "<" and ">". Attributes don't matter. Without a name, it is no tag.
-func tagOf(text string) (t tag) {
-	text, ended := strings.CutPrefix(text, "/")
-	text, alone := strings.CutSuffix(text, "/")
+func parseTag(text string) (t tag) {
+	text, isEndTag := strings.CutPrefix(text, "/")
+	text, selfClosing := strings.CutSuffix(text, "/")
 	name, attributes, _ := strings.Cut(strings.NewReplacer("\t", " ", "\n", " ").Replace(text), " ")
 	if attributes = strings.TrimSpace(attributes); attributes != "" && !strings.Contains(attributes, "=") {
 		return t
@@ -86,5 +86,5 @@ func tagOf(text string) (t tag) {
 			return t
 		}
 	}
-	return tag{name, !ended, ended || alone}
+	return tag{name, !isEndTag, isEndTag || selfClosing}
 }
