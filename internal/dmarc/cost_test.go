@@ -5,14 +5,15 @@ import (
 	"testing"
 )
 
-// BenchmarkMail shows what a message costs that strangers send: a usual report, and the costliest ones.
-// Bounds of the package signed.
+// These constants mirror the limits in package dkimdiag.
 const (
 	maxHeader   = 32 << 10
 	maxColons   = 1000
 	maxLineEnds = 8 << 10
 )
 
+// BenchmarkAuthenticateAndRead measures the cost of a typical report and of the most expensive
+// messages that an attacker can send.
 func BenchmarkAuthenticateAndRead(b *testing.B) {
 	row := strings.Replace(oneRow, "</record>", "<auth_results><dkim><domain>customer.example</domain><selector>s1</selector><result>pass</result></dkim></auth_results></record>\n", 1)
 	compressedMessage := func(text string) []byte {
@@ -37,7 +38,7 @@ func BenchmarkAuthenticateAndRead(b *testing.B) {
 			for b.Loop() {
 				keys := PrefetchKeys(b.Context(), raw, fakeLookupTXT)
 				if sender := Authenticate(b.Context(), raw, keys); sender.Authenticated {
-					_, _ = ReadReport(sender, raw, MaxReportSize) // some are no reports
+					_, _ = ReadReport(sender, raw, MaxReportSize) // some inputs are not reports
 				}
 			}
 		})

@@ -18,37 +18,38 @@ import (
 	"authd/internal/dkimdiag"
 )
 
-// Bounds of the XML.
+// These limits bound the work of parsing hostile XML.
 const (
-	maxElementDepth = 32       // elements within elements
-	maxTags         = 4 << 20  // tags. A row has fewer than 80
-	maxTokenSize    = 64 << 10 // bytes of one tag with the text before it
-	maxDKIMResults  = 16       // DKIM results of a row. The rest is left out
-	maxMessageCount = 1 << 40  // messages in a row
+	maxElementDepth = 32
+	maxTags         = 4 << 20  // per report; a row has fewer than 80
+	maxTokenSize    = 64 << 10 // bytes in one tag and the text before it
+	maxDKIMResults  = 16       // per row; further results are ignored
+	maxMessageCount = 1 << 40  // per row
 )
 
-// parser reads the elements of a report. Receivers have written them in many ways, so it goes by the names of elements
-// and by what they are in. Order, namespaces and all other elements don't matter.
+// A parser extracts a report from a stream of XML tags. Mail Receivers deviate from the schema in
+// many ways, so it relies only on element names and their enclosing section. It ignores order,
+// namespaces and unknown elements.
 type parser struct {
 	report  api.DMARCReport
-	stack   []element // that have begun, from the outermost
-	text    []byte    // since the last tag
+	stack   []element // open elements, outermost first
+	text    []byte    // character data since the last tag
 	done    bool
 	numTags int
-	numRows int // also those that nobody can read
+	numRows int // including malformed rows
 
-	// The record that is being read.
+	// These fields hold the record that is being parsed.
 	row           api.ReportRow
 	source, count string
 	dkim          api.ReportSignature
 
-	keys map[api.ReportKey]*api.ReportKey // by domain and selector
+	keys map[api.ReportKey]*api.ReportKey // totals by domain and selector
 }
 
-// element is one that has begun, and the section that it is in. A section is in itself.
+// An element is an open XML element and its innermost section, which may be the element itself.
 type element struct{ name, section string }
 
-// parse reads a report's XML.
+// parseXML parses an uncompressed aggregate report.
 func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 	in := &utf8Reader{r: r}
 	switch format {
@@ -80,12 +81,12 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 	return p.finish()
 }
 
-// take takes a tag, and the text before it.
+// handleTag processes a tag and the text that precedes it.
 func (p *parser) handleTag(next tag, text []byte) error {
 	p.text = append(p.text, text...)
 	name := next.name
 	if next.isStart {
-		if len(p.stack) == 0 && name != "feedback" && name != "schema" { // IKEA begins with one of these
+		if len(p.stack) == 0 && name != "feedback" && name != "schema" { // IKEA's reports start with <schema>
 			return fmt.Errorf("%w: it begins with <%s>", errNotReport, dkimdiag.Sanitize(name))
 		}
 		if len(p.stack) == maxElementDepth {
@@ -107,22 +108,22 @@ func (p *parser) handleTag(next tag, text []byte) error {
 		i--
 	}
 	if i < 0 {
-		return nil // it never began
+		return nil // ignore an end tag without a start tag
 	}
-	p.stack = p.stack[:i] // some receivers forget to end others
+	p.stack = p.stack[:i] // also closes elements that were left open
 	p.done = name == "feedback"
 	value := dkimdiag.Sanitize(string(p.text))
 	p.text = p.text[:0]
 	return p.endElement(name, value)
 }
 
-// sections are the elements that say what the ones in them mean.
+// sectionElements is the set of elements that determine the meaning of their descendants.
 var sectionElements = map[string]bool{
 	"report_metadata": true, "date_range": true, "policy_published": true, "row": true, "policy_evaluated": true, "reason": true,
 	"identifiers": true, "identities": true, "auth_results": true, "dkim": true, "spf": true,
 }
 
-// section is the innermost section that is open.
+// currentSection returns the innermost open section, or "" if there is none.
 func (p *parser) currentSection() string {
 	if len(p.stack) == 0 {
 		return ""
@@ -131,7 +132,7 @@ func (p *parser) currentSection() string {
 }
 
 func (p *parser) startElement(name string) {
-	switch p.currentSection() + " " + name { // one within a person's name or a comment begins nothing
+	switch p.currentSection() + " " + name { // ignore tags inside free text such as names and comments
 	case " record":
 		p.row = api.ReportRow{}
 		p.source, p.count = "", ""
@@ -140,7 +141,7 @@ func (p *parser) startElement(name string) {
 	}
 }
 
-// end takes the value of an element.
+// endElement stores the value of the element that has just been closed.
 func (p *parser) endElement(name, value string) (err error) {
 	lower := strings.ToLower(value)
 	domain := strings.TrimSuffix(lower, ".")
@@ -181,7 +182,7 @@ func (p *parser) endElement(name, value string) (err error) {
 	return err
 }
 
-// result is a result in the words of RFC 8601.
+// normalizeResult maps a nonstandard DKIM result to its RFC 8601 equivalent.
 func normalizeResult(lower string) string {
 	switch lower {
 	case "":
@@ -192,10 +193,11 @@ func normalizeResult(lower string) string {
 	return lower
 }
 
-// endRow counts a row. One that nobody can read does not spoil the others.
+// endRow adds the current record to the report. It skips a malformed record, so that the others
+// still count.
 func (p *parser) endRow() error {
 	if p.source == "" && (p.count == "" || p.count == "0") {
-		return nil // some receivers send a report about no mail
+		return nil // some receivers send an empty record when there was no mail
 	}
 	if p.numRows++; p.numRows > maxRows {
 		return fmt.Errorf("more than %d rows: no receiver sends such a report", maxRows)
@@ -212,12 +214,12 @@ func (p *parser) endRow() error {
 	return nil
 }
 
-// SignedWith are the keys with which the messages of a row were signed, and whether they passed. If a message has two signatures with one key,
-// the better one counts.
+// DKIMResultsByKey maps each key that signed the messages in row to whether its signature passed.
+// If a key has several signatures, one pass is enough.
 func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
 	passed := map[api.ReportKey]bool{}
 	for _, signature := range row.DKIM {
-		if signature.Result != "none" { // none: there was no signature
+		if signature.Result != "none" { // "none" means that there was no signature
 			key := api.ReportKey{Domain: signature.Domain, Selector: signature.Selector}
 			passed[key] = passed[key] || signature.Result == "pass"
 		}
@@ -225,7 +227,7 @@ func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
 	return passed
 }
 
-// countKeys adds the row to the sums of its keys.
+// addRowToKeyTotals adds the current row's message count to the totals of its keys.
 func (p *parser) addRowToKeyTotals() {
 	for key, ok := range DKIMResultsByKey(&p.row) {
 		totals := p.keys[key]
@@ -241,7 +243,7 @@ func (p *parser) addRowToKeyTotals() {
 	}
 }
 
-// finish checks what every report must have.
+// finish validates the required fields and returns the report, with the most used keys first.
 func (p *parser) finish() (api.DMARCReport, error) {
 	r := &p.report
 	switch {
@@ -265,7 +267,7 @@ func (p *parser) finish() (api.DMARCReport, error) {
 	return *r, nil
 }
 
-// moment reads seconds since 1970. Some receivers add a fraction.
+// parseUnixTime parses a time in Unix seconds. It ignores the fraction that some receivers add.
 func parseUnixTime(text string) (time.Time, error) {
 	seconds, _, _ := strings.Cut(text, ".")
 	n, err := strconv.ParseInt(seconds, 10, 64)
@@ -275,12 +277,12 @@ func parseUnixTime(text string) (time.Time, error) {
 	return time.Unix(n, 0).UTC(), nil
 }
 
-// characters gives a report as UTF-8, whatever its encoding is. All that counts in a report is ASCII, which is
-// the same in nearly all of them. Other characters may only be in names of receivers.
+// A utf8Reader converts a report from UTF-8, UTF-16 or Latin-1 to UTF-8, and drops characters that
+// XML forbids. Other encodings work too, because everything significant in a report is ASCII.
 type utf8Reader struct {
 	r           *bufio.Reader
-	decodeUTF16 func([2]byte) rune // reads a character of UTF-16; nil: it is something else
-	pending     []byte             // of the last character
+	decodeUTF16 func([2]byte) rune // nil unless the input is UTF-16
+	pending     []byte             // unread bytes of the current character
 	tokenSize   int                // bytes since the last tag
 }
 
@@ -289,20 +291,20 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 		return 0, fmt.Errorf("more than %d KiB without a tag", maxTokenSize>>10)
 	}
 	for len(u.pending) == 0 {
-		if u.decodeUTF16 == nil { // nearly all are ASCII, and most of the time goes here
+		if u.decodeUTF16 == nil { // fast path for ASCII, which dominates the running time
 			switch b, err := u.r.ReadByte(); {
 			case err != nil:
 				return 0, err
 			case b >= ' ' && b < utf8.RuneSelf || b == '\n' || b == '\t':
 				return b, nil
 			}
-			_ = u.r.UnreadByte() // it was just read
+			_ = u.r.UnreadByte() // cannot fail after ReadByte
 		}
 		r, err := u.readRune()
 		if err != nil {
 			return 0, err
 		}
-		if r >= ' ' && r < 0xfffe || r == '\n' || r == '\t' || r > 0xffff { // XML has no others
+		if r >= ' ' && r < 0xfffe || r == '\n' || r == '\t' || r > 0xffff { // the characters that XML allows
 			u.pending = utf8.AppendRune(u.pending, r)
 		}
 	}
@@ -315,7 +317,7 @@ func (u *utf8Reader) readRune() (rune, error) {
 	if u.decodeUTF16 == nil {
 		r, size, err := u.r.ReadRune()
 		if r == utf8.RuneError && size == 1 && u.r.UnreadRune() == nil {
-			b, err := u.r.ReadByte() // not UTF-8: taken for Latin-1
+			b, err := u.r.ReadByte() // treat invalid UTF-8 as Latin-1
 			return rune(b), err
 		}
 		return r, err

@@ -17,16 +17,17 @@ import (
 	"authd/internal/dkimdiag"
 )
 
-// maxSignatures is how many signatures of a message are checked. Each costs a question to DNS.
+// maxSignatures limits the DKIM signatures that are verified per message. Each needs a DNS query.
 const maxSignatures = 4
 
-// once asks DNS once for each name: a message may have several signatures with one key.
+// memoizeLookup returns a LookupTXT that calls lookup once per name. Several signatures of a
+// message may use the same key.
 func memoizeLookup(lookup LookupTXT) LookupTXT {
 	type answer struct {
 		texts []string
 		err   error
 	}
-	var mu sync.Mutex // guards known. The signatures of a message are checked at the same time
+	var mu sync.Mutex // guards cache; signatures are verified concurrently
 	cache := map[string]answer{}
 	return func(ctx context.Context, name string) ([]string, error) {
 		mu.Lock()
@@ -40,15 +41,16 @@ func memoizeLookup(lookup LookupTXT) LookupTXT {
 	}
 }
 
-// AskKeys asks DNS for the keys that can prove who sent a message. The result knows these answers, and asks nobody.
+// PrefetchKeys looks up the DKIM keys that could authenticate the message raw. It returns a
+// LookupTXT that serves those results and sends no further queries.
 func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
-	var mu sync.Mutex // guards names. The signatures of a message are checked at the same time
+	var mu sync.Mutex // guards names; signatures are verified concurrently
 	var names []string
 	authenticateMessage(ctx, dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw)), func(_ context.Context, name string) ([]string, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		names = append(names, name)
-		return nil, errNotPrefetched // so nothing is checked yet: that takes more time than all else
+		return nil, errNotPrefetched // skip the expensive verification for now
 	})
 	sealed := false
 	keys := memoizeLookup(func(ctx context.Context, name string) ([]string, error) {
@@ -62,7 +64,7 @@ func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 		return texts, err
 	})
 	for _, name := range names {
-		_, _ = keys(ctx, name) // it is remembered
+		_, _ = keys(ctx, name) // fills the cache
 	}
 	sealed = true
 	return keys
@@ -70,7 +72,8 @@ func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 
 var errNotPrefetched = errors.New("DNS was not asked for it")
 
-// Prove says who sent the message with a report, and whether that is true.
+// Authenticate returns the sender of the message raw and whether a valid DKIM signature
+// authenticates it. A bare report file, without its message, is never authenticated.
 func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
 	if detectFormat(raw) != formatUnknown {
 		return api.ReportSender{Reason: "this is only the file. The signature is in the message with which it came"}
@@ -78,11 +81,11 @@ func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportS
 	return authenticateMessage(ctx, dkimdiag.StripMboxFromLine(raw), lookup)
 }
 
-// prove says who sent a message, and whether that is true: it has a valid DKIM signature that aligns with its From: header. RFC
-// 9990 demands that of messages with reports.
+// authenticateMessage returns the sender of a message and whether the message has a valid DKIM
+// signature that is aligned with its Author Domain, as RFC 9990 requires for reports.
 //
-// Trust the whole address, and not its domain: users of a mail provider can send mail with a valid signature of the provider, and write
-// into it what they like.
+// Callers must trust the whole address, not just its domain: any user of a mailbox provider can
+// send arbitrary content with that provider's valid signature.
 func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.ReportSender {
 	if dkimdiag.TooCostlyToVerify(raw) {
 		return api.ReportSender{Reason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
@@ -124,10 +127,12 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 	return sender
 }
 
-// maxKey bounds a key's record, in bytes: enough for 4096 bits, and others take long.
+// maxKeyRecordLen limits the size of a key record in bytes. It allows 4096-bit keys; larger ones
+// are slow to verify.
 const maxKeyRecordLen = 1000
 
-// aligned says whether two domains are of the same organisation.
+// isRelaxedAligned reports whether two domains have the same Organizational Domain, according to
+// the public suffix list.
 func isRelaxedAligned(signer, from string) bool {
 	signer = strings.ToLower(signer)
 	if signer == from {

@@ -25,12 +25,13 @@ import (
 
 var update = flag.Bool("update", false, "write what is read from each report anew")
 
-// Each file of testdata/receivers is a report as a receiver writes it. It begins with what is special about it. Then come the
-// message or the file, and what must be read from it. A line such as
+// Each file in testdata/receivers holds a report in the format of one real receiver. It starts with
+// a description of that format's quirks, followed by the message or file and the expected output. A
+// line such as
 //
 //	@ report.xml | gzip | base64
 //
-// stands for another part of the same file, after these steps.
+// stands for another section of the same file, encoded by those steps.
 func TestReadRealReceiverReports(t *testing.T) {
 	names, err := filepath.Glob("testdata/receivers/*.txt")
 	if err != nil || len(names) < 20 {
@@ -59,7 +60,7 @@ func TestReadRealReceiverReports(t *testing.T) {
 	}
 }
 
-// read does with a message what a node does. A file alone gets a message.
+// authenticateAndRead processes a message as a node does. It first wraps a bare file in a message.
 func authenticateAndRead(raw []byte) (api.DMARCReport, error) {
 	if detectFormat(raw) != formatUnknown {
 		raw = append([]byte("From: a@receiver.example\n\n"), raw...)
@@ -67,7 +68,7 @@ func authenticateAndRead(raw []byte) (api.DMARCReport, error) {
 	return ReadReport(Authenticate(context.Background(), raw, fakeLookupTXT), raw, MaxReportSize)
 }
 
-// rawOf makes the message or file of a test file.
+// buildInput assembles the message or file that a test archive describes.
 func buildInput(t testing.TB, archive *txtar.Archive) []byte {
 	t.Helper()
 	parts := map[string][]byte{}
@@ -140,7 +141,7 @@ func encodePart(t testing.TB, parts map[string][]byte, steps []string) []byte {
 	return data
 }
 
-// The key with which messages in tests are signed, for any domain.
+// testKey signs the test messages of all domains.
 var testKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
 func signMessage(t testing.TB, raw []byte, domain string) []byte {
@@ -155,7 +156,8 @@ func signMessage(t testing.TB, raw []byte, domain string) []byte {
 	return out.Bytes()
 }
 
-// lookUp has the key s1 of each domain, but for two.
+// fakeLookupTXT serves testKey at the selector s1 of every domain, except that silent.example times
+// out and gone.example does not exist.
 func fakeLookupTXT(_ context.Context, name string) ([]string, error) {
 	switch {
 	case strings.HasSuffix(name, ".silent.example"):
@@ -167,7 +169,7 @@ func fakeLookupTXT(_ context.Context, name string) ([]string, error) {
 	return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(public)}, nil
 }
 
-// describe writes a report as the test files have it.
+// formatReport formats a report or error like the expected output in the test files.
 func formatReport(r api.DMARCReport, err error) string {
 	if err != nil {
 		return "error: " + err.Error() + "\n"

@@ -1,14 +1,13 @@
-// Package dmarc reads DMARC aggregate reports: what receivers saw of a domain's mail, with which DKIM keys.
+// Package dmarc parses DMARC aggregate reports (RFC 9990), in which Mail Receivers list the mail
+// that they received from a domain and the DKIM keys that signed it.
 //
-// Receivers send reports by mail, in whatever form their programs have. [AskKeys] and [Prove] say whether a message is from whom it says, and
-// [Read] finds the report in it. What can be read without doubt is read, and the rest is refused: a sum of half a report would be false. Anybody can send a report, so each step has a bound.
+// Reports arrive by mail in many formats. [PrefetchKeys] and [Authenticate] verify the sender of a
+// message, and [ReadReport] extracts and parses the report in it. The parser accepts whatever it
+// can interpret unambiguously and rejects the rest, because the totals of a partial report would be
+// wrong. Anyone can send a report, so every step is bounded.
 //
-//   - proof.go says who sent a message.
-//   - unpack.go finds the file in a message, and unpacks it.
-//   - tags.go and parse.go read the XML.
-//   - testdata has reports as receivers write them, each with what is read from it.
-//
-// The package stores nothing, and does not know which domains and keys are the platform's.
+// The package stores nothing, and does not know which domains and keys belong to the platform. The
+// files in testdata/receivers show the reports of real receivers and how they are parsed.
 package dmarc
 
 import (
@@ -18,20 +17,23 @@ import (
 	"authd/api"
 )
 
-// maxRows bounds the rows of one report. The largest that are known have some 20,000.
+// maxRows limits the rows of one report. The largest known reports have about 20,000.
 const maxRows = 50_000
 
-// MaxText is the longest report that is read, in bytes after unpacking.
+// MaxReportSize is the size of the largest report that should be parsed, in bytes after
+// decompression.
 const MaxReportSize = 32 << 20
 
-// LookupTXT asks DNS for the TXT records of a name, as [net.Resolver.LookupTXT] does.
+// A LookupTXT function returns the TXT records of a name, like [net.Resolver.LookupTXT].
 type LookupTXT func(ctx context.Context, name string) ([]string, error)
 
-// errNoReport is about something else than a report, such as the text of a message.
+// errNotReport means that the content is something other than a report, such as the text of a
+// message.
 var errNotReport = errors.New("this is no DMARC aggregate report")
 
-// Read reads the report in a message of a sender who is proven, if it has no more than so many bytes after unpacking. Don't read those of
-// others: a stranger's few bytes may be packed so that they take a thousand times as much memory.
+// ReadReport extracts and parses the report in the message raw. It returns an error if the report
+// exceeds maxSize bytes after decompression. Call it only for an authenticated sender, because a
+// small compressed file can expand to a thousand times its size.
 func ReadReport(sender api.ReportSender, raw []byte, maxSize int) (api.DMARCReport, error) {
 	return (&extractor{sender: sender, maxSize: maxSize}).readMessage(raw, 0)
 }

@@ -15,7 +15,7 @@ import (
 	"authd/api"
 )
 
-// head and rest are a report without its rows.
+// reportStart and reportEnd together form a report without rows.
 const (
 	reportStart = "<feedback><report_metadata><org_name>r.example</org_name><report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range>" +
 		"</report_metadata><policy_published><domain>customer.example</domain></policy_published>"
@@ -76,7 +76,7 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 	for name, c := range map[string]struct {
 		raw           []byte
 		authenticated bool
-		want          string // the address if it is proven, otherwise why not
+		want          string // the address if authenticated, otherwise the reason
 	}{
 		"its own signature":               {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
 		"a name in an unknown encoding":   {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
@@ -113,7 +113,7 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 	}
 }
 
-// A stranger's few bytes may unpack to gigabytes.
+// A few bytes from an attacker can decompress to gigabytes.
 func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 	compressed := "From: a@receiver.example\r\n\r\n" + string(encodePart(t, map[string][]byte{"x": []byte("no report")}, []string{"x", "gzip"}))
 	queries := 0
@@ -164,7 +164,7 @@ func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	}
 }
 
-// People write names and comments, and forget that some characters have a meaning in XML.
+// Receivers often fail to escape XML metacharacters in names and comments.
 func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	report := func(text string) string {
 		return "<feedback><report_metadata><org_name>" + text + "</org_name><email>" + text + "</email><extra_contact_info>" + text + "</extra_contact_info>" +
@@ -245,7 +245,8 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// A receiver sends each report in a message of its own. If one does not, somebody has to hear of it.
+// Receivers send one report per message. A second report must cause an error instead of being
+// dropped silently.
 func TestMessageWithTwoReportsIsRejected(t *testing.T) {
 	message := func(parts ...string) string {
 		return "From: a@receiver.example\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\n" + strings.Join(parts, "\r\n--b\r\n\r\n") + "\r\n--b--\r\n"

@@ -6,13 +6,15 @@ import (
 	"strings"
 )
 
-// Servers are the addresses in SPF records of the platform. They say whose servers sent the mail that failed.
+// A SourceClassifier determines from the platform's SPF records whether the source IP address in a
+// report belongs to the platform. The zero value is ready to use.
 type SourceClassifier struct {
 	prefixes   []netip.Prefix
-	hasInclude bool // a mail vendor has more, which its own SPF record names
+	hasInclude bool // an include may authorize further addresses
 }
 
-// Add adds the terms of an SPF record, such as ip4:192.0.2.0/24, ip6:2001:db8::1 and include:vendor.example.
+// AddSPF adds the terms of an SPF record, such as ip4:192.0.2.0/24, ip6:2001:db8::1 and
+// include:vendor.example.
 func (s *SourceClassifier) AddSPF(spf []string) {
 	for _, term := range spf {
 		kind, text, _ := strings.Cut(term, ":")
@@ -25,8 +27,9 @@ func (s *SourceClassifier) AddSPF(spf []string) {
 	}
 }
 
-// Whose says whose server has an address: the platform's, or another's. It is unknown if a mail vendor may have it, or if there are
-// no addresses.
+// Classify returns "platform" if source is one of the platform's addresses, and "other" if it is
+// not. It returns "unknown" instead of "other" if an included vendor might use the address, or if
+// no addresses were added.
 func (s *SourceClassifier) Classify(source netip.Addr) string {
 	switch {
 	case slices.ContainsFunc(s.prefixes, func(p netip.Prefix) bool { return p.Contains(source) }):

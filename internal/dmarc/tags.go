@@ -6,21 +6,22 @@ import (
 	"strings"
 )
 
-// tags cuts a report into its tags and the text between them. encoding/xml refuses a whole report for one "<" in the name
-// of a receiver. Here, what is no tag is text.
+// A tagScanner splits a report into XML tags and the text between them. It treats anything that is
+// not a valid tag as text, whereas encoding/xml would reject the whole report for one stray "<" in
+// a receiver's name.
 type tagScanner struct {
 	in   *utf8Reader
-	text []byte // before the last tag
-	buf  []byte // what follows a "<"
+	text []byte // the text before the most recent tag
+	buf  []byte // the bytes read since the last "<"
 }
 
-// tag begins an element, ends it, or both.
+// A tag is an XML start tag, end tag or self-closing tag, which is both.
 type tag struct {
 	name           string
 	isStart, isEnd bool
 }
 
-// next reads up to the end of the next tag.
+// next returns the next tag and leaves the text that precedes it in s.text.
 func (s *tagScanner) next() (tag, error) {
 	s.in.tokenSize, s.text = 0, s.text[:0]
 	for {
@@ -41,7 +42,8 @@ func (s *tagScanner) next() (tag, error) {
 	}
 }
 
-// opened reads what follows a "<". If it is no tag, the result has no name, and the text goes on.
+// scanTag reads the input after a "<". It returns a tag without a name for a comment, a CDATA
+// section, a declaration or plain text.
 func (s *tagScanner) scanTag() (tag, error) {
 	for s.buf = s.buf[:0]; ; {
 		b, err := s.in.ReadByte()
@@ -50,7 +52,7 @@ func (s *tagScanner) scanTag() (tag, error) {
 		}
 		comment, cdata := bytes.HasPrefix(s.buf, []byte("!--")), bytes.HasPrefix(s.buf, []byte("![CDATA["))
 		switch {
-		case b == '<' && !comment && !cdata: // so the one before began nothing
+		case b == '<' && !comment && !cdata: // the previous "<" did not start a tag
 			s.text = append(append(s.text, '<'), s.buf...)
 			s.buf = s.buf[:0]
 			continue
@@ -59,7 +61,7 @@ func (s *tagScanner) scanTag() (tag, error) {
 			continue
 		case cdata:
 			inside := s.buf[len("![CDATA[") : len(s.buf)-len("]]")]
-			s.text = append(s.text, html.EscapeString(string(inside))...) // next takes that back
+			s.text = append(s.text, html.EscapeString(string(inside))...) // next unescapes it again
 			return tag{}, nil
 		case len(s.buf) > 0 && (s.buf[0] == '!' || s.buf[0] == '?'):
 			return tag{}, nil
@@ -72,7 +74,8 @@ func (s *tagScanner) scanTag() (tag, error) {
 	}
 }
 
-// tagOf reads what is between "<" and ">". Attributes don't matter. Without a name, it is no tag.
+// parseTag parses the text between "<" and ">", ignoring attributes. It returns a tag without a
+// name if the text is not a valid tag.
 func parseTag(text string) (t tag) {
 	text, isEndTag := strings.CutPrefix(text, "/")
 	text, selfClosing := strings.CutSuffix(text, "/")

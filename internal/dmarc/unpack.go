@@ -21,19 +21,19 @@ import (
 	"authd/internal/dkimdiag"
 )
 
-// Bounds of what a message may be made of.
+// These limits bound the work of extracting a report from a hostile message.
 const (
 	maxParts        = 32
-	maxNestingDepth = 4 // parts within parts, and archives within archives
+	maxNestingDepth = 4 // for MIME parts, and separately for archives
 
-	secondReportPeekSize = 4 << 10 // bytes that are read of a second report
-	maxHeaderSize        = 1 << 20 // bytes. In memory, short headers take thirty times as much
+	secondReportPeekSize = 4 << 10 // bytes read to recognize a second report
+	maxHeaderSize        = 1 << 20 // in bytes; parsed, short fields take 30 times as much
 )
 
-// reader finds the report in a message.
+// An extractor finds and parses the report in a MIME message.
 type extractor struct {
-	sender  api.ReportSender // who sent all of it. No message within it is checked
-	maxSize int              // bytes after unpacking
+	sender  api.ReportSender // of the outermost message; nested ones are not verified
+	maxSize int              // in bytes after decompression
 }
 
 func (e *extractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) {
@@ -50,8 +50,8 @@ func (e *extractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) 
 	return report, err
 }
 
-// part looks for the report in a part of a message. It goes by what is in a part: receivers give reports many
-// types and names.
+// readPart looks for a report in one MIME part. It sniffs the content, because receivers use many
+// different media types and file names.
 func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth int) (api.DMARCReport, error) {
 	mediaType, params, _ := mime.ParseMediaType(header.Get("Content-Type"))
 	if strings.HasPrefix(mediaType, "multipart/") && params["boundary"] != "" && depth < maxNestingDepth {
@@ -63,7 +63,7 @@ func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth 
 	case "quoted-printable":
 		body = quotedprintable.NewReader(body)
 	}
-	if mediaType == "message/rfc822" && depth < maxNestingDepth { // some mailboxes wrap a whole message into another one
+	if mediaType == "message/rfc822" && depth < maxNestingDepth { // some mailboxes forward a message as an attachment
 		raw, err := io.ReadAll(body)
 		if err != nil {
 			return api.DMARCReport{}, err
@@ -73,15 +73,16 @@ func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth 
 	return readReportFile(body, e.maxSize)
 }
 
-// parts takes the first part that is a report, or that is packed. So one message has at most one file to unpack: a stranger may
-// attach hundreds that are small and unpack to the largest size. Of a second one, only the beginning is read, to refuse the message. Otherwise,
-// nobody would hear that a report does not count.
+// readMultipart parses the first part that is a report or is compressed. Only that one is
+// decompressed in full, because an attacker could attach hundreds of small files that each expand
+// to the size limit. Of later parts it reads just enough to reject a message with a second report,
+// which would otherwise be dropped silently.
 func (e *extractor) readMultipart(readMultipart *multipart.Reader, depth int) (api.DMARCReport, error) {
 	var first *api.DMARCReport
 	for range maxParts {
 		part, err := readMultipart.NextRawPart()
 		if err != nil {
-			break // the end, or as much as can be read
+			break // the end of the message, or a malformed part
 		}
 		report, err := e.readPart(part.Header, part, depth+1)
 		switch {
@@ -89,7 +90,7 @@ func (e *extractor) readMultipart(readMultipart *multipart.Reader, depth int) (a
 		case first != nil && (err == nil || errors.Is(err, errTooLarge)):
 			return api.DMARCReport{}, errors.New("the message has several reports: send each in a message of its own")
 		case first != nil:
-			return *first, nil // whatever else is packed
+			return *first, nil // ignore other compressed attachments
 		case err != nil:
 			return api.DMARCReport{}, err
 		default:
@@ -103,7 +104,8 @@ func (e *extractor) readMultipart(readMultipart *multipart.Reader, depth int) (a
 	return *first, nil
 }
 
-// base64Letters leaves out what base64 does not consist of (RFC 2045 section 6.8), and the padding.
+// A base64Filter removes padding and all characters outside the base64 alphabet (RFC 2045, section
+// 6.8).
 type base64Filter struct{ src io.Reader }
 
 func (f base64Filter) Read(b []byte) (int, error) {
@@ -117,7 +119,7 @@ func (f base64Filter) Read(b []byte) (int, error) {
 	return len(kept), err
 }
 
-// form is how a file is written, by its first bytes.
+// A fileFormat is the compression or text encoding of a file, as detected from its first bytes.
 type fileFormat int
 
 const (
@@ -125,7 +127,7 @@ const (
 	formatGzip
 	formatZip
 	formatXML
-	formatUTF16LE // UTF-16
+	formatUTF16LE
 	formatUTF16BE
 )
 
@@ -148,7 +150,7 @@ func detectFormat(start []byte) fileFormat {
 	return formatUnknown
 }
 
-// readFile reads a report, whatever it is packed with. most is how many bytes it may have then.
+// readReportFile decompresses and parses a report of at most maxSize bytes.
 func readReportFile(src io.Reader, maxSize int) (api.DMARCReport, error) {
 	compressed := false
 	for range maxNestingDepth {
@@ -187,12 +189,12 @@ func openGzip(in *bufio.Reader) (io.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	zr.Multistream(false) // Mimecast has a line end behind it
+	zr.Multistream(false) // Mimecast appends a newline to the gzip stream
 	return zr, nil
 }
 
-// unzipFirst unpacks the first file of a zip archive, without the directory at the archive's end. That would need as much
-// memory as it likes.
+// openFirstZipEntry returns a reader for the first file in a zip archive. It uses only the local
+// file headers, because reading the central directory could take unbounded memory.
 func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 	for range maxParts {
 		var header [30]byte
@@ -212,12 +214,12 @@ func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 		}
 		flags, method := uint16At(6), uint16At(8)
 		switch {
-		case bytes.HasSuffix(name, []byte("/")): // a directory, which has no content
+		case bytes.HasSuffix(name, []byte("/")): // skip directory entries
 			continue
 		case flags&1 != 0:
 			return nil, errors.New("the zip archive has a password")
 		case method == 0:
-			return in, nil // what follows the report is not read
+			return in, nil // stored; the parser stops at the end of the report
 		case method == 8:
 			return flate.NewReader(in), nil
 		}
@@ -228,7 +230,7 @@ func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 
 var errTooLarge = errors.New("after unpacking")
 
-// bounded fails where a file is too long.
+// A sizeLimitReader returns an error that wraps errTooLarge once maxSize bytes have been read.
 type sizeLimitReader struct {
 	src                io.Reader
 	maxSize, remaining int
