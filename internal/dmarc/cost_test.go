@@ -27,12 +27,12 @@ func BenchmarkAuthenticateAndRead(b *testing.B) {
 	}
 	names := "DKIM-Signature: v=1; a=ed25519-sha256; d=receiver.example; s=s1; bh=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=; b=AAAA; h=from" + strings.Repeat(":a", maxColons/2)
 	for name, raw := range map[string][]byte{
-		"usual":                  signed(compressedMessage(reportStart+strings.Repeat(row, 3)+reportEnd), 1),
-		"3 MiB and 4 signatures": signed(append([]byte("From: a@receiver.example\r\n\r\n"), strings.Repeat("all work and no play\r\n", 3<<20/22)...), 4),
-		"many names":             []byte("From: a@receiver.example\r\n" + names + "\r\n" + strings.Repeat("b:\r\n", maxColons/2-10) + "\r\n"),
-		"50,000 rows":            signed(compressedMessage(reportStart+strings.Repeat(row, 50_000)+reportEnd), 1),
-		"many tags":              signed(compressedMessage(reportStart+strings.Repeat("<a/>", MaxReportSize/4-1000)), 1),
-		"long texts":             signed(compressedMessage(reportStart+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxReportSize/2010)), 1),
+		"typical":                  signed(compressedMessage(reportStart+strings.Repeat(row, 3)+reportEnd), 1),
+		"3 MiB and 4 signatures":   signed(append([]byte("From: a@receiver.example\r\n\r\n"), strings.Repeat("all work and no play\r\n", 3<<20/22)...), 4),
+		"many signed header names": []byte("From: a@receiver.example\r\n" + names + "\r\n" + strings.Repeat("b:\r\n", maxColons/2-10) + "\r\n"),
+		"50,000 rows":              signed(compressedMessage(reportStart+strings.Repeat(row, 50_000)+reportEnd), 1),
+		"many tags":                signed(compressedMessage(reportStart+strings.Repeat("<a/>", MaxReportSize/4-1000)), 1),
+		"long texts":               signed(compressedMessage(reportStart+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxReportSize/2010)), 1),
 	} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {

@@ -63,10 +63,10 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 	for !p.done {
 		next, err := scanner.next()
 		if p.numTags++; p.numTags > maxTags {
-			return api.DMARCReport{}, fmt.Errorf("more than %d tags: no receiver sends such a report", maxTags)
+			return api.DMARCReport{}, fmt.Errorf("report has more than %d tags", maxTags)
 		}
 		if err == io.EOF {
-			err = errors.New("it ends in the middle")
+			err = errors.New("report is truncated")
 			if p.report.Domain == "" {
 				err = errNotReport
 			}
@@ -87,10 +87,10 @@ func (p *parser) handleTag(next tag, text []byte) error {
 	name := next.name
 	if next.isStart {
 		if len(p.stack) == 0 && name != "feedback" && name != "schema" { // IKEA's reports start with <schema>
-			return fmt.Errorf("%w: it begins with <%s>", errNotReport, dkimdiag.Sanitize(name))
+			return fmt.Errorf("%w: root element is <%s>", errNotReport, dkimdiag.Sanitize(name))
 		}
 		if len(p.stack) == maxElementDepth {
-			return fmt.Errorf("more than %d nested elements", maxElementDepth)
+			return fmt.Errorf("report has more than %d nested elements", maxElementDepth)
 		}
 		p.text = p.text[:0]
 		p.startElement(name)
@@ -200,7 +200,7 @@ func (p *parser) endRow() error {
 		return nil // some receivers send an empty record when there was no mail
 	}
 	if p.numRows++; p.numRows > maxRows {
-		return fmt.Errorf("more than %d rows: no receiver sends such a report", maxRows)
+		return fmt.Errorf("report has more than %d rows", maxRows)
 	}
 	source, addrErr := netip.ParseAddr(p.source)
 	count, err := strconv.ParseUint(p.count, 10, 64)
@@ -248,11 +248,11 @@ func (p *parser) finish() (api.DMARCReport, error) {
 	r := &p.report
 	switch {
 	case r.Domain == "":
-		return api.DMARCReport{}, errors.New("the report does not say which domain it is about")
+		return api.DMARCReport{}, errors.New("report has no policy domain")
 	case r.Begin.IsZero() || r.End.IsZero():
-		return api.DMARCReport{}, errors.New("the report does not say which days it is about")
+		return api.DMARCReport{}, errors.New("report has no date range")
 	case r.End.Before(r.Begin):
-		return api.DMARCReport{}, fmt.Errorf("the report ends at %s, before it begins", r.End.Format(time.RFC3339))
+		return api.DMARCReport{}, fmt.Errorf("report ends at %s, before it begins", r.End.Format(time.RFC3339))
 	}
 	for i := range r.Rows {
 		r.Rows[i].From = cmp.Or(r.Rows[i].From, r.Domain)
@@ -272,7 +272,7 @@ func parseUnixTime(text string) (time.Time, error) {
 	seconds, _, _ := strings.Cut(text, ".")
 	n, err := strconv.ParseInt(seconds, 10, 64)
 	if err != nil || n <= 0 || n >= 1<<37 {
-		return time.Time{}, fmt.Errorf("%q is not a time in seconds since 1970", text)
+		return time.Time{}, fmt.Errorf("invalid Unix time %q", text)
 	}
 	return time.Unix(n, 0).UTC(), nil
 }

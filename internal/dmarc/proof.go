@@ -59,7 +59,7 @@ func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 		}
 		texts, err := lookup(ctx, name)
 		if slices.ContainsFunc(texts, func(text string) bool { return len(text) > maxKeyRecordLen }) {
-			return nil, errors.New("it has more than 4096 bits")
+			return nil, errors.New("key is longer than 4096 bits")
 		}
 		return texts, err
 	})
@@ -70,7 +70,7 @@ func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 	return keys
 }
 
-var errNotPrefetched = errors.New("DNS was not asked for it")
+var errNotPrefetched = errors.New("key was not prefetched")
 
 // Authenticate returns the sender of the message raw and whether a valid DKIM signature
 // authenticates it. A bare report file, without its message, is never authenticated.
@@ -103,7 +103,7 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(raw), &dkim.VerifyOptions{
 		LookupTXT: func(name string) ([]string, error) {
 			if _, signer, _ := strings.Cut(name, "._domainkey."); !isRelaxedAligned(signer, domain) {
-				return nil, errors.New("it proves nothing")
+				return nil, errors.New("signing domain is not aligned")
 			}
 			return lookup(ctx, name)
 		},

@@ -23,7 +23,7 @@ import (
 	"authd/api"
 )
 
-var update = flag.Bool("update", false, "write what is read from each report anew")
+var update = flag.Bool("update", false, "rewrite the expected output in testdata/receivers")
 
 // Each file in testdata/receivers holds a report in the format of one real receiver. It starts with
 // a description of that format's quirks, followed by the message or file and the expected output. A
@@ -35,7 +35,7 @@ var update = flag.Bool("update", false, "write what is read from each report ane
 func TestReadRealReceiverReports(t *testing.T) {
 	names, err := filepath.Glob("testdata/receivers/*.txt")
 	if err != nil || len(names) < 20 {
-		t.Fatalf("%d files, %v", len(names), err)
+		t.Fatalf("Glob() = %d files, %v, want at least 20", len(names), err)
 	}
 	for _, name := range names {
 		t.Run(strings.TrimSuffix(filepath.Base(name), ".txt"), func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestReadRealReceiverReports(t *testing.T) {
 					t.Fatal(err)
 				}
 			} else if want := string(archive.Files[last].Data); got != want {
-				t.Errorf("read:\n%s\nwant:\n%s", got, want)
+				t.Errorf("got:\n%s\nwant:\n%s", got, want)
 			}
 		})
 	}
@@ -99,7 +99,7 @@ func encodePart(t testing.TB, parts map[string][]byte, steps []string) []byte {
 	t.Helper()
 	data, ok := parts[steps[0]]
 	if !ok {
-		t.Fatalf("there is no part %q", steps[0])
+		t.Fatalf("unknown section %q", steps[0])
 	}
 	for _, step := range steps[1:] {
 		var out bytes.Buffer
@@ -134,7 +134,7 @@ func encodePart(t testing.TB, parts map[string][]byte, steps []string) []byte {
 			}
 			out.WriteString(text + "\n")
 		default:
-			t.Fatalf("there is no step %q", step)
+			t.Fatalf("unknown encoding step %q", step)
 		}
 		data = out.Bytes()
 	}

@@ -29,7 +29,7 @@ type LookupTXT func(ctx context.Context, name string) ([]string, error)
 
 // errNotReport means that the content is something other than a report, such as the text of a
 // message.
-var errNotReport = errors.New("this is no DMARC aggregate report")
+var errNotReport = errors.New("not a DMARC aggregate report")
 
 // ReadReport extracts and parses the report in the message raw. It returns an error if the report
 // exceeds maxSize bytes after decompression. Call it only for an authenticated sender, because a

@@ -33,29 +33,29 @@ func TestReadRejectsHostileReports(t *testing.T) {
 	encrypted := []byte(encode("<feedback/>", "zip"))
 	encrypted[6] |= 1
 	for name, c := range map[string]struct{ raw, want string }{
-		"a bomb":            {encode(reportStart+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
-		"a bomb of nothing": {encode(encode("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
-		"too many rows":     {encode(reportStart+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
-		"a long word":       {reportStart + "<x>" + strings.Repeat("y", maxTokenSize+1), "more than 64 KiB without a tag"},
-		"a long comment":    {reportStart + "<!--" + strings.Repeat("<", maxTokenSize+1), "more than 64 KiB without a tag"},
-		"too many tags":     {encode(reportStart+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
-		"deep elements":     {reportStart + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
-		"packed again":      {encode("x", "gzip", "gzip", "gzip", "gzip"), "packed more than 3 times"},
-		"many packed files": {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportStart+reportEnd, "gzip") + "\n--b--\n", "the packed file is no DMARC aggregate report"},
-		"half a file":       {encode(reportStart+oneRow+reportEnd, "gzip")[:60], "unexpected EOF"},
-		"half a report":     {reportStart + oneRow, "it ends in the middle"},
-		"a password":        {string(encrypted), "has a password"},
-		"no domain":         {"<feedback></feedback>", "does not say which domain"},
-		"no days":           {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "does not say which days"},
-		"no time":           {strings.Replace(reportStart, "1764547200", "yesterday", 1) + reportEnd, `"yesterday" is not a time`},
-		"a time long past":  {strings.Replace(reportStart, "1764547200", "-5", 1) + reportEnd, `"-5" is not a time`},
-		"an end before":     {strings.Replace(reportStart, "1764633599", "5", 1) + reportEnd, "before it begins"},
-		"a web page":        {"<!DOCTYPE html><html>", "begins with <html>"},
-		"a text":            {"hello\nworld", "neither a message nor a report"},
+		"decompression bomb":           {encode(reportStart+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
+		"bomb of empty deflate blocks": {encode(encode("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
+		"too many rows":                {encode(reportStart+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
+		"long text":                    {reportStart + "<x>" + strings.Repeat("y", maxTokenSize+1), "more than 64 KiB without a tag"},
+		"a long comment":               {reportStart + "<!--" + strings.Repeat("<", maxTokenSize+1), "more than 64 KiB without a tag"},
+		"too many tags":                {encode(reportStart+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
+		"deep nesting":                 {reportStart + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
+		"nested compression":           {encode("x", "gzip", "gzip", "gzip", "gzip"), "compressed more than 3 times"},
+		"several compressed files":     {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportStart+reportEnd, "gzip") + "\n--b--\n", "decompressed file is not a DMARC aggregate report"},
+		"truncated gzip file":          {encode(reportStart+oneRow+reportEnd, "gzip")[:60], "unexpected EOF"},
+		"truncated report":             {reportStart + oneRow, "report is truncated"},
+		"encrypted zip":                {string(encrypted), "password-protected"},
+		"no domain":                    {"<feedback></feedback>", "no policy domain"},
+		"no date range":                {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "no date range"},
+		"invalid time":                 {strings.Replace(reportStart, "1764547200", "yesterday", 1) + reportEnd, `invalid Unix time "yesterday"`},
+		"negative time":                {strings.Replace(reportStart, "1764547200", "-5", 1) + reportEnd, `invalid Unix time "-5"`},
+		"end before begin":             {strings.Replace(reportStart, "1764633599", "5", 1) + reportEnd, "before it begins"},
+		"HTML":                         {"<!DOCTYPE html><html>", "root element is <html>"},
+		"plain text":                   {"hello\nworld", "parse message"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := authenticateAndRead([]byte(c.raw)); err == nil || !strings.Contains(err.Error(), c.want) {
-				t.Errorf("%v, want %q", err, c.want)
+				t.Errorf("ReadReport() error = %v, want %q in it", err, c.want)
 			}
 		})
 	}
@@ -66,7 +66,7 @@ func TestCustomEntitiesAreNotExpanded(t *testing.T) {
 		strings.Replace(reportStart, "<report_id>1", "<report_id>&b;&c;&amp;\x1b[31m", 1) + reportEnd
 	report, err := authenticateAndRead([]byte(raw))
 	if err != nil || report.ID != "&b;&c;&[31m" {
-		t.Errorf("%q, %v", report.ID, err)
+		t.Errorf("report ID = %q, error %v, want %q, nil", report.ID, err, "&b;&c;&[31m")
 	}
 }
 
@@ -78,21 +78,21 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 		authenticated bool
 		want          string // the address if authenticated, otherwise the reason
 	}{
-		"its own signature":               {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"a name in an unknown encoding":   {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"of the domain above":             {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
-		"and one of a relay":              {signMessage(t, signMessage(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
-		"as a mailbox on disk has it":     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
-		"none":                            {message("a@receiver.example"), false, "it has no DKIM signature of receiver.example"},
-		"of somebody else":                {signMessage(t, message("a@receiver.example"), "thief.example"), false, "it has no DKIM signature of receiver.example"},
-		"of a domain that many share":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "it has no DKIM signature of receiver.co.uk"},
-		"another report":                  {bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
-		"a key that is gone":              {signMessage(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
-		"two senders":                     {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
-		"two senders, and one is in mask": {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
-		"headers that cost hours":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
-		"more names than headers need":    {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
-		"empty lines that cost minutes":   {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
+		"signed by author domain":         {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
+		"display name in unknown charset": {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
+		"signed by organizational domain": {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
+		"also signed by a relay":          {signMessage(t, signMessage(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
+		"mbox format":                     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
+		"unsigned":                        {message("a@receiver.example"), false, "it has no DKIM signature of receiver.example"},
+		"signed by unrelated domain":      {signMessage(t, message("a@receiver.example"), "thief.example"), false, "it has no DKIM signature of receiver.example"},
+		"shares only a public suffix":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "it has no DKIM signature of receiver.co.uk"},
+		"modified body":                   {bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
+		"missing key":                     {signMessage(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
+		"two From headers":                {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
+		"second From header disguised":    {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
+		"expensive folded header":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very long headers"},
+		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
+		"too many empty lines":            {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
 		"no sender":                       {[]byte(body), false, "0 From: headers"},
 		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
 	} {
@@ -103,13 +103,13 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 				got = report.Sender.Reason
 			}
 			if err != nil || report.Sender.Authenticated != c.authenticated || !strings.Contains(got, c.want) || report.Sender.Retryable {
-				t.Errorf("%+v, %v", report.Sender, err)
+				t.Errorf("Sender = %+v, error %v, want authenticated = %t, %q in the address or reason, and not retryable", report.Sender, err, c.authenticated, c.want)
 			}
 		})
 	}
 	report, err := authenticateAndRead(signMessage(t, message("a@silent.example"), "silent.example"))
 	if err != nil || report.Sender.Authenticated || !report.Sender.Retryable {
-		t.Errorf("DNS is silent, and a later try may help: %+v, %v", report.Sender, err)
+		t.Errorf("after a DNS timeout, Sender = %+v, error %v, want unauthenticated and retryable", report.Sender, err)
 	}
 }
 
@@ -134,24 +134,24 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 		raw  []byte
 		want string
 	}{
-		"unsigned":                 {[]byte(compressed), "it has no DKIM signature"},
-		"signed by somebody else":  {signMessage(t, []byte(compressed), "thief.example"), "it has no DKIM signature"},
-		"changed":                  {append(signed[:len(signed):len(signed)], 'x'), "body hash did not verify"},
-		"only the file":            {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "this is only the file"},
-		"proven, so it is read":    {signed, "the packed file is no XML"},
-		"with a million headers":   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "very long headers"},
-		"proven, and a million in": {signMessage(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
+		"unsigned":                            {[]byte(compressed), "it has no DKIM signature"},
+		"signed by unrelated domain":          {signMessage(t, []byte(compressed), "thief.example"), "it has no DKIM signature"},
+		"modified":                            {append(signed[:len(signed):len(signed)], 'x'), "body hash did not verify"},
+		"bare file":                           {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "this is only the file"},
+		"authenticated":                       {signed, "decompressed file is not XML"},
+		"a million headers":                   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "very long headers"},
+		"a million headers in nested message": {signMessage(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
 	} {
 		if got := read(c.raw); !strings.Contains(got, c.want) {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+			t.Errorf("%s: got %q, want %q in it", name, got, c.want)
 		}
 	}
 	if queries != 3 {
-		t.Errorf("%d questions about three messages with a signature that may prove something", queries)
+		t.Errorf("sent %d DNS queries, want 3, one per message with an aligned signature", queries)
 	}
 	wrapped := signMessage(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+reportStart+reportEnd), "reports.example")
 	if report, err := ReadReport(Authenticate(t.Context(), wrapped, fakeLookupTXT), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
-		t.Errorf("a message in a proven one: %+v, %v", report, err)
+		t.Errorf("ReadReport(nested message) = %+v, %v, want the report for customer.example from the outer sender", report, err)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	row := strings.Replace(oneRow, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
 	report, err := authenticateAndRead([]byte(reportStart + row + reportEnd))
 	if err != nil || len(report.Keys) != 1 || report.Keys[0].Passed != 1 || report.Keys[0].Failed != 0 {
-		t.Errorf("%+v, %v", report.Keys, err)
+		t.Errorf("Keys = %+v, error %v, want one key with 1 passed and 0 failed", report.Keys, err)
 	}
 }
 
@@ -178,28 +178,28 @@ func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 		got, err := authenticateAndRead([]byte(raw))
 		want := api.ReportKey{Domain: "customer.example", Selector: "s1", Passed: 7}
 		if err != nil || got.Messages != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.ReportKey{want}) || !got.Rows[0].DKIMAligns {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: ReadReport() = %+v, %v, want one aligned row with 7 messages that passed for s1", name, got, err)
 		}
 	}
 	for name, text := range map[string]string{
-		"an address":               "DMARC Reports <reports@receiver.example>",
-		"a name in <>":             "DMARC <reports>",
-		"a host in <>":             "DMARC <receiver.example>",
-		"two words in <>":          "DMARC <see below>",
-		"a comparison":             "score 3 < 5 and 7 > 6",
-		"a <":                      "<",
-		"many <":                   "<<<a<b<",
-		"a heart":                  "we <3 mail",
-		"an empty tag":             "a <> b </> c < / >",
-		"an ampersand":             "Smith & Sons, R&D, AT&T; &bogus; &#xZZ; &",
-		"control characters":       "a\x00b\x1b[31m\x08",
-		"Latin-1":                  "M\xfcller",
-		"a quotation mark":         `"Smith' <a b="c>`,
-		"the end of something":     "a</b></i>",
-		"words that mean much":     "see <record> or <row> of <dkim> and <spf>",
-		"an end that never came":   "a<br>b",
-		"a declaration":            "<!important> <?>",
-		"what looks like a number": "<count>",
+		"an address":           "DMARC Reports <reports@receiver.example>",
+		"a name in <>":         "DMARC <reports>",
+		"a host in <>":         "DMARC <receiver.example>",
+		"two words in <>":      "DMARC <see below>",
+		"a comparison":         "score 3 < 5 and 7 > 6",
+		"a <":                  "<",
+		"many <":               "<<<a<b<",
+		"a heart":              "we <3 mail",
+		"an empty tag":         "a <> b </> c < / >",
+		"an ampersand":         "Smith & Sons, R&D, AT&T; &bogus; &#xZZ; &",
+		"control characters":   "a\x00b\x1b[31m\x08",
+		"Latin-1":              "M\xfcller",
+		"a quotation mark":     `"Smith' <a b="c>`,
+		"unmatched end tags":   "a</b></i>",
+		"report element names": "see <record> or <row> of <dkim> and <spf>",
+		"unclosed tag":         "a<br>b",
+		"a declaration":        "<!important> <?>",
+		"count tag":            "<count>",
 	} {
 		check(name, report(text))
 	}
@@ -230,16 +230,16 @@ func FuzzRead(f *testing.F) {
 			total += row.Count
 		}
 		if total != report.Messages {
-			t.Errorf("%d messages in rows, and %d in all", total, report.Messages)
+			t.Errorf("rows add up to %d messages, but Messages = %d", total, report.Messages)
 		}
 		for _, key := range report.Keys {
 			if key.Passed+key.Failed > total {
-				t.Errorf("key %+v has more than %d messages", key, total)
+				t.Errorf("key %+v counts more than the total of %d messages", key, total)
 			}
 		}
 		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.Reason} {
 			if strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
-				t.Errorf("%q would change a terminal", text)
+				t.Errorf("text %q contains non-printable characters", text)
 			}
 		}
 	})
@@ -253,14 +253,14 @@ func TestMessageWithTwoReportsIsRejected(t *testing.T) {
 	}
 	long := reportStart + strings.Repeat(oneRow, 1000) + reportEnd
 	for name, c := range map[string]struct{ raw, want string }{
-		"one and a text":     {message(reportStart+reportEnd, "Hello", "<html>Hello</html>"), "<nil>"},
-		"one and an archive": {message(reportStart+reportEnd, string(encodePart(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
-		"two":                {message("Hello", reportStart+reportEnd, reportStart+reportEnd), "several reports"},
-		"two long ones":      {message(long, long), "several reports"},
+		"report and text":              {message(reportStart+reportEnd, "Hello", "<html>Hello</html>"), "<nil>"},
+		"report and unrelated archive": {message(reportStart+reportEnd, string(encodePart(t, map[string][]byte{"x": []byte("logo")}, []string{"x", "gzip"}))), "<nil>"},
+		"two reports":                  {message("Hello", reportStart+reportEnd, reportStart+reportEnd), "several reports"},
+		"two long reports":             {message(long, long), "several reports"},
 	} {
 		report, err := authenticateAndRead([]byte(c.raw))
 		if !strings.Contains(fmt.Sprint(err), c.want) || err == nil && report.Domain != "customer.example" {
-			t.Errorf("%s: %v, want %s", name, err, c.want)
+			t.Errorf("%s: ReadReport() error = %v, want %s", name, err, c.want)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func TestClassifySourceBySPF(t *testing.T) {
 			classifier.AddSPF(spf)
 		}
 		if got := classifier.Classify(netip.MustParseAddr(c.source)); got != c.want {
-			t.Errorf("%s with %q: %s, want %s", c.source, c.spf, got, c.want)
+			t.Errorf("Classify(%s) with SPF %q = %s, want %s", c.source, c.spf, got, c.want)
 		}
 	}
 }

@@ -39,11 +39,11 @@ type extractor struct {
 func (e *extractor) readMessage(raw []byte, depth int) (api.DMARCReport, error) {
 	raw = dkimdiag.StripMboxFromLine(raw)
 	if len(dkimdiag.HeaderSection(raw)) > maxHeaderSize {
-		return api.DMARCReport{}, fmt.Errorf("a message with more than %d KiB of headers", maxHeaderSize>>10)
+		return api.DMARCReport{}, fmt.Errorf("message has more than %d KiB of headers", maxHeaderSize>>10)
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(raw))
 	if err != nil {
-		return api.DMARCReport{}, fmt.Errorf("neither a message nor a report: %w", err)
+		return api.DMARCReport{}, fmt.Errorf("parse message: %w", err)
 	}
 	report, err := e.readPart(textproto.MIMEHeader(message.Header), message.Body, depth)
 	report.Sender = e.sender
@@ -88,7 +88,7 @@ func (e *extractor) readMultipart(readMultipart *multipart.Reader, depth int) (a
 		switch {
 		case errors.Is(err, errNotReport):
 		case first != nil && (err == nil || errors.Is(err, errTooLarge)):
-			return api.DMARCReport{}, errors.New("the message has several reports: send each in a message of its own")
+			return api.DMARCReport{}, errors.New("message contains several reports: send each in its own message")
 		case first != nil:
 			return *first, nil // ignore other compressed attachments
 		case err != nil:
@@ -157,7 +157,7 @@ func readReportFile(src io.Reader, maxSize int) (api.DMARCReport, error) {
 		in := bufio.NewReader(&sizeLimitReader{src: src, maxSize: maxSize, remaining: maxSize})
 		start, err := in.Peek(512)
 		if err != nil && err != io.EOF {
-			return api.DMARCReport{}, fmt.Errorf("unpacking: %w", err)
+			return api.DMARCReport{}, fmt.Errorf("decompress report: %w", err)
 		}
 		switch format := detectFormat(start); format {
 		case formatGzip:
@@ -166,22 +166,22 @@ func readReportFile(src io.Reader, maxSize int) (api.DMARCReport, error) {
 			src, err = openFirstZipEntry(in)
 		case formatUnknown:
 			if compressed {
-				return api.DMARCReport{}, fmt.Errorf("the packed file is no XML: it begins with %q", start[:min(len(start), 20)])
+				return api.DMARCReport{}, fmt.Errorf("decompressed file is not XML: it begins with %q", start[:min(len(start), 20)])
 			}
 			return api.DMARCReport{}, errNotReport
 		default:
 			report, err := parseXML(in, format)
 			if compressed && errors.Is(err, errNotReport) {
-				err = errors.New("the packed file is no DMARC aggregate report")
+				err = errors.New("decompressed file is not a DMARC aggregate report")
 			}
 			return report, err
 		}
 		if err != nil {
-			return api.DMARCReport{}, fmt.Errorf("unpacking: %w", err)
+			return api.DMARCReport{}, fmt.Errorf("decompress report: %w", err)
 		}
 		compressed = true
 	}
-	return api.DMARCReport{}, fmt.Errorf("packed more than %d times", maxNestingDepth-1)
+	return api.DMARCReport{}, fmt.Errorf("report is compressed more than %d times", maxNestingDepth-1)
 }
 
 func openGzip(in *bufio.Reader) (io.Reader, error) {
@@ -217,18 +217,18 @@ func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 		case bytes.HasSuffix(name, []byte("/")): // skip directory entries
 			continue
 		case flags&1 != 0:
-			return nil, errors.New("the zip archive has a password")
+			return nil, errors.New("zip archive is password-protected")
 		case method == 0:
 			return in, nil // stored; the parser stops at the end of the report
 		case method == 8:
 			return flate.NewReader(in), nil
 		}
-		return nil, fmt.Errorf("the zip archive uses method %d, and no report does", method)
+		return nil, fmt.Errorf("unsupported zip compression method %d", method)
 	}
-	return nil, errors.New("the zip archive has no file")
+	return nil, errors.New("zip archive contains no file")
 }
 
-var errTooLarge = errors.New("after unpacking")
+var errTooLarge = errors.New("report too large")
 
 // A sizeLimitReader returns an error that wraps errTooLarge once maxSize bytes have been read.
 type sizeLimitReader struct {
@@ -238,7 +238,7 @@ type sizeLimitReader struct {
 
 func (b *sizeLimitReader) Read(p []byte) (int, error) {
 	if b.remaining <= 0 {
-		return 0, fmt.Errorf("more than %d MiB %w", b.maxSize>>20, errTooLarge)
+		return 0, fmt.Errorf("%w: more than %d MiB after decompression", errTooLarge, b.maxSize>>20)
 	}
 	n, err := b.src.Read(p[:min(len(p), b.remaining)])
 	b.remaining -= n
