@@ -19,16 +19,16 @@ import (
 	"time"
 )
 
-const host = "reports.p-dns.test"
+const testHost = "reports.p-dns.test"
 
 // open starts a server that puts messages into a channel.
-func open(t *testing.T, change func(*Config)) (address string, taken chan string) {
+func startServer(t *testing.T, change func(*Config)) (address string, received chan string) {
 	t.Helper()
-	taken = make(chan string, 10)
+	received = make(chan string, 10)
 	c := Config{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return host },
-		HandleMessage: func(_ context.Context, _ string, message []byte) error { taken <- string(message); return nil },
-		bounds:        usualBounds,
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return testHost },
+		HandleMessage: func(_ context.Context, _ string, message []byte) error { received <- string(message); return nil },
+		limits:        defaultLimits,
 	}
 	change(&c)
 	s, err := Listen(c)
@@ -39,32 +39,32 @@ func open(t *testing.T, change func(*Config)) (address string, taken chan string
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
-		for s.used() { // until the last message is given up
+		for s.isInUse() { // until the last message is given up
 			time.Sleep(time.Millisecond)
 		}
 	})
-	return s.Addresses()[0].String(), taken
+	return s.Addresses()[0].String(), received
 }
 
-func (s *Server) used() bool {
+func (s *Server) isInUse() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.open) > 0 || s.memory.Available() != s.bounds.memory
+	return len(s.conns) > 0 || s.memory.Available() != s.limits.maxMemory
 }
 
-func certificate(t *testing.T) *tls.Certificate {
+func selfSignedCert(t *testing.T) *tls.Certificate {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	made, err := x509.CreateCertificate(nil, &x509.Certificate{SerialNumber: big.NewInt(1)}, &x509.Certificate{}, key.Public(), key)
+	der, err := x509.CreateCertificate(nil, &x509.Certificate{SerialNumber: big.NewInt(1)}, &x509.Certificate{}, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &tls.Certificate{Certificate: [][]byte{made}, PrivateKey: key}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-func TestMailForTheHostIsHandedOn(t *testing.T) {
-	own := certificate(t)
-	address, taken := open(t, func(c *Config) { c.Certificate = func() *tls.Certificate { return own } })
+func TestMailIsPassedToHandler(t *testing.T) {
+	cert := selfSignedCert(t)
+	address, received := startServer(t, func(c *Config) { c.Certificate = func() *tls.Certificate { return cert } })
 	client, err := smtp.Dial(address)
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestMailForTheHostIsHandedOn(t *testing.T) {
 	if err := client.StartTLS(&tls.Config{InsecureSkipVerify: true}); err != nil {
 		t.Fatal(err)
 	}
-	for _, to := range []string{"dmarc@" + host, "any@" + strings.ToUpper(host)} {
+	for _, to := range []string{"dmarc@" + testHost, "any@" + strings.ToUpper(testHost)} {
 		err := errors.Join(client.Mail("dmarc@receiver.example"), client.Rcpt(to))
 		if err != nil {
 			t.Fatal(err)
@@ -88,14 +88,14 @@ func TestMailForTheHostIsHandedOn(t *testing.T) {
 		if err := w.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if got := <-taken; got != "From: a@receiver.example\r\n\r\n..\r\n" {
+		if got := <-received; got != "From: a@receiver.example\r\n\r\n..\r\n" {
 			t.Errorf("%q", got)
 		}
 	}
 }
 
 // talk sends lines, and gives the last reply to each.
-func talk(t *testing.T, address string, lines ...string) (replies []string) {
+func sendCommands(t *testing.T, address string, lines ...string) (replies []string) {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -123,17 +123,17 @@ func talk(t *testing.T, address string, lines ...string) (replies []string) {
 	return replies
 }
 
-func TestHostileMailIsRefused(t *testing.T) {
-	const mail, rcpt = "MAIL FROM:<>", "RCPT TO:<a@" + host + ">"
-	small := func(c *Config) { c.bounds.message, c.bounds.memory = 2000, 1000 }
+func TestRepliesToInvalidMail(t *testing.T) {
+	const mail, rcpt = "MAIL FROM:<>", "RCPT TO:<a@" + testHost + ">"
+	small := func(c *Config) { c.limits.maxMessageSize, c.limits.maxMemory = 2000, 1000 }
 	for name, c := range map[string]struct {
 		change func(*Config)
 		lines  []string
 		want   string
 	}{
-		"for another host":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server takes only mail for " + host},
-		"for a host below":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + host + ">"}, "550 5.7.1"},
-		"to be relayed":              {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + host + ".elsewhere.example>"}, "550 5.7.1"},
+		"for another host":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server takes only mail for " + testHost},
+		"for a host below":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
+		"to be relayed":              {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
 		"while there is no host":     {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server takes no mail"},
 		"without a recipient":        {nil, []string{"EHLO x", mail, "DATA"}, "502"},
 		"that is too large":          {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
@@ -154,23 +154,23 @@ func TestHostileMailIsRefused(t *testing.T) {
 			if change == nil {
 				change = func(*Config) {}
 			}
-			address, taken := open(t, change)
-			replies := talk(t, address, c.lines...)
+			address, received := startServer(t, change)
+			replies := sendCommands(t, address, c.lines...)
 			if last := replies[len(replies)-1]; !strings.HasPrefix(last, c.want) {
 				t.Errorf("%q, want %q", replies, c.want)
 			}
-			if len(taken) > 0 {
-				t.Errorf("it was taken: %q", <-taken)
+			if len(received) > 0 {
+				t.Errorf("it was taken: %q", <-received)
 			}
 		})
 	}
 }
 
 // Strangers from some networks open all connections, and say nothing. Whoever has a report gets in, and stays.
-func TestIdleConnectionsCloseNoMailbox(t *testing.T) {
-	const most = 6
-	address, taken := open(t, func(c *Config) { c.bounds.connections = most })
-	from := func(network byte) (net.Conn, *bufio.Reader) {
+func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
+	const maxConns = 6
+	address, received := startServer(t, func(c *Config) { c.limits.maxConns = maxConns })
+	dialFrom := func(network byte) (net.Conn, *bufio.Reader) {
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, network, 1)}}
 		conn, err := dialer.Dial("tcp", address)
 		if err != nil {
@@ -184,18 +184,18 @@ func TestIdleConnectionsCloseNoMailbox(t *testing.T) {
 		return conn, in
 	}
 	var idle []*bufio.Reader
-	for i := range most {
-		_, in := from(byte(1 + i%3))
+	for i := range maxConns {
+		_, in := dialFrom(byte(1 + i%3))
 		idle = append(idle, in)
 	}
-	receiver, replies := from(99)
+	receiver, replies := dialFrom(99)
 	if _, err := idle[0].ReadByte(); err == nil {
 		t.Error("the connection that was idle longest is still open")
 	}
-	for range 3 * most {
-		from(1)
+	for range 3 * maxConns {
+		dialFrom(1)
 	}
-	if _, err := io.WriteString(receiver, "HELO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@"+host+">\r\nDATA\r\n"); err != nil {
+	if _, err := io.WriteString(receiver, "HELO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nDATA\r\n"); err != nil {
 		t.Fatal(err)
 	}
 	for _, code := range []string{"250", "250", "250", "354"} {
@@ -206,27 +206,27 @@ func TestIdleConnectionsCloseNoMailbox(t *testing.T) {
 	if _, err := io.WriteString(receiver, "a report\r\n.\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	if got := <-taken; got != "a report\r\n" {
+	if got := <-received; got != "a report\r\n" {
 		t.Errorf("%q", got)
 	}
 }
 
 // Whoever sends a byte now and then keeps no place for long.
-func TestSlowSendersAreSentAway(t *testing.T) {
-	for name, bounded := range map[string]func(*Config){
-		"a silent one":    func(c *Config) { c.bounds.quiet = 50 * time.Millisecond },
-		"a talkative one": func(c *Config) { c.bounds.connection = 50 * time.Millisecond },
+func TestSlowSendersAreDisconnected(t *testing.T) {
+	for name, configure := range map[string]func(*Config){
+		"a silent one":    func(c *Config) { c.limits.readTimeout = 50 * time.Millisecond },
+		"a talkative one": func(c *Config) { c.limits.connTimeout = 50 * time.Millisecond },
 	} {
 		t.Run(name, func(t *testing.T) {
-			address, taken := open(t, bounded)
+			address, received := startServer(t, configure)
 			conn, err := net.Dial("tcp", address)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			ended := make(chan struct{})
+			closed := make(chan struct{})
 			go func() {
-				defer close(ended)
+				defer close(closed)
 				_, _ = io.Copy(io.Discard, conn) // an error is an end too
 			}()
 			for name != "a silent one" {
@@ -234,13 +234,13 @@ func TestSlowSendersAreSentAway(t *testing.T) {
 					break
 				}
 				select {
-				case <-ended:
+				case <-closed:
 					return
 				case <-time.After(time.Millisecond):
 				}
 			}
-			<-ended
-			if len(taken) > 0 {
+			<-closed
+			if len(received) > 0 {
 				t.Error("half a message was taken")
 			}
 		})
@@ -248,66 +248,66 @@ func TestSlowSendersAreSentAway(t *testing.T) {
 }
 
 // However fast clients are, all of them together take little of the processors.
-func TestAllClientsTogetherAreSlowed(t *testing.T) {
-	const every, times = 5 * time.Millisecond, 20
-	address, _ := open(t, func(c *Config) { c.bounds.every = every })
-	began := time.Now()
+func TestThrottleAppliesAcrossClients(t *testing.T) {
+	const interval, count = 5 * time.Millisecond, 20
+	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = interval })
+	start := time.Now()
 	var client *smtp.Client
-	for range times {
+	for range count {
 		var err error
 		if client, err = smtp.Dial(address); err != nil {
 			t.Fatal(err)
 		}
 		defer client.Close()
 	}
-	if took := time.Since(began); took < (times-1)*every {
-		t.Errorf("%d connections in %s", times, took)
+	if elapsed := time.Since(start); elapsed < (count-1)*interval {
+		t.Errorf("%d connections in %s", count, elapsed)
 	}
-	began = time.Now()
-	for range times {
+	start = time.Now()
+	for range count {
 		if err := client.Noop(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if took := time.Since(began); took < (times-1)*every {
-		t.Errorf("%d commands in %s", times, took)
+	if elapsed := time.Since(start); elapsed < (count-1)*interval {
+		t.Errorf("%d commands in %s", count, elapsed)
 	}
 }
 
 // go-smtp would keep a goroutine for each.
-func TestUnfinishedMessagesLeaveNothing(t *testing.T) {
-	address, _ := open(t, func(c *Config) { c.bounds.every = 0 })
+func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
+	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = 0 })
 	before := runtime.NumGoroutine()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	const times = 500
-	go io.WriteString(conn, "EHLO x\r\n"+strings.Repeat("MAIL FROM:<>\r\nRCPT TO:<a@"+host+">\r\nBDAT 1\r\nxRSET\r\n", times)+"QUIT\r\n")
+	const count = 500
+	go io.WriteString(conn, "EHLO x\r\n"+strings.Repeat("MAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nBDAT 1\r\nxRSET\r\n", count)+"QUIT\r\n")
 	replies, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
 	conn.Close()
-	if n := strings.Count(string(replies), "421 4.5.0 "); n != times-1 {
-		t.Errorf("%d of %d messages were refused: %.1000s", n, times, replies)
+	if n := strings.Count(string(replies), "421 4.5.0 "); n != count-1 {
+		t.Errorf("%d of %d messages were refused: %.1000s", n, count, replies)
 	}
 	for n := 0; n < 1000 && runtime.NumGoroutine() > before+10; n++ { // some are about to end
 		time.Sleep(10 * time.Millisecond)
 	}
-	if left := runtime.NumGoroutine() - before; left > 10 {
-		t.Errorf("%d goroutines are left", left)
+	if leaked := runtime.NumGoroutine() - before; leaked > 10 {
+		t.Errorf("%d goroutines are left", leaked)
 	}
 }
 
 func FuzzConversation(f *testing.F) {
-	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + host + ">\r\nDATA\r\nhello\r\n.\r\nQUIT\r\n"))
-	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + host + ">\r\nBDAT 3\r\nabcBDAT 0 LAST\r\nRSET\r\nQUIT\r\n"))
+	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + testHost + ">\r\nDATA\r\nhello\r\n.\r\nQUIT\r\n"))
+	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + testHost + ">\r\nBDAT 3\r\nabcBDAT 0 LAST\r\nRSET\r\nQUIT\r\n"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		address, _ := open(t, func(c *Config) {
-			c.bounds.quiet = time.Second
+		address, _ := startServer(t, func(c *Config) {
+			c.limits.readTimeout = time.Second
 			c.HandleMessage = func(_ context.Context, _ string, message []byte) error {
-				if !bytes.Contains(raw, []byte(host)) {
+				if !bytes.Contains(raw, []byte(testHost)) {
 					t.Errorf("mail for nobody was taken: %q", message)
 				}
 				return nil
