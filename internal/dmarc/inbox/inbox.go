@@ -1,10 +1,11 @@
-// Package inbox takes mail for one host, and hands each message on.
+// Package inbox is a minimal SMTP server that accepts mail for one host and passes each message to
+// a handler.
 //
-// It is no mail server. It stores nothing, sends nothing, and takes mail for no other host. So it can neither relay a message nor
-// return one. Anybody can connect to it: each connection has a bound of time, and networks share the
-// connections and the memory.
+// It stores nothing, sends nothing and accepts mail for no other host, so it can neither relay nor
+// bounce a message. It does not interpret messages. Anyone can connect, so each connection has a
+// time limit, and connections and memory are divided fairly among client networks.
 //
-// The package does not know what is in a message.
+// Start with [Listen] and [Config].
 package inbox
 
 import (
@@ -27,42 +28,46 @@ import (
 	"authd/cluster/fairqueue"
 )
 
-// ErrLater says that a message could not be taken now. The sender tries again.
+// ErrTryLater is returned by [Config.HandleMessage] to make the sender retry the message later.
 var ErrTryLater = errors.New("try again later")
 
-// Config is what Listen needs.
+// A Config configures a [Server].
 type Config struct {
-	// Listen are the addresses. Senders connect to port 25.
+	// Listen lists the addresses to listen on. Senders connect to port 25.
 	Listen []netip.AddrPort
-	// Host is whose mail is taken. Empty: none is taken now.
+	// Host returns the domain for which mail is accepted, or "" if all mail is currently rejected.
 	Host func() string
-	// Take gets each message, with the network that it came from: a /24, or a /48 with IPv6. ErrLater: the sender shall try again. After any other error, the
-	// message is dropped: if it were refused, servers on its way would return it to a sender who may be forged.
+	// HandleMessage is called with each message and the client's network, a /24 for IPv4 or a /48
+	// for IPv6. If it returns [ErrTryLater], the sender is told to retry. After any other error the
+	// message is accepted and dropped, because rejecting it would cause a bounce to a possibly
+	// forged address.
 	HandleMessage func(ctx context.Context, network string, message []byte) error
-	// Certificate is for senders that encrypt. They don't check whose it is. nil: nobody can encrypt.
+	// Certificate returns the certificate for STARTTLS, which senders do not verify. If the field
+	// is nil, STARTTLS is not offered.
 	Certificate func() *tls.Certificate
 
-	limits limits // of tests; the zero value means usualBounds
+	limits limits // set by tests; the zero value means defaultLimits
 }
 
-// bounds are what hostile senders must not get past.
+// limits bounds the resources that hostile senders can use.
 type limits struct {
-	maxConns       int64 // at once
+	maxConns       int64 // concurrent connections
 	maxMessageSize int64
-	maxMemory      int64         // of all messages together
-	readTimeout    time.Duration // until a command, or a whole message, is there
-	connTimeout    time.Duration // from the beginning to the end
+	maxMemory      int64         // bytes for all messages together
+	readTimeout    time.Duration // for one command or one whole message
+	connTimeout    time.Duration // for a whole connection
 
-	ioInterval time.Duration // from one read, reply or new connection to the next, of all clients together
+	ioInterval time.Duration // between reads, replies or accepts, across all clients
 }
 
-// usualBounds let a node take five million reports a day. The largest that are known have less than 1 MiB when packed.
+// defaultLimits lets a node accept five million reports a day. The largest known reports are under
+// 1 MiB compressed.
 var defaultLimits = limits{maxConns: 200, maxMessageSize: 3 << 20, maxMemory: 48 << 20, readTimeout: time.Minute, connTimeout: 5 * time.Minute, ioInterval: time.Millisecond}
 
-// pieceSize is what is read at once, in bytes.
+// maxReadSize limits the bytes returned by one read from a connection.
 const maxReadSize = 4 << 10
 
-// Server takes mail.
+// A Server accepts mail over SMTP.
 type Server struct {
 	Config
 	smtp      *smtp.Server
@@ -70,14 +75,16 @@ type Server struct {
 	serving   sync.WaitGroup
 
 	memory *fairqueue.Semaphore
-	// pieces has one place, and networks take turns. So clients take little of the processors, however many they are and whatever they send.
+	// ioQueue admits one read or write at a time, round-robin among networks. That keeps the CPU
+	// use low regardless of the number of clients and what they send.
 	ioQueue *fairqueue.Queue
 
-	mu    sync.Mutex // guards open
+	mu    sync.Mutex // guards conns
 	conns map[*limitedConn]struct{}
 }
 
-// Listen opens the sockets, and takes mail until Close.
+// Listen opens the configured addresses and serves SMTP in the background until [Server.Close] is
+// called.
 func Listen(c Config) (*Server, error) {
 	if c.limits == (limits{}) {
 		c.limits = defaultLimits
@@ -88,9 +95,9 @@ func Listen(c Config) (*Server, error) {
 	}))
 	s.smtp.Domain = "authd"
 	s.smtp.MaxMessageBytes, s.smtp.MaxRecipients = c.limits.maxMessageSize, 10
-	s.smtp.MaxLineLength = 64 << 10 // some receivers write a report into one line
+	s.smtp.MaxLineLength = 64 << 10 // some receivers put a whole report on one line
 	s.smtp.ReadTimeout, s.smtp.WriteTimeout = c.limits.readTimeout, c.limits.readTimeout
-	s.smtp.ErrorLog = log.New(io.Discard, "", 0) // strangers would fill the log
+	s.smtp.ErrorLog = log.New(io.Discard, "", 0) // attackers could flood the log
 	if c.Certificate != nil {
 		s.smtp.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate(), nil }}
 	}
@@ -106,12 +113,12 @@ func Listen(c Config) (*Server, error) {
 		s.listeners = append(s.listeners, ln)
 	}
 	for _, ln := range s.listeners {
-		s.serving.Go(func() { _ = s.smtp.Serve(&limitListener{ln, s}) }) // it ends with Close
+		s.serving.Go(func() { _ = s.smtp.Serve(&limitListener{ln, s}) }) // returns after Close
 	}
 	return s, nil
 }
 
-// Addresses are those on which the server listens.
+// Addresses returns the addresses on which the server listens.
 func (s *Server) Addresses() (list []net.Addr) {
 	for _, ln := range s.listeners {
 		list = append(list, ln.Addr())
@@ -119,25 +126,25 @@ func (s *Server) Addresses() (list []net.Addr) {
 	return list
 }
 
-// Close ends all connections. Their senders try again.
+// Close stops listening and closes all connections. Interrupted senders retry later.
 func (s *Server) Close() error {
 	err := s.smtp.Close()
 	for _, ln := range s.listeners {
-		_ = ln.Close() // it may be closed already
+		_ = ln.Close() // may already be closed
 	}
 	s.serving.Wait()
 	return err
 }
 
-// session is one connection.
+// A session is the SMTP state of one connection.
 type session struct {
 	server    *Server
 	network   string
-	inMessage atomic.Bool // a message, of which the end has not come
+	inMessage atomic.Bool // a message was started but not finished
 }
 
-// Mail begins a message. Whoever left the last one unfinished needs a new connection: go-smtp v0.26.0 would keep a goroutine forever after
-// each "BDAT 1" that is followed by RSET.
+// Mail starts a message. A client that abandoned its previous message must reconnect, because
+// go-smtp v0.26.0 leaks a goroutine for each "BDAT 1" that is followed by RSET.
 func (s *session) Mail(string, *smtp.MailOptions) error {
 	if s.inMessage.Load() {
 		return &smtp.SMTPError{Code: 421, EnhancedCode: smtp.EnhancedCode{4, 5, 0}, Message: "Send the next message through a new connection"}
@@ -160,7 +167,7 @@ func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 	return nil
 }
 
-// errBusy is for senders that come back later.
+// errTempFail is the SMTP reply that asks the sender to retry later.
 var errTempFail = &smtp.SMTPError{Code: 451, EnhancedCode: smtp.EnhancedCode{4, 3, 2}, Message: "Try again later"}
 
 func (s *session) Data(r io.Reader) error {
@@ -170,7 +177,7 @@ func (s *session) Data(r io.Reader) error {
 	if smtpErr := (*smtp.SMTPError)(nil); errors.As(err, &smtpErr) {
 		return smtpErr
 	} else if err != nil {
-		return errTempFail // such as a connection that was too slow
+		return errTempFail // for example, a read timeout
 	}
 	s.inMessage.Store(false)
 	ctx, cancel := context.WithTimeout(context.Background(), s.server.limits.readTimeout)
@@ -181,7 +188,7 @@ func (s *session) Data(r io.Reader) error {
 	return nil
 }
 
-// counted counts the memory that a message takes.
+// A meteredReader charges the bytes that it reads to the client network's share of memory.
 type meteredReader struct {
 	r       io.Reader
 	memory  *fairqueue.Semaphore
@@ -198,8 +205,8 @@ func (c *meteredReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// door lets connections in. If there are too many, one of the network that has most makes room for the next, so nobody can close the mailbox by
-// doing nothing.
+// A limitListener limits the number of open connections. At the limit, it closes a connection of
+// the network that has the most, so that idle connections cannot lock out other senders.
 type limitListener struct {
 	net.Listener
 	server *Server
@@ -214,12 +221,13 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	c := &limitedConn{Conn: conn, server: l.server, network: networkOf(conn.RemoteAddr()).String(), deadline: time.Now().Add(l.server.limits.connTimeout)}
 	c.lastReceived.Store(time.Now().UnixNano())
 	if evicted := l.server.addConn(c); evicted != nil {
-		_ = evicted.Conn.Close() // its session ends with an error
+		_ = evicted.Conn.Close() // its session fails and cleans up
 	}
 	return c, nil
 }
 
-// enter takes a connection in. It gives the one that must be closed for it; nil: none.
+// addConn registers c. It returns the connection that the caller must close to stay within the
+// limit, or nil if there is none.
 func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,7 +239,8 @@ func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 	return evicted
 }
 
-// networkOf is the /24 of an address, or the /48 with IPv6. Somebody with a server has so many addresses.
+// networkOf returns the client's /24, or its /48 for IPv6. One attacker can easily control that
+// many addresses.
 func networkOf(client net.Addr) netip.Prefix {
 	addrPort, _ := netip.ParseAddrPort(client.String())
 	addr, bits := addrPort.Addr().Unmap().WithZone(""), 24
@@ -242,13 +251,14 @@ func networkOf(client net.Addr) netip.Prefix {
 	return network
 }
 
-// visit is a connection that ends after some time, whatever the other side does.
+// A limitedConn is a connection with throttled I/O and a fixed deadline that the client cannot
+// extend.
 type limitedConn struct {
 	net.Conn
 	server       *Server
 	network      string
 	deadline     time.Time
-	lastReceived atomic.Int64 // when it sent something, in Unix nanoseconds
+	lastReceived atomic.Int64 // time of the last read, in Unix nanoseconds
 }
 
 func (c *limitedConn) capDeadline(t time.Time) time.Time {
@@ -273,13 +283,13 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write waits too: one piece may have hundreds of commands.
+// Write is throttled too, because one read can contain hundreds of commands.
 func (c *limitedConn) Write(reply []byte) (int, error) {
 	c.throttle()
 	return c.Conn.Write(reply)
 }
 
-// wait waits for the turn of a piece.
+// throttle blocks until it is this network's turn to do I/O.
 func (c *limitedConn) throttle() {
 	if c.server.ioQueue.Acquire(context.Background(), fairqueue.Flow{Bucket: c.network}, false) == nil {
 		time.AfterFunc(c.server.limits.ioInterval, c.server.ioQueue.Release)

@@ -21,7 +21,8 @@ import (
 
 const testHost = "reports.p-dns.test"
 
-// open starts a server that puts messages into a channel.
+// startServer starts a server and returns its address and a channel of the messages that it
+// receives.
 func startServer(t *testing.T, change func(*Config)) (address string, received chan string) {
 	t.Helper()
 	received = make(chan string, 10)
@@ -39,7 +40,7 @@ func startServer(t *testing.T, change func(*Config)) (address string, received c
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
-		for s.isInUse() { // until the last message is given up
+		for s.isInUse() { // wait until all connections and memory are released
 			time.Sleep(time.Millisecond)
 		}
 	})
@@ -94,7 +95,8 @@ func TestMailIsPassedToHandler(t *testing.T) {
 	}
 }
 
-// talk sends lines, and gives the last reply to each.
+// sendCommands sends each line to the server, and returns the greeting followed by the last line of
+// each reply.
 func sendCommands(t *testing.T, address string, lines ...string) (replies []string) {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
@@ -144,7 +146,7 @@ func TestRepliesToInvalidMail(t *testing.T) {
 		"that is no mail":            {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
 		"with a log-in":              {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
 		"that cannot be counted now": {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
-		// If it were refused, servers on its way would return it to a forged sender.
+		// Rejecting this message would cause a bounce to a possibly forged sender.
 		"that is no report": {func(c *Config) {
 			c.HandleMessage = func(context.Context, string, []byte) error { return errors.New("no report") }
 		}, []string{"EHLO x", mail, rcpt, "DATA", "."}, "250"},
@@ -166,7 +168,8 @@ func TestRepliesToInvalidMail(t *testing.T) {
 	}
 }
 
-// Strangers from some networks open all connections, and say nothing. Whoever has a report gets in, and stays.
+// Attackers in several networks use up all connections and stay idle. A real sender must still be
+// able to connect and deliver.
 func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 	const maxConns = 6
 	address, received := startServer(t, func(c *Config) { c.limits.maxConns = maxConns })
@@ -211,7 +214,7 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 	}
 }
 
-// Whoever sends a byte now and then keeps no place for long.
+// A client cannot hold a connection by staying idle or by sending commands forever.
 func TestSlowSendersAreDisconnected(t *testing.T) {
 	for name, configure := range map[string]func(*Config){
 		"a silent one":    func(c *Config) { c.limits.readTimeout = 50 * time.Millisecond },
@@ -227,7 +230,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 			closed := make(chan struct{})
 			go func() {
 				defer close(closed)
-				_, _ = io.Copy(io.Discard, conn) // an error is an end too
+				_, _ = io.Copy(io.Discard, conn) // an error also means that the connection closed
 			}()
 			for name != "a silent one" {
 				if _, err := conn.Write([]byte("NOOP\r\n")); err != nil {
@@ -247,7 +250,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 	}
 }
 
-// However fast clients are, all of them together take little of the processors.
+// All clients together are throttled, which limits CPU use however fast they send.
 func TestThrottleAppliesAcrossClients(t *testing.T) {
 	const interval, count = 5 * time.Millisecond, 20
 	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = interval })
@@ -274,7 +277,7 @@ func TestThrottleAppliesAcrossClients(t *testing.T) {
 	}
 }
 
-// go-smtp would keep a goroutine for each.
+// Without the check in session.Mail, go-smtp leaks a goroutine for each aborted message.
 func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
 	address, _ := startServer(t, func(c *Config) { c.limits.ioInterval = 0 })
 	before := runtime.NumGoroutine()
@@ -292,7 +295,7 @@ func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
 	if n := strings.Count(string(replies), "421 4.5.0 "); n != count-1 {
 		t.Errorf("%d of %d messages were refused: %.1000s", n, count, replies)
 	}
-	for n := 0; n < 1000 && runtime.NumGoroutine() > before+10; n++ { // some are about to end
+	for n := 0; n < 1000 && runtime.NumGoroutine() > before+10; n++ { // some goroutines are still exiting
 		time.Sleep(10 * time.Millisecond)
 	}
 	if leaked := runtime.NumGoroutine() - before; leaked > 10 {
