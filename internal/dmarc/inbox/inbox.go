@@ -108,7 +108,7 @@ func Listen(c Config) (*Server, error) {
 		}
 		ln, err := net.Listen(network, addr.String())
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("listening for mail on %s: %w", addr, err), s.Close())
+			return nil, errors.Join(fmt.Errorf("listen for mail on %s: %w", addr, err), s.Close())
 		}
 		s.listeners = append(s.listeners, ln)
 	}

@@ -90,7 +90,7 @@ func TestMailIsPassedToHandler(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := <-received; got != "From: a@receiver.example\r\n\r\n..\r\n" {
-			t.Errorf("%q", got)
+			t.Errorf("received message %q, want the message that was sent", got)
 		}
 	}
 }
@@ -133,21 +133,21 @@ func TestRepliesToInvalidMail(t *testing.T) {
 		lines  []string
 		want   string
 	}{
-		"for another host":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server takes only mail for " + testHost},
-		"for a host below":           {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
-		"to be relayed":              {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
-		"while there is no host":     {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server takes no mail"},
-		"without a recipient":        {nil, []string{"EHLO x", mail, "DATA"}, "502"},
-		"that is too large":          {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
-		"that says it is too large":  {nil, []string{"EHLO x", "MAIL FROM:<> SIZE=99999999"}, "552"},
-		"in one chunk too large":     {small, []string{"EHLO x", mail, rcpt, "BDAT 3000 LAST\r\n" + strings.Repeat("x", 3000)}, "552"},
-		"while there is no memory":   {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 20) + "."}, "451 4.3.2"},
-		"with a long line":           {nil, []string{"EHLO " + strings.Repeat("x", 70_000)}, "500"},
-		"that is no mail":            {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
-		"with a log-in":              {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
-		"that cannot be counted now": {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
+		"other host":              {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server takes only mail for " + testHost},
+		"subdomain of host":       {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
+		"relay attempt":           {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
+		"no host configured":      {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server takes no mail"},
+		"no recipient":            {nil, []string{"EHLO x", mail, "DATA"}, "502"},
+		"message too large":       {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
+		"declared size too large": {nil, []string{"EHLO x", "MAIL FROM:<> SIZE=99999999"}, "552"},
+		"chunk too large":         {small, []string{"EHLO x", mail, rcpt, "BDAT 3000 LAST\r\n" + strings.Repeat("x", 3000)}, "552"},
+		"out of memory":           {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 20) + "."}, "451 4.3.2"},
+		"line too long":           {nil, []string{"EHLO " + strings.Repeat("x", 70_000)}, "500"},
+		"not SMTP":                {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
+		"AUTH command":            {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
+		"handler asks for retry":  {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
 		// Rejecting this message would cause a bounce to a possibly forged sender.
-		"that is no report": {func(c *Config) {
+		"handler fails": {func(c *Config) {
 			c.HandleMessage = func(context.Context, string, []byte) error { return errors.New("no report") }
 		}, []string{"EHLO x", mail, rcpt, "DATA", "."}, "250"},
 	} {
@@ -159,10 +159,10 @@ func TestRepliesToInvalidMail(t *testing.T) {
 			address, received := startServer(t, change)
 			replies := sendCommands(t, address, c.lines...)
 			if last := replies[len(replies)-1]; !strings.HasPrefix(last, c.want) {
-				t.Errorf("%q, want %q", replies, c.want)
+				t.Errorf("replies = %q, want the last to start with %q", replies, c.want)
 			}
 			if len(received) > 0 {
-				t.Errorf("it was taken: %q", <-received)
+				t.Errorf("handler received %q, want no message", <-received)
 			}
 		})
 	}
@@ -182,7 +182,7 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		in := bufio.NewReader(conn)
 		if reply, err := in.ReadString('\n'); err != nil || !strings.HasPrefix(reply, "220") {
-			t.Fatalf("from network %d: %q, %v", network, reply, err)
+			t.Fatalf("greeting for network %d = %q, %v, want 220", network, reply, err)
 		}
 		return conn, in
 	}
@@ -193,7 +193,7 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 	}
 	receiver, replies := dialFrom(99)
 	if _, err := idle[0].ReadByte(); err == nil {
-		t.Error("the connection that was idle longest is still open")
+		t.Error("longest-idle connection is still open, want it closed")
 	}
 	for range 3 * maxConns {
 		dialFrom(1)
@@ -203,22 +203,22 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 	}
 	for _, code := range []string{"250", "250", "250", "354"} {
 		if reply, err := replies.ReadString('\n'); err != nil || !strings.HasPrefix(reply, code) {
-			t.Fatalf("%q, %v", reply, err)
+			t.Fatalf("reply = %q, %v, want %s", reply, err, code)
 		}
 	}
 	if _, err := io.WriteString(receiver, "a report\r\n.\r\n"); err != nil {
 		t.Fatal(err)
 	}
 	if got := <-received; got != "a report\r\n" {
-		t.Errorf("%q", got)
+		t.Errorf("received message %q, want %q", got, "a report\r\n")
 	}
 }
 
 // A client cannot hold a connection by staying idle or by sending commands forever.
 func TestSlowSendersAreDisconnected(t *testing.T) {
 	for name, configure := range map[string]func(*Config){
-		"a silent one":    func(c *Config) { c.limits.readTimeout = 50 * time.Millisecond },
-		"a talkative one": func(c *Config) { c.limits.connTimeout = 50 * time.Millisecond },
+		"idle":             func(c *Config) { c.limits.readTimeout = 50 * time.Millisecond },
+		"endless commands": func(c *Config) { c.limits.connTimeout = 50 * time.Millisecond },
 	} {
 		t.Run(name, func(t *testing.T) {
 			address, received := startServer(t, configure)
@@ -232,7 +232,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 				defer close(closed)
 				_, _ = io.Copy(io.Discard, conn) // an error also means that the connection closed
 			}()
-			for name != "a silent one" {
+			for name != "idle" {
 				if _, err := conn.Write([]byte("NOOP\r\n")); err != nil {
 					break
 				}
@@ -244,7 +244,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 			}
 			<-closed
 			if len(received) > 0 {
-				t.Error("half a message was taken")
+				t.Error("handler received an incomplete message")
 			}
 		})
 	}
@@ -264,7 +264,7 @@ func TestThrottleAppliesAcrossClients(t *testing.T) {
 		defer client.Close()
 	}
 	if elapsed := time.Since(start); elapsed < (count-1)*interval {
-		t.Errorf("%d connections in %s", count, elapsed)
+		t.Errorf("%d connections took %s, want at least %s", count, elapsed, (count-1)*interval)
 	}
 	start = time.Now()
 	for range count {
@@ -273,7 +273,7 @@ func TestThrottleAppliesAcrossClients(t *testing.T) {
 		}
 	}
 	if elapsed := time.Since(start); elapsed < (count-1)*interval {
-		t.Errorf("%d commands in %s", count, elapsed)
+		t.Errorf("%d commands took %s, want at least %s", count, elapsed, (count-1)*interval)
 	}
 }
 
@@ -293,13 +293,13 @@ func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
 	}
 	conn.Close()
 	if n := strings.Count(string(replies), "421 4.5.0 "); n != count-1 {
-		t.Errorf("%d of %d messages were refused: %.1000s", n, count, replies)
+		t.Errorf("%d of %d messages were rejected, want all but the first: %.1000s", n, count, replies)
 	}
 	for n := 0; n < 1000 && runtime.NumGoroutine() > before+10; n++ { // some goroutines are still exiting
 		time.Sleep(10 * time.Millisecond)
 	}
 	if leaked := runtime.NumGoroutine() - before; leaked > 10 {
-		t.Errorf("%d goroutines are left", leaked)
+		t.Errorf("leaked %d goroutines, want at most 10", leaked)
 	}
 }
 
@@ -311,7 +311,7 @@ func FuzzConversation(f *testing.F) {
 			c.limits.readTimeout = time.Second
 			c.HandleMessage = func(_ context.Context, _ string, message []byte) error {
 				if !bytes.Contains(raw, []byte(testHost)) {
-					t.Errorf("mail for nobody was taken: %q", message)
+					t.Errorf("handler received mail without a valid recipient: %q", message)
 				}
 				return nil
 			}
