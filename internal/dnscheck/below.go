@@ -26,65 +26,65 @@ const (
 
 // Labels that many people use below a name. They are tried only if something is there that was not found yet.
 var (
-	tried     = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
-	triedDKIM = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
+	commonLabels    = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
+	commonSelectors = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
 )
 
 // below finds out whether there are names below the one that would be delegated, and notes those that can be guessed.
-func (c *checker) below(ctx context.Context, p *PreflightResult) error {
+func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) error {
 	name := c.d.Name
 	switch {
-	case c.delegated(name): // the customer's own zone has nothing there that counts
+	case c.isDelegated(name): // the customer's own zone has nothing there that counts
 		if p.Subdomains = SubdomainsNone; len(p.Conflicts) > 0 {
 			p.Subdomains = SubdomainsUnknown // and another one has
 		}
 		return nil
-	case c.missing(name):
+	case c.isNXDomain(name):
 		p.Subdomains = SubdomainsNone
 		return nil
 	}
-	madeUp := strings.ToLower(rand.Text()[:16])
-	beside, under := child(name.Parent(), madeUp), child(name, madeUp)
-	if err := c.askTypes(ctx, beside, under); err != nil {
+	randomLabel := strings.ToLower(rand.Text()[:16])
+	randomSibling, randomChild := childName(name.Parent(), randomLabel), childName(name, randomLabel)
+	if err := c.queryConflictingTypes(ctx, randomSibling, randomChild); err != nil {
 		return err
 	}
-	c.wildcard(p, beside, under)
+	c.recordWildcardBelow(p, randomSibling, randomChild)
 	p.Subdomains = SubdomainsUnknown
-	own := c.shows(name) // then the name exists also without others below it
+	ownsRecords := c.hasRecords(name) // then the name exists also without others below it
 	switch {
 	case slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name }):
 		p.Subdomains = SubdomainsExist
-	case c.alike(name, beside) && c.alike(under, beside):
-		if c.shows(beside) {
+	case c.haveSameAnswers(name, randomSibling) && c.haveSameAnswers(randomChild, randomSibling):
+		if c.hasRecords(randomSibling) {
 			p.Subdomains = SubdomainsNone // a wildcard answers for all three, so the name itself does not exist
 		}
-	case !own && !c.alike(name, beside):
+	case !ownsRecords && !c.haveSameAnswers(name, randomSibling):
 		p.Subdomains = SubdomainsExist
-		return c.guess(ctx, p)
+		return c.probeCommonSubdomains(ctx, p)
 	}
 	return nil
 }
 
 // delegated says whether the customer's zone delegates a name.
-func (c *checker) delegated(n zone.Name) bool {
+func (c *checker) isDelegated(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeNS}].Views, func(v dnsprobe.ServerView) bool {
 		return v.Outcome == dnsprobe.OutcomeRecords && len(v.Aliases) == 0
 	})
 }
 
 // askTypes asks one server for the usual types at names.
-func (c *checker) askTypes(ctx context.Context, names ...zone.Name) error {
+func (c *checker) queryConflictingTypes(ctx context.Context, names ...zone.Name) error {
 	var questions []zone.Question
 	for _, n := range names {
-		for _, t := range inTheWay {
+		for _, t := range conflictingTypes {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	return c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
+	return c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
 }
 
 // first is what one server says of a name.
-func (c *checker) first(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
+func (c *checker) firstView(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
 	views := c.traces[zone.Question{Name: n, Type: t}].Views
 	if len(views) == 0 {
 		return v, false
@@ -93,32 +93,32 @@ func (c *checker) first(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok boo
 }
 
 // alike says whether the servers answer the same for two names. No answer says nothing.
-func (c *checker) alike(a, b zone.Name) bool {
-	return !slices.ContainsFunc(inTheWay[:], func(t zone.Type) bool {
-		one, ok := c.first(a, t)
-		other, too := c.first(b, t)
-		return ok && too && !one.Equivalent(other)
+func (c *checker) haveSameAnswers(a, b zone.Name) bool {
+	return !slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
+		viewA, ok := c.firstView(a, t)
+		viewB, okB := c.firstView(b, t)
+		return ok && okB && !viewA.Equivalent(viewB)
 	})
 }
 
 // shows says whether there are records at a name.
-func (c *checker) shows(n zone.Name) bool {
-	return slices.ContainsFunc(inTheWay[:], func(t zone.Type) bool {
-		v, _ := c.first(n, t)
-		return describe(v) != ""
+func (c *checker) hasRecords(n zone.Name) bool {
+	return slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
+		v, _ := c.firstView(n, t)
+		return describeView(v) != ""
 	})
 }
 
 // wildcard notes a wildcard record below the name. One above it answers for a made-up name beside it, too.
-func (c *checker) wildcard(p *PreflightResult, beside, under zone.Name) {
+func (c *checker) recordWildcardBelow(p *PreflightResult, randomSibling, randomChild zone.Name) {
 	e := ExistingRecords{Name: "*." + p.Name}
-	for _, t := range inTheWay {
-		above, _ := c.first(beside, t)
-		v, _ := c.first(under, t)
+	for _, t := range conflictingTypes {
+		inherited, _ := c.firstView(randomSibling, t)
+		v, _ := c.firstView(randomChild, t)
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
-		if text := describe(v); text != "" && !v.Equivalent(above) && describe(above) != text && !slices.Contains(e.Records, text) {
+		if text := describeView(v); text != "" && !v.Equivalent(inherited) && describeView(inherited) != text && !slices.Contains(e.Records, text) {
 			e.Records = append(e.Records, text)
 		}
 	}
@@ -128,23 +128,23 @@ func (c *checker) wildcard(p *PreflightResult, beside, under zone.Name) {
 }
 
 // guess tries names that many people have. It costs a question for each, so it is for names below which something is.
-func (c *checker) guess(ctx context.Context, p *PreflightResult) error {
+func (c *checker) probeCommonSubdomains(ctx context.Context, p *PreflightResult) error {
 	var questions []zone.Question
-	for _, label := range tried {
-		questions = append(questions, zone.Question{Name: child(c.d.Name, label), Type: zone.TypeA})
+	for _, label := range commonLabels {
+		questions = append(questions, zone.Question{Name: childName(c.d.Name, label), Type: zone.TypeA})
 	}
-	for _, label := range triedDKIM {
-		questions = append(questions, zone.Question{Name: parsed(label + "._domainkey." + c.d.Name.Host()), Type: zone.TypeTXT})
+	for _, label := range commonSelectors {
+		questions = append(questions, zone.Question{Name: parseNameOrEmpty(label + "._domainkey." + c.d.Name.Host()), Type: zone.TypeTXT})
 	}
-	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1}); err != nil {
+	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1}); err != nil {
 		return err
 	}
 	for _, q := range questions {
-		v, _ := c.first(q.Name, q.Type)
+		v, _ := c.firstView(q.Name, q.Type)
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
-		if text := describe(v); text != "" {
+		if text := describeView(v); text != "" {
 			p.Conflicts = append(p.Conflicts, ExistingRecords{Name: q.Name.Host(), Records: []string{text}})
 		}
 	}
@@ -152,10 +152,10 @@ func (c *checker) guess(ctx context.Context, p *PreflightResult) error {
 }
 
 // adviseBelow says what may end that the survey does not name.
-func (p *PreflightResult) adviseBelow() {
-	named := slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name })
+func (p *PreflightResult) addSubdomainNote() {
+	listed := slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name })
 	switch {
-	case p.Subdomains == SubdomainsExist && !named:
+	case p.Subdomains == SubdomainsExist && !listed:
 		p.Notes = append(p.Notes, i18n.NewMessage("before-below", "name", p.Name))
 	case p.Subdomains == SubdomainsExist, p.Subdomains == SubdomainsUnknown:
 		p.Notes = append(p.Notes, i18n.NewMessage("before-unseen", "name", p.Name))

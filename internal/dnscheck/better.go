@@ -8,29 +8,29 @@ import (
 
 // Better is the part of a check that takes nothing away from a domain; any: there is some. The rest is
 // believed once a second check has found the same.
-func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (better state.RecordDNSCheck, any bool) {
-	better = EmptyResult(d)
-	better.Servers, better.Misconfiguration, better.AggressiveNSECTTL, better.ZoneLabels = found.Servers, found.Misconfiguration, found.AggressiveNSECTTL, found.ZoneLabels
+func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (improved state.RecordDNSCheck, ok bool) {
+	improved = EmptyResult(d)
+	improved.Servers, improved.Misconfiguration, improved.AggressiveNSECTTL, improved.ZoneLabels = found.Servers, found.Misconfiguration, found.AggressiveNSECTTL, found.ZoneLabels
 	proven := slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status == state.StatusFound && s.ProvesOwnership })
-	for i, is := range found.Records {
-		var was state.ObservedRecord
+	for i, current := range found.Records {
+		var previous state.ObservedRecord
 		if i < len(d.Observed) {
-			was = d.Observed[i]
+			previous = d.Observed[i]
 		}
-		if proven && was.Status == state.StatusUnknown && is.Status != state.StatusUnknown {
-			better.Records[i], any = is, true // the first check left it out, so there is nothing to lose
+		if proven && previous.Status == state.StatusUnknown && current.Status != state.StatusUnknown {
+			improved.Records[i], ok = current, true // the first check left it out, so there is nothing to lose
 			continue
 		}
-		if is.Status != state.StatusFound || was.Status == state.StatusFound && (was.ProvesOwnership && !is.ProvesOwnership || is.Partial && !was.Partial) {
+		if current.Status != state.StatusFound || previous.Status == state.StatusFound && (previous.ProvesOwnership && !current.ProvesOwnership || current.Partial && !previous.Partial) {
 			continue
 		}
-		better.Records[i], any = is, any || !SameObservation(was, is)
+		improved.Records[i], ok = current, ok || !SameObservation(previous, current)
 	}
 	// The fewer labels, the higher the name that the domain signs for.
 	if found.ScopeLabels != 0 && (d.ScopeLabels == 0 || found.ScopeLabels < d.ScopeLabels) {
-		better.ScopeLabels, any = found.ScopeLabels, true
+		improved.ScopeLabels, ok = found.ScopeLabels, true
 	}
-	return better, any || found.ZoneLabels != 0 || d.UnreachableSince != 0 || d.IsVerifiedByImportOnly()
+	return improved, ok || found.ZoneLabels != 0 || d.UnreachableSince != 0 || d.IsVerifiedByImportOnly()
 }
 
 // Nothing is what a check reports that found out nothing. It may change a domain all the same: time passes.

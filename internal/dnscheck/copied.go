@@ -24,21 +24,21 @@ type PublishedIDs struct {
 }
 
 // FindCopied asks for all records of a domain, each at one name server of the customer's.
-func FindPublishedIDs(ctx context.Context, ask Prober, m state.State, d *state.Domain) (c PublishedIDs, err error) {
-	l := newChecker(ask, m, d)
+func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *state.Domain) (result PublishedIDs, err error) {
+	c := newChecker(prober, st, d)
 	var questions []zone.Question
 	for _, r := range d.CustomerRecords() {
 		if q := questionFor(r); !slices.Contains(questions, q) {
 			questions = append(questions, q)
 		}
 	}
-	if err := l.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
-		return c, err
+	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
+		return result, err
 	}
 	for _, q := range questions {
-		t := l.traces[q]
+		t := c.traces[q]
 		if len(t.Views) == 0 {
-			c.Failures = append(c.Failures, append(t.Failures, "nobody could be asked for "+q.Name.Host())[0])
+			result.Failures = append(result.Failures, append(t.Failures, "nobody could be asked for "+q.Name.Host())[0])
 			continue
 		}
 		view := t.Views[0]
@@ -49,33 +49,33 @@ func FindPublishedIDs(ctx context.Context, ask Prober, m state.State, d *state.D
 			}
 		}
 		names = slices.DeleteFunc(names, func(n zone.Name) bool { _, ok := state.FindIDInName(n); return !ok })
-		if text := describe(view); len(names) == 0 && text != "" {
-			c.OtherRecords = append(c.OtherRecords, text)
+		if text := describeView(view); len(names) == 0 && text != "" {
+			result.OtherRecords = append(result.OtherRecords, text)
 		}
-		c.Names = append(c.Names, names...)
+		result.Names = append(result.Names, names...)
 	}
-	return c, nil
+	return result, nil
 }
 
 // Has says whether a customer's DNS has a record at another host below the domain too, as with a wildcard. The answer comes from one name server.
-func HasRecordAt(ctx context.Context, ask Prober, m state.State, d *state.Domain, r state.CustomerRecord, host string) (bool, error) {
-	if ask == nil {
+func HasRecordAt(ctx context.Context, prober Prober, st state.State, d *state.Domain, r state.CustomerRecord, host string) (bool, error) {
+	if prober == nil {
 		return false, ErrNoResponse
 	}
-	l := newChecker(ask, m, d)
-	r.Owner = parsed(host + "." + d.Name.Host())
-	if err := l.trace(ctx, 1, questionFor(r)); err != nil {
+	c := newChecker(prober, st, d)
+	r.Owner = parseNameOrEmpty(host + "." + d.Name.Host())
+	if err := c.trace(ctx, 1, questionFor(r)); err != nil {
 		return false, err
 	}
-	if found := l.judge(r); found.Observed.Status != state.StatusUnknown {
+	if found := c.classifyRecord(r); found.Observed.Status != state.StatusUnknown {
 		return found.Observed.Status == state.StatusFound, nil
 	}
-	return false, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
+	return false, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
 }
 
 // KeyRecord is what receivers find at a selector that is not authd's; empty: no DKIM key. The answer comes from one name server.
-func LookupKeyRecord(ctx context.Context, ask Prober, m state.State, d *state.Domain, selector string) (string, error) {
-	name := parsed(selector + "._domainkey." + d.Name.Host())
+func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *state.Domain, selector string) (string, error) {
+	name := parseNameOrEmpty(selector + "._domainkey." + d.Name.Host())
 	if name == "" {
 		return "", nil
 	}
@@ -83,17 +83,17 @@ func LookupKeyRecord(ctx context.Context, ask Prober, m state.State, d *state.Do
 		text, _ := d.Answers.LookupTXT(name)
 		return text, nil
 	}
-	l, q := newChecker(ask, m, d), zone.Question{Name: name, Type: zone.TypeTXT}
-	if err := l.trace(ctx, 1, q); err != nil {
+	c, q := newChecker(prober, st, d), zone.Question{Name: name, Type: zone.TypeTXT}
+	if err := c.trace(ctx, 1, q); err != nil {
 		return "", err
 	}
-	views := l.traces[q].Views
+	views := c.traces[q].Views
 	if len(views) == 0 {
-		return "", fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
+		return "", fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
 	}
 	records := views[0].Records
 	if views[0].Outcome == dnsprobe.OutcomeOwnZone { // A trace stops at an alias into a platform zone.
-		records = l.servedTexts(views[0].FinalName(name))
+		records = c.servedTXTRecords(views[0].FinalName(name))
 	}
 	for _, r := range records {
 		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty one revokes the key
@@ -106,11 +106,11 @@ func LookupKeyRecord(ctx context.Context, ask Prober, m state.State, d *state.Do
 // servedTexts returns the TXT records that authd serves at name, which is in a platform zone: an
 // operator's records, or the key in a domain's slot. It leaves out a standby key, which cannot have
 // signed a message.
-func (c *checker) servedTexts(name zone.Name) []dnsprobe.RR {
-	if texts := c.ownTexts(name); len(texts) > 0 {
+func (c *checker) servedTXTRecords(name zone.Name) []dnsprobe.RR {
+	if texts := c.operatorTXTRecords(name); len(texts) > 0 {
 		return texts
 	}
-	d, ok := c.m.DomainOfTarget(name)
+	d, ok := c.st.DomainOfTarget(name)
 	if !ok {
 		return nil
 	}

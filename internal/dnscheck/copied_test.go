@@ -11,14 +11,14 @@ import (
 )
 
 func TestKeyRecordFollowsAliasIntoPlatformZone(t *testing.T) {
-	m, d := customer(t)
+	st, d := newTestDomain(t)
 	payload := keystest.Pair(3).Payload()
 	key := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k3", Payload: payload, Imported: true, PublicOnly: true}
-	m, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: state.ImportKey{Domain: d.ID, Material: key}}})
+	st, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: state.ImportKey{Domain: d.ID, Material: key}}})
 	if r := results[0].Rejection; r != nil {
 		t.Fatalf("BringKey: %s: %s", r.Field, r.Message)
 	}
-	d, _ = m.Domain(d.ID)
+	d, _ = st.Domain(d.ID)
 	wildcard, _ := d.WildcardRecord()
 	for _, tt := range []struct {
 		name    string
@@ -26,12 +26,12 @@ func TestKeyRecordFollowsAliasIntoPlatformZone(t *testing.T) {
 		want    string
 	}{
 		{"wildcard", []zone.Name{wildcard.Target}, payload},
-		{"chain", []zone.Name{parsed("keys.customer.test"), wildcard.Target}, payload},
+		{"chain", []zone.Name{parseNameOrEmpty("keys.customer.test"), wildcard.Target}, payload},
 		{"empty slot", []zone.Name{d.Targets.Keys[0].Name}, "v=DKIM1; k=rsa; p="},
-		{"no such domain", []zone.Name{parsed("gone.p-dns.test")}, ""},
+		{"no such domain", []zone.Name{parseNameOrEmpty("gone.p-dns.test")}, ""},
 	} {
-		ask := answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeOwnZone, Aliases: tt.aliases}}
-		if got, err := LookupKeyRecord(t.Context(), ask, m, d, "resend"); got != tt.want || err != nil {
+		prober := fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeOwnZone, Aliases: tt.aliases}}
+		if got, err := LookupKeyRecord(t.Context(), prober, st, d, "resend"); got != tt.want || err != nil {
 			t.Errorf("%s: KeyRecord(resend) = %q, %v, want %q, nil", tt.name, got, err, tt.want)
 		}
 	}

@@ -17,10 +17,10 @@ import (
 )
 
 // answers are what the servers of one zone say, whatever they are asked.
-type answers []dnsprobe.ServerView
+type fixedProber []dnsprobe.ServerView
 
 // Trace implements Prober.
-func (a answers) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
+func (a fixedProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		traces = append(traces, dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: a})
 	}
@@ -28,93 +28,93 @@ func (a answers) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 }
 
 // Cuts implements Prober.
-func (answers) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (fixedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements Prober.
-func (answers) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (fixedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (answers) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (fixedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
 // customer is a machine with one domain in mode cname, and that domain.
-func customer(t *testing.T) (state.State, *state.Domain) {
+func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	t.Helper()
-	m := state.Empty()
+	st := state.Empty()
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		platform.PutZone{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
+		platform.PutZone{Apex: parseNameOrEmpty("p-dns.test"), Contact: parseNameOrEmpty("mail.p-dns.test")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
 		accounts.AddTenant{ID: "acme"},
-		state.AddDomain{ID: state.ID{1}, Name: parsed("customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: parsed("customer.test")},
+		state.AddDomain{ID: state.ID{1}, Name: parseNameOrEmpty("customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: parseNameOrEmpty("customer.test")},
 	} {
-		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
+		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
 		if r := results[0].Rejection; r != nil {
 			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
 		}
-		m = next
+		st = next
 	}
-	d, _ := m.Domain(state.ID{1})
-	return m, d
+	d, _ := st.Domain(state.ID{1})
+	return st, d
 }
 
 // turns notes whose turn each question takes at a busy server.
-type turns struct {
-	answers
-	of map[string]bool
+type tenantRecorder struct {
+	fixedProber
+	tenants map[string]bool
 }
 
 // Trace implements Prober.
-func (a turns) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	a.of[r.Tenant] = true
-	return a.answers.Trace(ctx, r)
+func (a tenantRecorder) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	a.tenants[r.Tenant] = true
+	return a.fixedProber.Trace(ctx, r)
 }
 
 // Otherwise one tenant with many names would hold up everybody's.
-func TestPreflightTakesTheTurnsOfItsTenant(t *testing.T) {
-	m, d := customer(t)
-	ask := turns{answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
-	if _, err := Preflight(t.Context(), ask, m, "zeta", d.Name, zone.ModeCNAME); err != nil {
+func TestPreflightChargesQueriesToTenant(t *testing.T) {
+	st, d := newTestDomain(t)
+	prober := tenantRecorder{fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
+	if _, err := Preflight(t.Context(), prober, st, "zeta", d.Name, zone.ModeCNAME); err != nil {
 		t.Fatal(err)
 	}
-	if len(ask.of) != 1 || !ask.of["zeta"] {
-		t.Errorf("the questions take the turns of %v", ask.of)
+	if len(prober.tenants) != 1 || !prober.tenants["zeta"] {
+		t.Errorf("the questions take the turns of %v", prober.tenants)
 	}
 }
 
 // One of four servers is a stranger's, and leads to the stranger's domain on many ways.
-func TestServerHasOneVoteHoweverManyWaysItShows(t *testing.T) {
-	m, d := customer(t)
+func TestEachServerGetsOneVote(t *testing.T) {
+	st, d := newTestDomain(t)
 	target := d.Targets.Keys[0].Name
-	var hijacked answers
+	var hijacked fixedProber
 	for i := range 20 {
-		hijacked = append(hijacked, dnsprobe.ServerView{Server: "d/192.0.2.4", Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{parsed(fmt.Sprintf("x%d.other.test", i)), target}})
+		hijacked = append(hijacked, dnsprobe.ServerView{Server: "d/192.0.2.4", Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target}})
 	}
-	gone := func(server string) dnsprobe.ServerView {
+	nxdomain := func(server string) dnsprobe.ServerView {
 		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeNXDomain}
 	}
 	unknown := func(server string) dnsprobe.ServerView {
-		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeUnknown, Aliases: []zone.Name{parsed("k1.sender.test")}}
+		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeUnknown, Aliases: []zone.Name{parseNameOrEmpty("k1.sender.test")}}
 	}
 	for name, c := range map[string]struct {
-		others []dnsprobe.ServerView
-		was    state.RecordStatus
-		want   state.RecordStatus
+		others   []dnsprobe.ServerView
+		previous state.RecordStatus
+		want     state.RecordStatus
 	}{
-		"others have nothing":              {[]dnsprobe.ServerView{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
+		"others have nothing":              {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
 		"others lead where nobody answers": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusUnknown, state.StatusUnknown},
-		"others no longer have it":         {[]dnsprobe.ServerView{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
+		"others no longer have it":         {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
 		"all lead there":                   {nil, state.StatusUnknown, state.StatusFound},
 		"others lead nowhere for a moment": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusFound, state.StatusFound},
 	} {
 		d := *d
-		if c.was == state.StatusFound {
+		if c.previous == state.StatusFound {
 			d.Observed = []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}
 		}
-		r, err := CheckFull(t.Context(), append(hijacked, c.others...), m, &d)
+		r, err := CheckFull(t.Context(), append(hijacked, c.others...), st, &d)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -127,17 +127,17 @@ func TestServerHasOneVoteHoweverManyWaysItShows(t *testing.T) {
 // Home-made scripts often gave one key to all domains of a customer. It proves each of them for the tenant that has the private key.
 // A stranger who publishes the public key proves nothing with it, and takes nothing away.
 func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
-	m, _ := customer(t)
+	st, _ := newTestDomain(t)
 	pair := keystest.Pair(3)
-	do := func(c state.Command) {
+	mustApply := func(c state.Command) {
 		t.Helper()
-		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
+		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
 		if r := results[0].Rejection; r != nil {
 			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
 		}
-		m = next
+		st = next
 	}
-	do(accounts.AddTenant{ID: "stranger"})
+	mustApply(accounts.AddTenant{ID: "stranger"})
 	names := []string{"thief.test", "brand-a.test", "brand-b.test"} // the thief was first
 	for i, name := range names {
 		tenant := "acme"
@@ -145,40 +145,40 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		if i == 0 {
 			tenant, k.PublicOnly, k.Sealed = "stranger", true, nil
 		}
-		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parsed(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parsed(name)}
+		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
 		if !k.PublicOnly {
 			add.Active = []keys.Material{k}
 		}
-		do(add)
+		mustApply(add)
 		if k.PublicOnly {
-			do(state.ImportKey{Domain: add.ID, Material: k})
+			mustApply(state.ImportKey{Domain: add.ID, Material: k})
 		}
 	}
-	there := answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
+	prober := fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
-		d, _ := m.Domain(id)
-		r, err := CheckFull(t.Context(), there, m, d)
+		d, _ := st.Domain(id)
+		r, err := CheckFull(t.Context(), prober, st, d)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := r.Records[0].Observed; got.Status != state.StatusFound || got.ProvesOwnership != (i > 0) {
 			t.Errorf("%s: the record is %s and proves %t", name, got.Status, got.ProvesOwnership)
 		}
-		do(r.Command())
-		d, _ = m.Domain(id)
-		if same, err := CheckQuick(t.Context(), there, m, d); err != nil || !same {
+		mustApply(r.Command())
+		d, _ = st.Domain(id)
+		if unchanged, err := CheckQuick(t.Context(), prober, st, d); err != nil || !unchanged {
 			t.Errorf("%s: a quick check finds another answer: %v", name, err)
 		}
 		before := *d
 		before.Observed = slices.Clone(d.Observed)
 		before.Observed[0].ProvesOwnership = !before.Observed[0].ProvesOwnership
-		if same, err := CheckQuick(t.Context(), there, m, &before); err != nil || same {
+		if unchanged, err := CheckQuick(t.Context(), prober, st, &before); err != nil || unchanged {
 			t.Errorf("%s: a quick check does not see what a record proves: %v", name, err)
 		}
 	}
 	for i, name := range names {
-		if d, _ := m.Domain(state.ID{byte(i + 2)}); (d.State == state.DomainVerified) != (i > 0) {
+		if d, _ := st.Domain(state.ID{byte(i + 2)}); (d.State == state.DomainVerified) != (i > 0) {
 			t.Errorf("%s is %s", name, d.State)
 		}
 	}

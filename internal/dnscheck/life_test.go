@@ -21,84 +21,86 @@ import (
 )
 
 // start is when each machine begins: 2026-01-01.
-const start = 1767225600
+const startTime = 1767225600
 
 // foundation is the machine that all situations begin with: a platform called letters, with two zones.
-var foundation = sync.OnceValue(func() state.State {
-	l := &life{at: start, m: state.Empty()}
-	l.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
-	l.must(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
-	l.must(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
-	l.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
-	l.must(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
-	l.must(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
+var baseState = sync.OnceValue(func() state.State {
+	sim := &simulation{now: startTime, st: state.Empty()}
+	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
+	sim.mustApply(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
+	sim.mustApply(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
+	sim.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
+	sim.mustApply(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
+	sim.mustApply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Policy: keys.DefaultPolicy(),
 	}})
-	l.must(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
+	sim.mustApply(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
 	}})
-	l.must(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
+	sim.mustApply(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
 	}})
-	l.must(accounts.AddTenant{ID: "shop", Name: "Shop"})
-	l.must(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
-	l.must(accounts.AddTenant{ID: "stranger", Name: "Stranger"})
-	return l.m
+	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})
+	sim.mustApply(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
+	sim.mustApply(accounts.AddTenant{ID: "stranger", Name: "Stranger"})
+	return sim.st
 })
 
 // life is a machine in simulated time. It does what the leader does: DNS checks, and the steps of keys that
 // are due.
-type life struct {
-	name    string
-	m       state.State
-	at      int64
-	made    int // keys and IDs
-	domains []state.ID
-	changed state.Delta // since the foundation
-	servers *servers    // nil: nothing is published yet
-	stuck   string      // what goes wrong with a step of a key
+type simulation struct {
+	name         string
+	st           state.State
+	now          int64
+	numGenerated int // keys and IDs
+	domains      []state.ID
+	changed      state.Delta // since the foundation
+	servers      *labServers // nil: nothing is published yet
+	stuckReason  string      // what goes wrong with a step of a key
 }
 
-func newLife(name string) *life { return &life{name: name, m: foundation(), at: start + 3600} }
+func newSimulation(name string) *simulation {
+	return &simulation{name: name, st: baseState(), now: startTime + 3600}
+}
 
 // do applies a command, and publishes what it changed.
-func (l *life) do(c state.Command) *apply.Rejection {
-	next, results, changed := l.m.Apply(l.m.Index()+1, []state.Entry{{At: l.at, Actor: "admin-1", Command: c}})
-	old := l.m
-	l.m = next
-	if l.servers != nil {
-		l.servers.publish(old, next, changed)
+func (sim *simulation) apply(c state.Command) *apply.Rejection {
+	next, results, changed := sim.st.Apply(sim.st.Index()+1, []state.Entry{{At: sim.now, Actor: "admin-1", Command: c}})
+	old := sim.st
+	sim.st = next
+	if sim.servers != nil {
+		sim.servers.publish(old, next, changed)
 	}
-	l.changed.Merge(changed)
+	sim.changed.Merge(changed)
 	return results[0].Rejection
 }
 
-func (l *life) must(c state.Command) {
-	if r := l.do(c); r != nil {
+func (sim *simulation) mustApply(c state.Command) {
+	if r := sim.apply(c); r != nil {
 		panic(fmt.Sprintf("%T refused: %s: %s", c, r.Field, r.Message))
 	}
 }
 
 // id makes an ID that depends on the situation's name alone.
-func (l *life) id() (id state.ID) {
-	l.made++
-	sum := sha256.Sum256(fmt.Append(nil, l.name, l.made))
-	copy(id[:], sum[:])
-	return id
+func (sim *simulation) newID() (newID state.ID) {
+	sim.numGenerated++
+	sum := sha256.Sum256(fmt.Append(nil, sim.name, sim.numGenerated))
+	copy(newID[:], sum[:])
+	return newID
 }
 
 // add adds a domain: its name, its mode, and its tenant. More words say what is unusual: "registered" and
 // a name where the public suffix list decides, "selectors" and three names, "uploads" for the public key of
 // another sender's key, "pool" and the pool "cdn" or "wildcard".
-func (l *life) add(words []string) error {
+func (sim *simulation) addDomain(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
 	}
-	c := state.AddDomain{ID: l.id(), Name: mustName(words[0]), Mode: zone.ModeDelegated, Tenant: words[2], Pool: "default"}
+	c := state.AddDomain{ID: sim.newID(), Name: mustName(words[0]), Mode: zone.ModeDelegated, Tenant: words[2], Pool: "default"}
 	for c.RegisteredDomain = c.Name; c.RegisteredDomain.NumLabels() > 2; {
 		c.RegisteredDomain = c.RegisteredDomain.Parent()
 	}
@@ -106,74 +108,74 @@ func (l *life) add(words []string) error {
 		c.Mode = zone.ModeCNAME
 	}
 	uploads := false
-	for more := words[3:]; len(more) > 1; more = more[2:] {
-		switch more[0] {
+	for options := words[3:]; len(options) > 1; options = options[2:] {
+		switch options[0] {
 		case "registered":
-			c.RegisteredDomain = mustName(more[1])
+			c.RegisteredDomain = mustName(options[1])
 		case "selectors":
-			c.Names.DKIM = strings.Split(more[1], ",")
+			c.Names.DKIM = strings.Split(options[1], ",")
 		case "bounce":
-			c.Names.Bounce = more[1]
+			c.Names.Bounce = options[1]
 		case "click":
-			c.Names.Tracking = more[1]
+			c.Names.Tracking = options[1]
 		case "dmarc":
-			c.DMARC = "v=DMARC1; p=" + more[1]
+			c.DMARC = "v=DMARC1; p=" + options[1]
 		case "pool":
-			c.Pool = more[1]
+			c.Pool = options[1]
 		case "uploads":
 			uploads = true
 		default:
-			return fmt.Errorf("domain %q: %q is unknown", words, more[0])
+			return fmt.Errorf("domain %q: %q is unknown", words, options[0])
 		}
 	}
-	twin := slices.ContainsFunc(l.domains, func(id state.ID) bool { d, ok := l.m.Domain(id); return ok && d.Name == c.Name })
-	if c.Mode == zone.ModeCNAME && !twin { // short names, so that the situations are easy to read
+	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool { d, ok := sim.st.Domain(id); return ok && d.Name == c.Name })
+	if c.Mode == zone.ModeCNAME && !duplicate { // short names, so that the situations are easy to read
 		if len(c.Names.DKIM) == 0 {
 			c.Names.DKIM = []string{"letters1", "letters2", "letters3"}
 		}
 		c.Names.Bounce, c.Names.Tracking = cmp.Or(c.Names.Bounce, "letters-bounce"), cmp.Or(c.Names.Tracking, "links")
 	}
 	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
-	c.Active = []keys.Material{l.material(keys.Placement{ID: 1}, c.Mode)}
+	c.Active = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 1}, c.Mode)}
 	if !uploads { // there is one key at most in a slot that nobody has found
-		c.Standby = []keys.Material{l.material(keys.Placement{ID: 2}, c.Mode)}
+		c.Standby = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 2}, c.Mode)}
 	}
-	for n := range l.domains {
+	for n := range sim.domains {
 		// A name below the tenant's own delegated domain was added when that was verified.
-		if o := l.domain(n); o.Mode == zone.ModeDelegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
-			l.must(state.RecordDNSCheck{ID: o.ID, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
+		if o := sim.domain(n); o.Mode == zone.ModeDelegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
+			sim.mustApply(state.RecordDNSCheck{ID: o.ID, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
 		}
 	}
-	if r := l.do(c); r != nil {
+	if r := sim.apply(c); r != nil {
 		return errors.New(r.Message)
 	}
-	l.domains = append(l.domains, c.ID)
+	sim.domains = append(sim.domains, c.ID)
 	if uploads {
-		l.must(state.ImportKey{Domain: c.ID, Material: keys.Material{
-			Algorithm: keys.RSA2048, Selector: "k3", ID: 2, Payload: anotherSendersKey(), PublicOnly: true, Imported: true,
+		sim.mustApply(state.ImportKey{Domain: c.ID, Material: keys.Material{
+			Algorithm: keys.RSA2048, Selector: "k3", ID: 2, Payload: foreignKey(), PublicOnly: true, Imported: true,
 		}})
 	}
 	return nil
 }
 
 // material is a key whose public key is real.
-func (l *life) material(at keys.Placement, mode zone.Mode) keys.Material {
-	l.made++
+func (sim *simulation) newKeyMaterial(placement keys.Placement, mode zone.Mode) keys.Material {
+	sim.numGenerated++
 	if mode == zone.ModeDelegated {
-		at.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(l.at, 0).UTC().Format("0601"), 'a'+l.made/26, 'a'+l.made%26)
+		placement.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(sim.now, 0).UTC().Format("0601"), 'a'+sim.numGenerated/26, 'a'+sim.numGenerated%26)
 	}
 	return keys.Material{
-		Algorithm: keys.RSA2048, Selector: at.Selector, ID: at.ID,
-		Payload: keystest.Pair(l.made % (keystest.NumPairs - 1)).Payload(), Sealed: fmt.Append(nil, "sealed ", l.made),
+		Algorithm: keys.RSA2048, Selector: placement.Selector, ID: placement.ID,
+		Payload: keystest.Pair(sim.numGenerated % (keystest.NumPairs - 1)).Payload(), Sealed: fmt.Append(nil, "sealed ", sim.numGenerated),
 	}
 }
 
 // anotherSendersKey is a key whose private key is elsewhere.
-func anotherSendersKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
+func foreignKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
 // domain is the n-th domain of the situation; nil: it is gone.
-func (l *life) domain(n int) *state.Domain {
-	d, ok := l.m.Domain(l.domains[n])
+func (sim *simulation) domain(n int) *state.Domain {
+	d, ok := sim.st.Domain(sim.domains[n])
 	if !ok {
 		return nil
 	}
@@ -181,15 +183,15 @@ func (l *life) domain(n int) *state.Domain {
 }
 
 // placeholders are what files have in place of a domain's own names and keys.
-func (l *life) placeholders() map[string]string {
-	all := map[string]string{"{another sender's key}": quoted(anotherSendersKey())}
-	for n := range l.domains {
-		d, of := l.domain(n), ""
+func (sim *simulation) placeholders() map[string]string {
+	all := map[string]string{"{another sender's key}": quoteTXT(foreignKey())}
+	for n := range sim.domains {
+		d, prefix := sim.domain(n), ""
 		if d == nil {
 			continue
 		}
 		if n > 0 {
-			of = d.Tenant + " "
+			prefix = d.Tenant + " "
 		}
 		for i, r := range d.CustomerRecords() {
 			word := string(r.Purpose)
@@ -201,21 +203,21 @@ func (l *life) placeholders() map[string]string {
 			case state.PurposeDKIM:
 				word = fmt.Sprint("dkim", i+1)
 			}
-			all["{"+of+word+"}"], all["{"+of+word+" without dot}"] = r.Value, strings.TrimSuffix(r.Value, ".")
+			all["{"+prefix+word+"}"], all["{"+prefix+word+" without dot}"] = r.Value, strings.TrimSuffix(r.Value, ".")
 		}
 		for _, k := range d.Ring().Keys {
-			word := fmt.Sprint(of, "key", k.ID)
-			all["{"+word+"}"], all["{"+word+" cut}"] = quoted(k.Payload), quoted(k.Payload[:255])
-			all["{"+word+" text}"], all["{"+word+" rest}"] = k.Payload, quoted(k.Payload[255:])
+			word := fmt.Sprint(prefix, "key", k.ID)
+			all["{"+word+"}"], all["{"+word+" cut}"] = quoteTXT(k.Payload), quoteTXT(k.Payload[:255])
+			all["{"+word+" text}"], all["{"+word+" rest}"] = k.Payload, quoteTXT(k.Payload[255:])
 			all["{"+word+" with quotes}"] = `"\"" "` + k.Payload[:255] + `" "\" \"" "` + k.Payload[255:] + `" "\""`
-			all["{"+word+" with backslashes}"] = quoted(strings.ReplaceAll(k.Payload, ";", `\\;`))
+			all["{"+word+" with backslashes}"] = quoteTXT(strings.ReplaceAll(k.Payload, ";", `\\;`))
 		}
 	}
 	return all
 }
 
 // quoted is a text as strings of a TXT record.
-func quoted(text string) string {
+func quoteTXT(text string) string {
 	var parts []string
 	for len(text) > 255 {
 		parts, text = append(parts, `"`+text[:255]+`"`), text[255:]
@@ -225,56 +227,56 @@ func quoted(text string) string {
 
 // pass lets time go on, and takes the steps of keys that become due. Each name server answers with all
 // that is committed.
-func (l *life) pass(d time.Duration) {
-	until := l.at + int64(d/time.Second)
+func (sim *simulation) advanceTime(d time.Duration) {
+	until := sim.now + int64(d/time.Second)
 	for range 1000 {
-		due := l.m.DueTasksAfter(state.DueTask{}, 64, until)
-		taken := len(due) == 0
-		var refused *apply.Rejection
+		due := sim.st.DueTasksAfter(state.DueTask{}, 64, until)
+		progressed := len(due) == 0
+		var rejection *apply.Rejection
 		for _, task := range due {
-			l.at = max(l.at, l.domainAt(task.Domain).DueAt)
-			if r := l.take(task); r != nil { // perhaps the steps before it changed the ring
-				refused = r
+			sim.now = max(sim.now, sim.domainByID(task.Domain).DueAt)
+			if r := sim.runTask(task); r != nil { // perhaps the steps before it changed the ring
+				rejection = r
 				continue
 			}
-			taken = true
+			progressed = true
 		}
-		if !taken && l.stuck == "" {
-			l.stuck = "a step is due, and always refused: " + refused.Message
+		if !progressed && sim.stuckReason == "" {
+			sim.stuckReason = "a step is due, and always refused: " + rejection.Message
 		}
-		if len(due) == 0 || !taken {
-			l.at = until
+		if len(due) == 0 || !progressed {
+			sim.now = until
 			return
 		}
 	}
-	panic(l.name + ": steps of keys never end")
+	panic(sim.name + ": steps of keys never end")
 }
 
-func (l *life) domainAt(id state.ID) *state.Domain {
-	d, ok := l.m.Domain(id)
+func (sim *simulation) domainByID(id state.ID) *state.Domain {
+	d, ok := sim.st.Domain(id)
 	if !ok {
 		return &state.Domain{}
 	}
 	return d
 }
 
-func (l *life) take(task state.DueTask) *apply.Rejection {
+func (sim *simulation) runTask(task state.DueTask) *apply.Rejection {
 	if task.Expire {
-		l.at = max(l.at, l.domainAt(task.Domain).DeleteAt)
-		return l.do(state.ExpireDomain{ID: task.Domain})
+		sim.now = max(sim.now, sim.domainByID(task.Domain).DeleteAt)
+		return sim.apply(state.ExpireDomain{ID: task.Domain})
 	}
 	c := state.StepKey{Domain: task.Domain, Step: task.Step}
 	switch c.Step.Kind {
 	case keys.StepRevoke:
 		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: true}
 	case keys.StepPublish:
-		d := l.domainAt(task.Domain)
-		place, err := d.Ring().NextPlacement(task.Step.Algorithm, l.at)
+		d := sim.domainByID(task.Domain)
+		placement, err := d.Ring().NextPlacement(task.Step.Algorithm, sim.now)
 		if err != nil {
 			return &apply.Rejection{Message: err.Error()}
 		}
-		m := l.material(place, d.Mode)
+		m := sim.newKeyMaterial(placement, d.Mode)
 		c.Material = &m
 	}
-	return l.do(c)
+	return sim.apply(c)
 }

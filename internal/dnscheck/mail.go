@@ -15,95 +15,95 @@ import (
 
 // mail looks for what else in the customer's DNS keeps mail from arriving. The records belong to the
 // customer, so authd only tells of them.
-func (c *checker) mail(ctx context.Context) {
+func (c *checker) checkMailRecords(ctx context.Context) {
 	// Mail mostly comes from addresses of the highest domain that the customer's DNS allows, and replies go there.
-	from, replied := c.d.Name, true
+	from, checkReplies := c.d.Name, true
 	switch {
 	case c.d.Mode == zone.ModeDelegated:
 		if from = c.report.SigningScope; from == "" || from == c.d.Name {
 			return // authd answers all of its records
 		}
-	case c.report.SigningScope != "" && c.proof() != "":
+	case c.report.SigningScope != "" && c.proofName() != "":
 		from = c.report.SigningScope
 	default:
-		replied = from == c.d.RegisteredDomain // otherwise nobody knows yet from where mail comes
+		checkReplies = from == c.d.RegisteredDomain // otherwise nobody knows yet from where mail comes
 	}
-	organisation := c.d.RegisteredDomain
-	if organisation == "" {
-		organisation = from
+	orgDomain := c.d.RegisteredDomain
+	if orgDomain == "" {
+		orgDomain = from
 	}
-	policies := policyOf(organisation)
-	if err := c.trace(ctx, 1, replies(from), policies); err != nil {
+	dmarcQuery := dmarcQuestion(orgDomain)
+	if err := c.trace(ctx, 1, mxQuestion(from), dmarcQuery); err != nil {
 		return
 	}
-	if replied {
-		if err := c.lostReplies(ctx, from); err != nil {
+	if checkReplies {
+		if err := c.checkReplyDelivery(ctx, from); err != nil {
 			return
 		}
 	}
-	shared, reports := c.m.PlatformConfig().SharedDMARCPolicy()
-	ours := c.m.OfferedDMARCTarget(c.d)
+	shared, reports := c.st.PlatformConfig().SharedDMARCPolicy()
+	offered := c.st.OfferedDMARCTarget(c.d)
 	// Another company may answer for the DMARC record alone. No CNAME record fits there.
-	at := c.placeOf(ctx, policies)
-	apart := c.absent(policies) && at.Zone == policies.Name
-	switch policy, count := c.policy(organisation); {
-	case ours != "" && c.leads(policies, ours):
-		c.offered()
-	case shared != "" && c.leads(policies, shared):
-	case ours != "" && c.absent(policies) && !apart:
-		c.note("dmarc-offer", "zone", organisation.Host(), "name", c.short(policies.Name), "value", entered(ours.String(), c.servers()))
-	case c.absent(policies), count == 0 && slices.ContainsFunc(c.traces[policies].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
-		c.note("dmarc-missing", "zone", organisation.Host(), "name", c.short(policies.Name), "value", "v=DMARC1; p=none")
+	loc := c.locateQuestion(ctx, dmarcQuery)
+	separateZone := c.isAbsent(dmarcQuery) && loc.Zone == dmarcQuery.Name
+	switch policy, count := c.dmarcRecord(orgDomain); {
+	case offered != "" && c.resolvesThrough(dmarcQuery, offered):
+		c.markOfferedPolicyFound()
+	case shared != "" && c.resolvesThrough(dmarcQuery, shared):
+	case offered != "" && c.isAbsent(dmarcQuery) && !separateZone:
+		c.addNote("dmarc-offer", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", formatTarget(offered.String(), c.zoneServers()))
+	case c.isAbsent(dmarcQuery), count == 0 && slices.ContainsFunc(c.traces[dmarcQuery].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
+		c.addNote("dmarc-missing", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", "v=DMARC1; p=none")
 	case count > 1:
-		c.note("dmarc-several", "zone", organisation.Host(), "count", strconv.Itoa(count))
-	case tag(policy, "adkim") == "s" && from != c.d.Name:
+		c.addNote("dmarc-several", "zone", orgDomain.Host(), "count", strconv.Itoa(count))
+	case tagValue(policy, "adkim") == "s" && from != c.d.Name:
 		c.report.StrictAlignment = true
-		c.note("dmarc-strict", "zone", organisation.Host(), "name", from.Host(), "value", "adkim=r")
-	case reports != "" && count == 1 && len(policy) < maxPolicy && c.leads(policies, policies.Name) && !strings.Contains(tag(policy, "rua"), "mailto:"+reports):
-		c.note("dmarc-reports", "zone", organisation.Host(), "name", c.short(policies.Name), "value", reportedTo(policy, "mailto:"+reports))
+		c.addNote("dmarc-strict", "zone", orgDomain.Host(), "name", from.Host(), "value", "adkim=r")
+	case reports != "" && count == 1 && len(policy) < maxDMARCRecordLen && c.resolvesThrough(dmarcQuery, dmarcQuery.Name) && !strings.Contains(tagValue(policy, "rua"), "mailto:"+reports):
+		c.addNote("dmarc-reports", "zone", orgDomain.Host(), "name", c.relativeName(dmarcQuery.Name), "value", withReportURI(policy, "mailto:"+reports))
 	}
-	if apart {
-		c.note("dns-elsewhere", "zone", at.Zone.Host(), "provider", at.provider())
+	if separateZone {
+		c.addNote("dns-elsewhere", "zone", loc.Zone.Host(), "provider", loc.providerName())
 	}
-	c.ownRecord(ctx)
-	c.elsewhereHosted()
+	c.checkDomainSPF(ctx)
+	c.noteDNSProviderIfAllMissing()
 }
 
 // lostReplies says if nobody can reply to the customer's mail. It comes from the domain, or from the highest one that it signs for, and
 // nobody says from which. So it is enough if either receives mail.
-func (c *checker) lostReplies(ctx context.Context, highest zone.Name) error {
+func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) error {
 	names, code := []zone.Name{highest}, ""
 	if c.d.Mode == zone.ModeCNAME && highest != c.d.Name {
 		names = append(names, c.d.Name)
 	}
 	for _, n := range names {
-		mx, a, aaaa := replies(n), zone.Question{Name: n, Type: zone.TypeA}, zone.Question{Name: n, Type: zone.TypeAAAA}
-		if _, asked := c.traces[mx]; !asked {
+		mx, a, aaaa := mxQuestion(n), zone.Question{Name: n, Type: zone.TypeA}, zone.Question{Name: n, Type: zone.TypeAAAA}
+		if _, done := c.traces[mx]; !done {
 			if err := c.trace(ctx, 1, mx); err != nil {
 				return err
 			}
 		}
-		switch none := func(v dnsprobe.ServerView) bool { return len(v.Records) > 0 && v.Records[0].Name == zone.Root }; {
-		case c.absent(mx):
+		switch isNullMX := func(v dnsprobe.ServerView) bool { return len(v.Records) > 0 && v.Records[0].Name == zone.Root }; {
+		case c.isAbsent(mx):
 			if err := c.trace(ctx, 1, a, aaaa); err != nil {
 				return err
 			}
-			if !c.absent(a) || !c.absent(aaaa) {
+			if !c.isAbsent(a) || !c.isAbsent(aaaa) {
 				return nil
 			}
 			code = cmp.Or(code, "mx-missing")
-		case slices.ContainsFunc(c.traces[mx].Views, none):
+		case slices.ContainsFunc(c.traces[mx].Views, isNullMX):
 			code = cmp.Or(code, "mx-none")
 		default:
 			return nil
 		}
 	}
-	c.note(code, "name", highest.Host())
+	c.addNote(code, "name", highest.Host())
 	return nil
 }
 
 // offered notes that the customer added the DMARC record that authd offered, for the organisation. It also counts for the domain's own policy.
-func (c *checker) offered() {
+func (c *checker) markOfferedPolicyFound() {
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Purpose == state.PurposeDMARC && r.Answer == "" {
 			r.Observed.Status, r.Fix, r.Advice = state.StatusFound, "", i18n.Message{}
@@ -113,15 +113,15 @@ func (c *checker) offered() {
 
 // reportedTo is a DMARC record that asks for reports to one more address. People copy it whole: if a record has a mistake, receivers
 // ignore the policy in it.
-func reportedTo(policy, address string) string {
+func withReportURI(policy, address string) string {
 	tags := strings.Split(policy, ";")
-	for i, one := range tags {
-		if name, value, ok := strings.Cut(one, "="); ok && strings.TrimSpace(name) == "rua" {
-			others := strings.Trim(value, " ,")
-			if others != "" {
-				others += ","
+	for i, part := range tags {
+		if name, value, ok := strings.Cut(part, "="); ok && strings.TrimSpace(name) == "rua" {
+			existing := strings.Trim(value, " ,")
+			if existing != "" {
+				existing += ","
 			}
-			tags[i] = name + "=" + others + address
+			tags[i] = name + "=" + existing + address
 			return strings.Join(tags, ";")
 		}
 	}
@@ -129,26 +129,28 @@ func reportedTo(policy, address string) string {
 }
 
 // leads says whether an alias leads from a name to one of ours.
-func (c *checker) leads(q zone.Question, to zone.Name) bool {
-	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool { return v.FinalName(q.Name) == to || slices.Contains(v.Aliases, to) })
+func (c *checker) resolvesThrough(q zone.Question, name zone.Name) bool {
+	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool {
+		return v.FinalName(q.Name) == name || slices.Contains(v.Aliases, name)
+	})
 }
 
 // replies is the question where mail to a domain goes.
-func replies(from zone.Name) zone.Question { return zone.Question{Name: from, Type: zone.TypeMX} }
+func mxQuestion(from zone.Name) zone.Question { return zone.Question{Name: from, Type: zone.TypeMX} }
 
 // elsewhereHosted says where the zone's DNS is, if none of the records is there: people add them in the
 // panel of a company that no longer answers for the domain.
-func (c *checker) elsewhereHosted() {
+func (c *checker) noteDNSProviderIfAllMissing() {
 	if slices.ContainsFunc(c.report.Records, func(r Record) bool {
-		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.found.slip != ""
+		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.verdict.misplacementCode != ""
 	}) {
 		return
 	}
-	c.note("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.usual(c.d.Name).provider())
+	c.addNote("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.d.Name).providerName())
 }
 
 // absent says whether all servers that were asked said that there is nothing of a type at a name.
-func (c *checker) absent(q zone.Question) bool {
+func (c *checker) isAbsent(q zone.Question) bool {
 	views := c.traces[q].Views
 	return len(views) > 0 && !slices.ContainsFunc(views, func(v dnsprobe.ServerView) bool {
 		return v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain

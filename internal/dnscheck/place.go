@@ -24,17 +24,17 @@ type RecordLocation struct {
 }
 
 // provider is who has the DNS of a place, for people.
-func (p RecordLocation) provider() string {
-	if known := providerOf(p.Servers); known != nil {
+func (p RecordLocation) providerName() string {
+	if known := detectProvider(p.Servers); known != nil {
 		return known.Name
 	}
 	return strings.Join(p.Servers, ", ")
 }
 
 // ZoneOf finds the zone in which the customer of a new domain adds the records, with one question to their name servers; empty: nobody answers.
-func FindCustomerZone(ctx context.Context, ask Prober, m state.State, d *state.Domain) zone.Name {
+func FindCustomerZone(ctx context.Context, prober Prober, st state.State, d *state.Domain) zone.Name {
 	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.CustomerRecord) bool { return r.Purpose == state.PurposeWildcard })
-	c := newChecker(ask, m, d)
+	c := newChecker(prober, st, d)
 	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last is no key, whose name another company may answer
 		return ""
 	}
@@ -42,18 +42,18 @@ func FindCustomerZone(ctx context.Context, ask Prober, m state.State, d *state.D
 }
 
 // placeOf finds the place of what a question asks for, from the answers to it.
-func (c *checker) placeOf(ctx context.Context, q zone.Question) RecordLocation {
-	if to := renamed(c.traces[q]); to != "" {
-		q = zone.Question{Name: to, Type: zone.TypeTXT}
+func (c *checker) locateQuestion(ctx context.Context, q zone.Question) RecordLocation {
+	if target := dnameTarget(c.traces[q]); target != "" {
+		q = zone.Question{Name: target, Type: zone.TypeTXT}
 		if err := c.trace(ctx, 0, q); err != nil {
 			return RecordLocation{}
 		}
 	}
-	return c.placeIn(c.traces[q].Zone, q.Name)
+	return c.locationInZone(c.traces[q].Zone, q.Name)
 }
 
 // placeIn is the place of a name in a zone.
-func (c *checker) placeIn(apex, n zone.Name) RecordLocation {
+func (c *checker) locationInZone(apex, n zone.Name) RecordLocation {
 	p := RecordLocation{Zone: apex, Host: n.RelativeHost(apex)}
 	for _, t := range c.traces {
 		if t.Zone != apex {
@@ -70,13 +70,15 @@ func (c *checker) placeIn(apex, n zone.Name) RecordLocation {
 }
 
 // usual is the place of a name in the zone where the customer adds most records.
-func (c *checker) usual(n zone.Name) RecordLocation { return c.placeIn(c.report.Zone, n) }
+func (c *checker) defaultLocation(n zone.Name) RecordLocation {
+	return c.locationInZone(c.report.Zone, n)
+}
 
 // servers are the names of that zone's servers.
-func (c *checker) servers() []string { return c.usual(c.d.Name).Servers }
+func (c *checker) zoneServers() []string { return c.defaultLocation(c.d.Name).Servers }
 
 // renamed is what a DNAME record above a name makes of it; empty: there is none. Other than a wildcard, it keeps the first label.
-func renamed(t dnsprobe.Trace) zone.Name {
+func dnameTarget(t dnsprobe.Trace) zone.Name {
 	for _, v := range t.Views {
 		if v.Synthesized && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
 			return v.Aliases[0]
@@ -86,27 +88,27 @@ func renamed(t dnsprobe.Trace) zone.Name {
 }
 
 // places finds out who answers for the names of records that are missing.
-func (c *checker) places(ctx context.Context) {
+func (c *checker) locateMissingRecords(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
-		if !r.wanting() || r.found.slip != "" {
+		if !r.needsFix() || r.verdict.misplacementCode != "" {
 			continue
 		}
-		if r.place = c.placeOf(ctx, questionFor(r.CustomerRecord)); r.place.Zone == r.Owner && r.Answer == "" { // no CNAME record fits there
-			r.Answer = "NS " + strings.Join(r.place.Servers, ", NS ")
+		if r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord)); r.location.Zone == r.Owner && r.Answer == "" { // no CNAME record fits there
+			r.Answer = "NS " + strings.Join(r.location.Servers, ", NS ")
 		}
 	}
 }
 
 // addThere is the advice for a missing record that has no effect in the customer's usual DNS settings; no code: it has.
-func (c *checker) addThere(r *Record) i18n.Message {
-	usual := c.usual(r.Owner)
+func (c *checker) adviseOtherZone(r *Record) i18n.Message {
+	defaultLoc := c.defaultLocation(r.Owner)
 	switch {
-	case r.place.Zone == "", r.place.Zone == r.Owner, r.place.Zone == usual.Zone && r.place.Host == usual.Host:
+	case r.location.Zone == "", r.location.Zone == r.Owner, r.location.Zone == defaultLoc.Zone && r.location.Host == defaultLoc.Host:
 		return i18n.Message{}
-	case r.Answer != "" && renamed(c.traces[questionFor(r.CustomerRecord)]) == "": // something else is there
+	case r.Answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // something else is there
 		return i18n.Message{}
 	}
-	return c.about(r, "record-add-there", "zone", r.place.Zone.Host(), "provider", r.place.provider(), "name", r.place.Host,
-		"value", entered(r.Value, r.place.Servers))
+	return c.recordMessage(r, "record-add-there", "zone", r.location.Zone.Host(), "provider", r.location.providerName(), "name", r.location.Host,
+		"value", formatTarget(r.Value, r.location.Servers))
 }

@@ -42,105 +42,105 @@ type ExistingRecords struct {
 }
 
 // mail says whether people receive mail at the name.
-func (e ExistingRecords) mail() bool { return strings.HasPrefix(e.Records[0], "MX ") }
+func (e ExistingRecords) hasMX() bool { return strings.HasPrefix(e.Records[0], "MX ") }
 
 // usualPool is the pool whose CAA records are looked for.
-const usualPool = "default"
+const defaultPoolID = "default"
 
 // commonNames are what people have below a name. Nobody can ask for all names that there are.
-var commonNames = [...]string{"www", "mail", "smtp", "webmail", "autodiscover", "_dmarc"}
+var commonMailAndWebLabels = [...]string{"www", "mail", "smtp", "webmail", "autodiscover", "_dmarc"}
 
 // Preflight checks a name before a domain is added: what is in the way, and what the customer has to know. Its questions take
 // the turns of the tenant who asks.
-func Preflight(ctx context.Context, ask Prober, m state.State, tenant string, name zone.Name, mode zone.Mode) (*PreflightResult, error) {
-	l := newChecker(ask, m, &state.Domain{Name: name, Mode: mode, Tenant: tenant, Pool: usualPool})
+func Preflight(ctx context.Context, prober Prober, st state.State, tenant string, name zone.Name, mode zone.Mode) (*PreflightResult, error) {
+	c := newChecker(prober, st, &state.Domain{Name: name, Mode: mode, Tenant: tenant, Pool: defaultPoolID})
 	first := zone.Question{Name: name, Type: zone.TypeNS}
 	if mode == zone.ModeCNAME {
-		first = zone.Question{Name: child(name, "links"), Type: zone.TypeMX} // below _domainkey, another company may answer
+		first = zone.Question{Name: childName(name, "links"), Type: zone.TypeMX} // below _domainkey, another company may answer
 	}
-	if err := l.trace(ctx, 0, first); err != nil {
+	if err := c.trace(ctx, 0, first); err != nil {
 		return nil, err
 	}
-	if len(l.report.Servers) == 0 {
-		return nil, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
+	if len(c.report.Servers) == 0 {
+		return nil, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
 	}
-	at := l.usual(name)
-	p := &PreflightResult{Name: name.Host(), Zone: at.Zone.Host(), NameServers: at.Servers, Provider: providerOf(at.Servers), Conflicts: []ExistingRecords{}, CAA: []string{}}
+	loc := c.defaultLocation(name)
+	p := &PreflightResult{Name: name.Host(), Zone: loc.Zone.Host(), NameServers: loc.Servers, Provider: detectProvider(loc.Servers), Conflicts: []ExistingRecords{}, CAA: []string{}}
 	if mode == zone.ModeDelegated {
-		for _, v := range l.traces[first].Views[:1] {
-			v.Records = slices.DeleteFunc(slices.Clone(v.Records), l.ownDelegation)
+		for _, v := range c.traces[first].Views[:1] {
+			v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isOwnDelegation)
 			if len(v.Records) > 0 && len(v.Aliases) == 0 { // an alias counts below
-				p.Conflicts = append(p.Conflicts, ExistingRecords{Name: name.Host(), Records: []string{describe(v)}})
+				p.Conflicts = append(p.Conflicts, ExistingRecords{Name: name.Host(), Records: []string{describeView(v)}})
 			}
 		}
 	}
-	if err := l.existing(ctx, p); err != nil {
+	if err := c.findConflicts(ctx, p); err != nil {
 		return nil, err
 	}
-	if err := l.policies(ctx, p); err != nil {
+	if err := c.findCAAAndDMARC(ctx, p); err != nil {
 		return nil, err
 	}
-	p.advise(mode)
-	if pool, ok := m.PlatformConfig().Pool(usualPool); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records go before
-		p.note("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
+	p.addNotes(mode)
+	if pool, ok := st.PlatformConfig().Pool(defaultPoolID); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records go before
+		p.addNote("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
 	}
 	return p, nil
 }
 
 // ownDelegation says whether an NS record is one that the tenant's customer has added already, perhaps with a slip.
-func (c *checker) ownDelegation(r dnsprobe.RR) bool {
-	d, ok := c.m.DomainOfTarget(r.Name)
-	return c.isOurs(r.Name) && !ok || ok && d.Tenant == c.d.Tenant
+func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
+	d, ok := c.st.DomainOfTarget(r.Name)
+	return c.isPlatformName(r.Name) && !ok || ok && d.Tenant == c.d.Tenant
 }
 
 // existing finds records that are in the way.
-func (c *checker) existing(ctx context.Context, p *PreflightResult) error {
+func (c *checker) findConflicts(ctx context.Context, p *PreflightResult) error {
 	if c.d.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
-		return c.surveyWildcard(ctx, p)
+		return c.findDomainKeyWildcard(ctx, p)
 	}
-	if err := c.standing(ctx, []zone.Name{c.d.Name}, p); err != nil {
+	if err := c.recordConflictsAt(ctx, []zone.Name{c.d.Name}, p); err != nil {
 		return err
 	}
-	if !c.missing(c.d.Name) {
+	if !c.isNXDomain(c.d.Name) {
 		var names []zone.Name
-		for _, label := range commonNames {
-			names = append(names, child(c.d.Name, label))
+		for _, label := range commonMailAndWebLabels {
+			names = append(names, childName(c.d.Name, label))
 		}
-		if err := c.standing(ctx, names, p); err != nil {
+		if err := c.recordConflictsAt(ctx, names, p); err != nil {
 			return err
 		}
 	}
-	return c.below(ctx, p)
+	return c.detectSubdomains(ctx, p)
 }
 
 // missing says whether a name does not exist. Then there is nothing below it either (RFC 8020).
-func (c *checker) missing(n zone.Name) bool {
+func (c *checker) isNXDomain(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
 }
 
 // standing notes what stands at names. Wildcards do not count, because a record of the name itself takes their
 // place, and neither does what the customer made of our records.
-func (c *checker) standing(ctx context.Context, names []zone.Name, p *PreflightResult) error {
+func (c *checker) recordConflictsAt(ctx context.Context, names []zone.Name, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, n := range names {
-		for _, t := range inTheWay {
+		for _, t := range conflictingTypes {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
+	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
 		return err
 	}
 	for _, n := range names {
 		e := ExistingRecords{Name: n.Host()}
-		for _, t := range inTheWay {
+		for _, t := range conflictingTypes {
 			for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-				if v.Synthesized || v.Outcome == dnsprobe.OutcomeOwnZone || c.attempt(n, v) {
+				if v.Synthesized || v.Outcome == dnsprobe.OutcomeOwnZone || c.isSetupAttempt(n, v) {
 					continue
 				}
 				if len(v.Aliases) > 0 {
 					v.Aliases, v.Records = v.Aliases[:1], nil
 				}
-				if text := describe(v); text != "" && !slices.Contains(e.Records, text) {
+				if text := describeView(v); text != "" && !slices.Contains(e.Records, text) {
 					e.Records = append(e.Records, text)
 				}
 			}
@@ -151,9 +151,9 @@ func (c *checker) standing(ctx context.Context, names []zone.Name, p *PreflightR
 	}
 	slices.SortStableFunc(p.Conflicts, func(a, b ExistingRecords) int {
 		switch {
-		case a.mail() == b.mail():
+		case a.hasMX() == b.hasMX():
 			return 0
-		case a.mail():
+		case a.hasMX():
 			return -1
 		}
 		return 1
@@ -162,20 +162,20 @@ func (c *checker) standing(ctx context.Context, names []zone.Name, p *PreflightR
 }
 
 // policies finds the CAA and DMARC records that count for the name: the closest ones, from the name up.
-func (c *checker) policies(ctx context.Context, p *PreflightResult) error {
-	var above []zone.Name
-	for n := c.d.Name; n.NumLabels() > 1 && len(above) < maxWalk; n = n.Parent() {
-		above = append(above, n)
+func (c *checker) findCAAAndDMARC(ctx context.Context, p *PreflightResult) error {
+	var ancestors []zone.Name
+	for n := c.d.Name; n.NumLabels() > 1 && len(ancestors) < maxTreeWalkQueries; n = n.Parent() {
+		ancestors = append(ancestors, n)
 	}
 	var questions []zone.Question
-	for _, n := range above {
-		questions = append(questions, zone.Question{Name: n, Type: zone.TypeCAA}, policyOf(n))
+	for _, n := range ancestors {
+		questions = append(questions, zone.Question{Name: n, Type: zone.TypeCAA}, dmarcQuestion(n))
 	}
 	if err := c.trace(ctx, 1, questions...); err != nil {
 		return err
 	}
-	for _, n := range above {
-		if policy, count := c.policy(n); count == 1 && p.DMARC == "" {
+	for _, n := range ancestors {
+		if policy, count := c.dmarcRecord(n); count == 1 && p.DMARC == "" {
 			p.DMARC = policy
 		}
 		if len(p.CAA) > 0 {
@@ -194,40 +194,40 @@ func (c *checker) policies(ctx context.Context, p *PreflightResult) error {
 	return nil
 }
 
-func (p *PreflightResult) note(code string, pairs ...string) {
+func (p *PreflightResult) addNote(code string, pairs ...string) {
 	p.Notes = append(p.Notes, i18n.NewMessage(code, pairs...))
 }
 
 // advise writes the notes.
-func (p *PreflightResult) advise(mode zone.Mode) {
-	var mail, others []string
+func (p *PreflightResult) addNotes(mode zone.Mode) {
+	var mailNames, others []string
 	for _, e := range p.Conflicts {
 		switch {
-		case e.mail():
-			mail = append(mail, e.Name)
+		case e.hasMX():
+			mailNames = append(mailNames, e.Name)
 		case strings.HasPrefix(e.Records[0], "NS "):
-			p.note("before-ns", "name", p.Name)
+			p.addNote("before-ns", "name", p.Name)
 		default:
 			others = append(others, e.Name)
 		}
 	}
-	if len(mail) > 0 {
-		p.note("before-mail", "name", strings.Join(mail, ", "))
+	if len(mailNames) > 0 {
+		p.addNote("before-mail", "name", strings.Join(mailNames, ", "))
 	}
 	if len(others) > 0 {
-		p.note("before-others", "name", strings.Join(others, ", "))
+		p.addNote("before-others", "name", strings.Join(others, ", "))
 	}
-	p.adviseBelow()
+	p.addSubdomainNote()
 	if p.Provider != nil {
-		p.Provider.advise(p.note, mode)
+		p.Provider.addPanelNotes(p.addNote, mode)
 	}
-	if tag(p.DMARC, "adkim") == "s" && mode == zone.ModeDelegated {
-		p.note("before-strict", "name", p.Name)
+	if tagValue(p.DMARC, "adkim") == "s" && mode == zone.ModeDelegated {
+		p.addNote("before-strict", "name", p.Name)
 	}
 }
 
 // advise says what is special in the provider's panel.
-func (p *Provider) advise(note func(code string, pairs ...string), mode zone.Mode) {
+func (p *Provider) addPanelNotes(note func(code string, pairs ...string), mode zone.Mode) {
 	if p.NoDelegation && mode == zone.ModeDelegated {
 		note("panel-no-ns", "provider", p.Name)
 	}

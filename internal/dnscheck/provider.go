@@ -20,10 +20,10 @@ type Provider struct {
 }
 
 // providerOf knows a provider by its name servers; nil: it is not among the commonest.
-func providerOf(servers []string) *Provider {
+func detectProvider(servers []string) *Provider {
 	for _, s := range servers {
 		for _, p := range providers {
-			if strings.Contains("."+s+".", p.servers) {
+			if strings.Contains("."+s+".", p.serverPattern) {
 				return &p.Provider
 			}
 		}

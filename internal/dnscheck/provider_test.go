@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-func TestProvidersAreKnownByTheirServers(t *testing.T) {
+func TestDetectProviderByNameServer(t *testing.T) {
 	for server, want := range map[string]string{
 		"kiki.ns.cloudflare.com":           "Cloudflare",
 		"ns51.domaincontrol.com":           "GoDaddy",
@@ -31,7 +31,7 @@ func TestProvidersAreKnownByTheirServers(t *testing.T) {
 		"ns1.not-really-domaincontrol.com": "",
 	} {
 		got := ""
-		if p := providerOf([]string{server}); p != nil {
+		if p := detectProvider([]string{server}); p != nil {
 			got = p.Name
 		}
 		if got != want {
@@ -40,20 +40,20 @@ func TestProvidersAreKnownByTheirServers(t *testing.T) {
 	}
 }
 
-func TestProvidersHaveWhatThePageShows(t *testing.T) {
+func TestProviderTableIsValid(t *testing.T) {
 	for _, p := range providers {
 		if u, err := url.Parse(p.HelpURL); p.HelpURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
 			t.Errorf("%s: %q is no address of a page", p.Name, p.HelpURL)
 		}
-		for part, word := range p.FieldLabels {
-			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, part) || word == "" || word == "Name" || word == "Value" {
-				t.Errorf("%s calls %s %q: the page does not need that", p.Name, part, word)
+		for field, label := range p.FieldLabels {
+			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, field) || label == "" || label == "Name" || label == "Value" {
+				t.Errorf("%s calls %s %q: the page does not need that", p.Name, field, label)
 			}
 		}
 	}
 }
 
-func TestPreflightSaysWhatIsSpecialInAPanel(t *testing.T) {
+func TestPreflightNotesControlPanelQuirks(t *testing.T) {
 	for _, c := range []struct {
 		server, want string
 		mode         zone.Mode
@@ -66,9 +66,9 @@ func TestPreflightSaysWhatIsSpecialInAPanel(t *testing.T) {
 		{"dns104.ovh.net", "a dot at the end of each value", zone.ModeCNAME}, // their guide says so
 		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.ModeDelegated},
 	} {
-		s := PreflightResult{Name: "send.acme.example", Provider: providerOf([]string{c.server})}
-		s.advise(c.mode)
-		if got := spoken(s.Notes); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+		s := PreflightResult{Name: "send.acme.example", Provider: detectProvider([]string{c.server})}
+		s.addNotes(c.mode)
+		if got := joinNoteTexts(s.Notes); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s, mode %d: %q does not say %q", c.server, c.mode, got, c.want)
 		}
 	}

@@ -5,7 +5,7 @@ package dnscheck
 // Each line has the page that says so, and the day on which it was read. What no page says is left out: a customer who
 // looks for a field that is not there is worse off than one who reads "Value".
 var providers = [...]struct {
-	servers string
+	serverPattern string
 	Provider
 }{
 	// https://developers.cloudflare.com/dns/proxy-status/ and, for the fields,

@@ -34,25 +34,25 @@ type SPFCost struct {
 }
 
 // CountSPF follows what the SPF record of a name includes. by is for whom it asks.
-func CountSPFLookups(ctx context.Context, ask Prober, by dnsprobe.Requester, include zone.Name) SPFCost {
+func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requester, include zone.Name) SPFCost {
 	c := SPFCost{Include: include, Lookups: 1}
 	next := []zone.Question{{Name: include, Type: zone.TypeTXT}}
 	for len(next) > 0 && c.Lookups <= MaxSPFLookups && c.PermError == "" {
-		traces, err := ask.Trace(ctx, dnsprobe.TraceRequest{Questions: next, ServersPerZone: 1, Requester: by})
+		traces, err := prober.Trace(ctx, dnsprobe.TraceRequest{Questions: next, ServersPerZone: 1, Requester: requester})
 		if err != nil {
 			c.TempError = err.Error()
 			return c
 		}
 		next = nil
 		for _, t := range traces {
-			next = append(next, c.read(t)...)
+			next = append(next, c.addTrace(t)...)
 		}
 	}
 	return c
 }
 
 // read counts what one answer adds, and says what receivers ask then.
-func (c *SPFCost) read(t dnsprobe.Trace) (next []zone.Question) {
+func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 	if len(t.Views) == 0 || t.Views[0].Outcome == dnsprobe.OutcomeUnknown {
 		c.TempError = "no name server answers for " + t.Question.Name.Host()
 		return nil
@@ -83,10 +83,10 @@ func (c *SPFCost) read(t dnsprobe.Trace) (next []zone.Question) {
 		c.PermError = fmt.Sprintf("the SPF record of %s is wrong: %v", name, err)
 	}
 	c.Lookups += len(terms)
-	kinds := map[string]zone.Type{"include": zone.TypeTXT, "redirect": zone.TypeTXT, "a": zone.TypeA, "mx": zone.TypeMX}
+	queryTypes := map[string]zone.Type{"include": zone.TypeTXT, "redirect": zone.TypeTXT, "a": zone.TypeA, "mx": zone.TypeMX}
 	for _, term := range terms {
-		if kind, ok := kinds[term.Kind]; ok && term.Name != "" {
-			next = append(next, zone.Question{Name: term.Name, Type: kind})
+		if qtype, ok := queryTypes[term.Kind]; ok && term.Name != "" {
+			next = append(next, zone.Question{Name: term.Name, Type: qtype})
 		}
 	}
 	return next
@@ -94,26 +94,26 @@ func (c *SPFCost) read(t dnsprobe.Trace) (next []zone.Question) {
 
 // ownSPF are the mail vendors that want to see their SPF record at the domain itself, and not only at its bounce host. A pool may ask
 // for it before it sends through the vendor.
-var ownSPF = [...]vendorSPF{{"include:mailgun.org", "Mailgun"}}
+var vendorsNeedingApexSPF = [...]vendorSPF{{"include:mailgun.org", "Mailgun"}}
 
 type vendorSPF struct{ include, name string }
 
 // countTime is how long a check waits for the size of SPF records. Thousands of customers may have the same mail host.
-const countTime = 2 * time.Second
+const spfCountTimeout = 2 * time.Second
 
 // ownRecord says what is missing in the SPF record of a domain with CNAMEs whose mail goes through such a vendor. In a
 // delegated domain, the record is ours. The customer's other mail depends on this record too, so no advice may break it.
-func (c *checker) ownRecord(ctx context.Context) {
-	pool, ok := c.m.PlatformConfig().Pool(c.d.Pool)
+func (c *checker) checkDomainSPF(ctx context.Context) {
+	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
 	if !ok || c.d.Mode != zone.ModeCNAME {
 		return
 	}
-	i := slices.IndexFunc(ownSPF[:], func(v vendorSPF) bool { return slices.Contains(pool.SPF, v.include) })
+	i := slices.IndexFunc(vendorsNeedingApexSPF[:], func(v vendorSPF) bool { return slices.Contains(pool.SPF, v.include) })
 	q := zone.Question{Name: c.d.Name, Type: zone.TypeTXT}
 	if i < 0 || c.trace(ctx, 1, q) != nil || len(c.traces[q].Views) == 0 {
 		return
 	}
-	vendor, v, host := ownSPF[i], c.traces[q].Views[0], c.d.Name.Host()
+	vendor, v, host := vendorsNeedingApexSPF[i], c.traces[q].Views[0], c.d.Name.Host()
 	if v.Outcome != dnsprobe.OutcomeRecords && v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain {
 		return // there may be a record, and a second one would end both
 	}
@@ -126,43 +126,43 @@ func (c *checker) ownRecord(ctx context.Context) {
 	switch {
 	case len(records) == 0:
 		// With ?all, receivers treat all other mail as if there were no record (RFC 7208 section 8.2).
-		c.note("spf-missing", "vendor", vendor.name, "zone", host, "name", c.short(c.d.Name), "value", "v=spf1 "+vendor.include+" ?all")
+		c.addNote("spf-missing", "vendor", vendor.name, "zone", host, "name", c.relativeName(c.d.Name), "value", "v=spf1 "+vendor.include+" ?all")
 	case len(records) > 1 || !slices.Contains(strings.Fields(records[0]), vendor.include):
-		c.adviseInclude(ctx, vendor)
+		c.adviseSPFInclude(ctx, vendor)
 	case c.d.VerifiedAt == 0: // later, each check would ask ten questions more
-		ctx, cancel := context.WithTimeout(ctx, countTime)
+		ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
 		defer cancel()
-		ctx, end := dnsprobe.WithOptionalQueries(ctx)
-		defer end()
-		if own := CountSPFLookups(ctx, c.ask, c.party(), c.d.Name); own.Lookups-1 > MaxSPFLookups || own.VoidLookups > MaxSPFVoidLookups {
-			c.note("spf-long", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
+		ctx, release := dnsprobe.WithOptionalQueries(ctx)
+		defer release()
+		if domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.d.Name); domainCost.Lookups-1 > MaxSPFLookups || domainCost.VoidLookups > MaxSPFVoidLookups {
+			c.addNote("spf-long", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
 		}
 	}
 }
 
 // adviseInclude says how the customer's SPF record can include the vendor's. Receivers reject a record that needs too many look-ups,
 // and then all mail of the customer suffers.
-func (c *checker) adviseInclude(ctx context.Context, vendor vendorSPF) {
-	ctx, cancel := context.WithTimeout(ctx, countTime)
+func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
+	ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
 	defer cancel()
-	ctx, end := dnsprobe.WithOptionalQueries(ctx)
-	defer end()
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
 	host := c.d.Name.Host()
-	own := CountSPFLookups(ctx, c.ask, c.party(), c.d.Name)
-	if own.PermError != "" {
-		c.note("spf-wrong", "vendor", vendor.name, "zone", host, "why", own.PermError, "value", vendor.include)
+	domainCost := CountSPFLookups(ctx, c.prober, c.requester(), c.d.Name)
+	if domainCost.PermError != "" {
+		c.addNote("spf-wrong", "vendor", vendor.name, "zone", host, "why", domainCost.PermError, "value", vendor.include)
 		return
 	}
-	theirs := SPFCost{TempError: "not asked"}
+	vendorCost := SPFCost{TempError: "not asked"}
 	if n, err := zone.ParseHost(strings.TrimPrefix(vendor.include, "include:")); err == nil {
-		theirs = CountSPFLookups(ctx, c.ask, c.party(), n)
+		vendorCost = CountSPFLookups(ctx, c.prober, c.requester(), n)
 	}
 	code := "spf-include"
 	switch {
-	case own.Lookups-1+theirs.Lookups > MaxSPFLookups, own.VoidLookups+theirs.VoidLookups > MaxSPFVoidLookups: // no look-up counts for the customer's record itself
+	case domainCost.Lookups-1+vendorCost.Lookups > MaxSPFLookups, domainCost.VoidLookups+vendorCost.VoidLookups > MaxSPFVoidLookups: // no look-up counts for the customer's record itself
 		code = "spf-full"
-	case own.TempError != "", theirs.TempError != "", theirs.PermError != "":
+	case domainCost.TempError != "", vendorCost.TempError != "", vendorCost.PermError != "":
 		code = "spf-include-perhaps"
 	}
-	c.note(code, "vendor", vendor.name, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))
+	c.addNote(code, "vendor", vendor.name, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))
 }

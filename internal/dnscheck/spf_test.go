@@ -16,13 +16,13 @@ import (
 )
 
 // records are the TXT records of names. All other names have nothing.
-type records map[string][]string
+type txtProber map[string][]string
 
 // Trace implements Prober.
-func (a records) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
+func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain}
-		for _, text := range a[q.Name.Host()] {
+		for _, text := range p[q.Name.Host()] {
 			if text == "silent" {
 				return nil, errors.New("nobody answers")
 			}
@@ -38,21 +38,21 @@ func (a records) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 }
 
 // Cuts implements Prober.
-func (records) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements Prober.
-func (records) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (txtProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (records) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (txtProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
 // RFC 7208 section 4.6.4 counts include, a, mx, ptr, exists and redirect, also in records that are included.
-func TestTheLookupsOfAVendorsSPFRecordAreCounted(t *testing.T) {
-	dns := records{
+func TestCountSPFLookups(t *testing.T) {
+	dns := txtProber{
 		"flat.test":    {"verification=1", "v=spf1 ip4:192.0.2.0/24 ip6:2001:db8::/32 -all"},
 		"deep.test":    {"v=spf1 include:one.test include:flat.test ~all"},
 		"one.test":     {"V=SPF1 redirect=two.test"},
@@ -70,45 +70,45 @@ func TestTheLookupsOfAVendorsSPFRecordAreCounted(t *testing.T) {
 		"quiet.test":   {"silent"},
 	}
 	for name, want := range map[string]struct {
-		lookups, void  int
-		wrong, unknown string
+		lookups, void        int
+		permError, tempError string
 	}{
 		"flat.test":    {lookups: 1},
 		"deep.test":    {lookups: 7},
 		"void.test":    {lookups: 4, void: 2},
 		"endless.test": {lookups: 11},
 		"wide.test":    {lookups: 11},
-		"none.test":    {lookups: 1, wrong: "none.test has no SPF record"},
-		"double.test":  {lookups: 1, wrong: "double.test has 2 SPF records"},
-		"bad.test":     {lookups: 2, wrong: "write ip4:192.0.2.1"},
-		"half.test":    {lookups: 3, unknown: "nobody answers"},
+		"none.test":    {lookups: 1, permError: "none.test has no SPF record"},
+		"double.test":  {lookups: 1, permError: "double.test has 2 SPF records"},
+		"bad.test":     {lookups: 2, permError: "write ip4:192.0.2.1"},
+		"half.test":    {lookups: 3, tempError: "nobody answers"},
 	} {
-		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parsed(name))
-		if c.Include != parsed(name) || c.Lookups != want.lookups || c.VoidLookups != want.void {
+		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parseNameOrEmpty(name))
+		if c.Include != parseNameOrEmpty(name) || c.Lookups != want.lookups || c.VoidLookups != want.void {
 			t.Errorf("%s costs %d look-ups, %d of them void: want %d and %d", name, c.Lookups, c.VoidLookups, want.lookups, want.void)
 		}
-		if !strings.Contains(c.PermError, want.wrong) || (c.PermError == "") != (want.wrong == "") {
-			t.Errorf("%s is wrong: %q, want %q", name, c.PermError, want.wrong)
+		if !strings.Contains(c.PermError, want.permError) || (c.PermError == "") != (want.permError == "") {
+			t.Errorf("%s is wrong: %q, want %q", name, c.PermError, want.permError)
 		}
-		if !strings.Contains(c.TempError, want.unknown) || (c.TempError == "") != (want.unknown == "") {
-			t.Errorf("%s is not known: %q, want %q", name, c.TempError, want.unknown)
+		if !strings.Contains(c.TempError, want.tempError) || (c.TempError == "") != (want.tempError == "") {
+			t.Errorf("%s is not known: %q, want %q", name, c.TempError, want.tempError)
 		}
 	}
 }
 
 // Mailgun looks for its SPF record at the customer's own domain. Others do not, and in a delegated domain the record is ours. The
 // advice must not break the customer's other mail.
-func TestCustomersOfMailgunHearWhatTheirSPFRecordLacks(t *testing.T) {
-	m, d := customer(t)
-	const after = "In the SPF record of customer.test, write this after “v=spf1”, with a space before and after it: include:mailgun.org"
-	for _, c := range []struct {
+func TestSPFAdviceForMailgun(t *testing.T) {
+	st, d := newTestDomain(t)
+	const insertAdvice = "In the SPF record of customer.test, write this after “v=spf1”, with a space before and after it: include:mailgun.org"
+	for _, tt := range []struct {
 		spf    string
 		record []string
 		want   string
 	}{
 		{"include:mailgun.org", nil, "Add this record: type TXT, name customer.test, value v=spf1 include:mailgun.org ?all"},
-		{"include:mailgun.org", []string{"v=spf1 mx -all"}, after},
-		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, after}, // ten look-ups
+		{"include:mailgun.org", []string{"v=spf1 mx -all"}, insertAdvice},
+		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, insertAdvice}, // ten look-ups
 		{"include:mailgun.org", []string{"v=spf1 a mx include:one.test -all"}, "has no room for Mailgun's. Remove from it what you no longer use. Then check here again."},
 		{"include:mailgun.org", []string{"v=spf1 include:quiet.test -all"}, "If it has room for Mailgun's, write this after “v=spf1”, with a space before and after it: include:mailgun.org"},
 		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, and receivers want one. Fix that first. The record also needs include:mailgun.org"},
@@ -118,26 +118,26 @@ func TestCustomersOfMailgunHearWhatTheirSPFRecordLacks(t *testing.T) {
 		{"include:mailgun.org", []string{"unknown"}, ""},
 		{"include:amazonses.com", nil, ""},
 	} {
-		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
-			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{c.spf}, SPFIncludes: true, SPFAll: "~all"},
+		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
+			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{tt.spf}, SPFIncludes: true, SPFAll: "~all"},
 		}}})
 		if r := results[0].Rejection; r != nil {
 			t.Fatal(r.Message)
 		}
-		l := newChecker(records{
-			"customer.test": c.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
+		c := newChecker(txtProber{
+			"customer.test": tt.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
 			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven look-ups with the include
 		}, next, d)
-		l.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // nobody asks others' customers to edit records
-		l.ownRecord(t.Context())
-		if got := spoken(l.report.Notes); !strings.HasSuffix(got, c.want) || (got == "") != (c.want == "") {
-			t.Errorf("with %s and the record %q, the customer reads %q", c.spf, c.record, got)
+		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // nobody asks others' customers to edit records
+		c.checkDomainSPF(t.Context())
+		if got := joinNoteTexts(c.report.Notes); !strings.HasSuffix(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("with %s and the record %q, the customer reads %q", tt.spf, tt.record, got)
 		}
 	}
 }
 
 // spoken are all sentences.
-func spoken(notes []i18n.Message) string {
+func joinNoteTexts(notes []i18n.Message) string {
 	var all []string
 	for _, n := range notes {
 		all = append(all, n.Text)

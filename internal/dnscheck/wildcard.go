@@ -9,8 +9,8 @@ import (
 )
 
 // surveyWildcard sets p.Wildcard to the records at *._domainkey.
-func (c *checker) surveyWildcard(ctx context.Context, p *PreflightResult) error {
-	owner := parsed("*._domainkey." + c.d.Name.Host())
+func (c *checker) findDomainKeyWildcard(ctx context.Context, p *PreflightResult) error {
+	owner := parseNameOrEmpty("*._domainkey." + c.d.Name.Host())
 	if owner == "" {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (c *checker) surveyWildcard(ctx context.Context, p *PreflightResult) error 
 func (c *checker) inheritsWildcard(ctx context.Context, owner zone.Name) bool {
 	var questions []zone.Question
 	for _, q := range conflictQuestions(owner) {
-		if _, asked := c.traces[q]; asked {
+		if _, done := c.traces[q]; done {
 			questions = append(questions, zone.Question{Name: owner.Parent(), Type: q.Type})
 		}
 	}
@@ -49,7 +49,7 @@ func (c *checker) inheritsWildcard(ctx context.Context, owner zone.Name) bool {
 // conflictQuestions returns the questions for records that cannot share name with a CNAME.
 func conflictQuestions(name zone.Name) []zone.Question {
 	var questions []zone.Question
-	for _, t := range inTheWay {
+	for _, t := range conflictingTypes {
 		questions = append(questions, zone.Question{Name: name, Type: t})
 	}
 	return questions
@@ -63,7 +63,7 @@ func (c *checker) recordsAt(name zone.Name) []string {
 			if len(v.Aliases) > 0 {
 				v = dnsprobe.ServerView{Aliases: v.Aliases[:1]}
 			}
-			if text := describe(v); text != "" && !slices.Contains(records, text) {
+			if text := describeView(v); text != "" && !slices.Contains(records, text) {
 				records = append(records, text)
 			}
 		}
