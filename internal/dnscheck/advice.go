@@ -11,8 +11,8 @@ import (
 	"authd/zone"
 )
 
-// advise finds out what the customer did with records that are not found, and says what to do. People
-// make few mistakes, and make them often, so it looks for each of those.
+// diagnose looks for the common misconfigurations behind each record that was not found, and sets
+// the advice of every record.
 func (c *checker) diagnose(ctx context.Context) {
 	c.findMisplacedRecords(ctx)
 	c.queryConflictingRecords(ctx)
@@ -36,7 +36,9 @@ func (c *checker) diagnose(ctx context.Context) {
 	}
 }
 
-// besides tells the NS records of a name apart: what is in place of one says nothing of the others.
+// markPartialDelegation separates r from the other NS records of the delegation. It sets
+// r.BlockedBySibling if r is published but another required NS record is not, and removes the
+// domain's other name servers from r.Answer.
 func (c *checker) markPartialDelegation(r *Record) {
 	isPublished := func(o Record) bool { return slices.Contains(r.verdict.ownServers, o.Target) }
 	r.BlockedBySibling = r.verdict.misconfig == misconfigForeignNS && isPublished(*r) && slices.ContainsFunc(c.report.Records, func(o Record) bool { return !isPublished(o) })
@@ -45,15 +47,17 @@ func (c *checker) markPartialDelegation(r *Record) {
 	}), ", ")
 }
 
-// wanting says whether a record has to be added or changed.
+// needsFix reports whether the customer must add or change the record.
 func (r *Record) needsFix() bool {
 	return r.Observed.Status == state.StatusMissing || r.Observed.Status == state.StatusWrong
 }
 
-// inTheWay are the types that an alias or a delegation at their name would hide or end.
+// conflictingTypes lists the record types that a CNAME or a delegation at the same name would
+// displace.
 var conflictingTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT}
 
-// occupied asks what else stands at the names of records that are missing, if these names exist.
+// queryConflictingRecords queries the conflicting types at each name that exists but lacks its
+// required record.
 func (c *checker) queryConflictingRecords(ctx context.Context) {
 	var questions []zone.Question
 	for _, r := range c.report.Records {
@@ -72,12 +76,13 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 	}
 }
 
-// standsAt is what of those types is at a name, for people, and whether that comes from a wildcard.
+// describeExistingRecords describes the records of conflicting types at n, and reports whether they
+// come from a wildcard.
 func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bool) {
 	var parts []string
 	for _, t := range conflictingTypes {
 		for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-			if v.Outcome == dnsprobe.OutcomeOwnZone && v.Synthesized { // by the customer's own *._domainkey
+			if v.Outcome == dnsprobe.OutcomeOwnZone && v.Synthesized { // synthesized from the customer's *._domainkey record
 				continue
 			}
 			if text := describeView(v); text != "" && !slices.Contains(parts, text) {
@@ -88,8 +93,9 @@ func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bo
 	return strings.Join(parts, ", "), wildcard
 }
 
-// advice is what the customer should do about one record, and which part of it that changes; no code: nothing.
-// The reader sits at a DNS panel, and may have learnt English at school.
+// safeAdvice returns what the customer should do about r, or a message without a code if nothing is
+// needed. It never advises deleting a record while the domain is unproven. The messages are written
+// for non-experts who are looking at their DNS provider's control panel.
 func (c *checker) safeAdvice(r *Record) (FixKind, i18n.Message) {
 	fix, m := c.chooseAdvice(r)
 	if c.d.VerifiedAt == 0 && i18n.AdvisesDeletingRecord(m.Code) {
@@ -116,7 +122,7 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 		return "", i18n.NewMessage("servers-silent")
 	case strings.HasSuffix(r.Answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.report.Zone.String()):
 		return FixValue, c.recordMessage(r, "value-without-dot", "zone", zone)
-	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for its neighbour changes that one
+	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for the other record at this name fixes the TXT record
 		return FixAdd, c.recordMessage(r, "record-add")
 	case c.isEnteredAsTXT(r):
 		return FixType, c.recordMessage(r, "type-text")
@@ -124,7 +130,7 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	if msg := c.adviseOtherZone(r); msg.Code != "" {
 		return FixOther, msg
 	}
-	if r.verdict.wildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // perhaps the customer has another wildcard there already, and keeps it
+	if r.verdict.wildcard && !(strings.HasPrefix(r.Answer, "A") && c.keyHasProxyAddresses()) { // the customer may already have a wildcard there and want to keep it
 		return FixAdd, c.recordMessage(r, "record-wildcard")
 	}
 	if c.isForeignRecord(r) {
@@ -136,7 +142,7 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	switch r.verdict.misconfig {
 	case misconfigCorruptKey:
 		return FixValue, c.recordMessage(r, "key-changed", "type", "TXT", "value", c.pasteableKey(r))
-	case misconfigTruncatedKey: // this panel needs the parts that a TXT record has
+	case misconfigTruncatedKey: // this control panel needs the text split into strings
 		return FixValue, c.recordMessage(r, "key-cut", "type", "TXT", "value", QuoteTXT(c.pasteableKey(r)))
 	case misconfigMissingSPF:
 		if include, ok := c.st.PlatformConfig().SPFIncludeName(c.d.Pool); ok {
@@ -156,7 +162,8 @@ func (c *checker) chooseAdvice(r *Record) (FixKind, i18n.Message) {
 	return c.adviseNameInUse(r)
 }
 
-// codeFor is what to do about mistakes for which a code says it all.
+// simpleAdviceCode returns the advice for misconfigurations whose message needs no extra values.
+// The code is "" for all others.
 func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	switch r.verdict.misconfig {
 	case misconfigSwappedTarget:
@@ -173,7 +180,7 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	case misconfigBogusDNSSEC:
 		return FixOther, "dnssec"
 	case misconfigCNAMEForNS:
-		if r.Target != c.d.Servers[0].Name { // a name has one CNAME record, and the advice for the first of ours changes it
+		if r.Target != c.d.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
 			return FixAdd, "record-add"
 		}
 		return FixType, "type-alias"
@@ -181,8 +188,9 @@ func (c *checker) simpleAdviceCode(r *Record) (FixKind, string) {
 	return "", ""
 }
 
-// adviseDouble is about a key beside which another text stands. Until the domain is proven, the customer adds another key, and deletes
-// nothing.
+// adviseMultipleTXT returns the advice for a key that shares its name with another TXT record.
+// While the domain is unproven, the customer is told to add a different key instead of deleting
+// anything.
 func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
 	if c.d.VerifiedAt != 0 {
 		code := "taken-other"
@@ -200,16 +208,18 @@ func (c *checker) adviseMultipleTXT(r *Record) (FixKind, i18n.Message) {
 	return FixOther, c.adviseKeepRecord(r)
 }
 
-// about is a message about a record, with its name, type and value. pairs come after them, and may replace them.
+// recordMessage returns a message with the type, name and value of r. The key-value pairs add to
+// these values or override them.
 func (c *checker) recordMessage(r *Record, code string, pairs ...string) i18n.Message {
 	value := formatTarget(r.Value, c.zoneServers())
 	if code == "value-without-dot" {
-		value = r.Value // this panel needs the dot
+		value = r.Value // this control panel needs the trailing dot
 	}
 	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.relativeName(r.Owner), "value", value}, pairs...)...)
 }
 
-// entered is a name as people enter it as a value, at the company that has these name servers. Few DNS panels need the dot at its end.
+// formatTarget returns name as it must be entered at the DNS provider that runs servers. Only a few
+// control panels need the trailing dot.
 func formatTarget(name string, servers []string) string {
 	if p := detectProvider(servers); p != nil && p.NeedsTrailingDot {
 		return name
@@ -217,10 +227,11 @@ func formatTarget(name string, servers []string) string {
 	return strings.TrimSuffix(name, ".")
 }
 
-// adviseServers is about a delegation that has name servers of others, too.
+// adviseForeignServers returns the advice for a delegation that includes name servers other than
+// the domain's.
 func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 	if r.BlockedBySibling {
-		return "", i18n.Message{} // the advice is at the other record
+		return "", i18n.Message{} // the other NS record carries the advice
 	}
 	others := make([]string, min(len(r.verdict.foreignServers), maxReportedServers))
 	for i := range others {
@@ -239,8 +250,10 @@ func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 	return FixOther, c.recordMessage(r, code, "others", strings.Join(others, ", "))
 }
 
-// mistyped finds the NS record that the customer should change into r; empty: there is none. It names the same name server of ours with
-// another ID than the domain's. If nobody else's name servers are there, any of them will do, but each becomes one record of ours.
+// findMistypedNS returns the published NS target that the customer should change into r, or "" if
+// there is none. That is a target for the same name server with the wrong domain ID. If no
+// third-party servers are listed, any remaining target will do, and each is matched with one
+// missing record.
 func (c *checker) findMistypedNS(r *Record) string {
 	unmatched, missing := slices.Clone(r.verdict.foreignServers), []string{}
 	for _, o := range c.report.Records {
@@ -264,7 +277,7 @@ func (c *checker) findMistypedNS(r *Record) string {
 	return ""
 }
 
-// adviseOccupied is about a name where something else stands, or nothing.
+// adviseNameInUse returns the advice for a record whose name has other records, or none at all.
 func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	hasMX, delegated := strings.HasPrefix(r.Answer, "MX "), r.Purpose == state.PurposeDelegation
 	switch {
@@ -272,7 +285,7 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 		if text := c.pasteableKey(r); text != "" {
 			return FixAdd, c.recordMessage(r, "record-add", "type", "TXT", "value", text)
 		}
-		return FixAdd, i18n.Message{} // there is no key to paste yet
+		return FixAdd, i18n.Message{} // no key to paste yet
 	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
 		return FixAdd, c.recordMessage(r, "record-add")
 	case hasMX && delegated:
@@ -289,8 +302,8 @@ func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
 	return FixOther, c.recordMessage(r, "taken-other")
 }
 
-// pastes says whether the customer pastes keys, perhaps with a mistake, and has no aliases to them. It is Pastes of the domain, for what
-// this check found.
+// usesTXTKeys reports whether the customer pastes keys into TXT records, correctly or not, instead
+// of using aliases. It is like [state.Domain.UsesTXTKeys], but uses the results of this check.
 func (c *checker) usesTXTKeys() bool {
 	pasted := false
 	for _, r := range c.report.Records {
@@ -305,8 +318,8 @@ func (c *checker) usesTXTKeys() bool {
 	return pasted
 }
 
-// keyText is the key in a record's slot, as people paste it. Many panels take quotes for a part of the text. Empty: there is
-// none that may be shown.
+// pasteableKey returns the TXT value of the key in r's slot, or "" if there is no key to show. The
+// value has no quotes, because many control panels treat them as part of the text.
 func (c *checker) pasteableKey(r *Record) string {
 	for _, k := range c.keysInSlot(r.CustomerRecord) {
 		if publicKey(k.Payload) != "" {
@@ -316,8 +329,8 @@ func (c *checker) pasteableKey(r *Record) string {
 	return ""
 }
 
-// Quoted is the value of a TXT record as all DNS panels take it: strings of at most 255 characters, each in quotes.
-// Empty: there is no text.
+// QuoteTXT splits text into quoted strings of at most 255 bytes, a format that all control panels
+// accept. It returns "" if text is empty.
 func QuoteTXT(text string) string {
 	if text == "" {
 		return ""
@@ -329,11 +342,13 @@ func QuoteTXT(text string) string {
 	return strings.Join(append(parts, `"`+text+`"`), " ")
 }
 
-const maxTXTStringLen = 255 // of a TXT record (RFC 1035 section 3.3)
+const maxTXTStringLen = 255 // RFC 1035, section 3.3
 
-// short is a name as the DNS settings of the customer's zone want it.
+// relativeName returns n relative to the customer's zone, as control panels expect it.
 func (c *checker) relativeName(n zone.Name) string { return n.RelativeHost(c.report.Zone) }
 
+// addNote adds a note to the report. While the domain is unproven, it drops notes that tell the
+// customer to delete or edit a record.
 func (c *checker) addNote(code string, pairs ...string) {
 	if c.d.VerifiedAt == 0 && !c.hasOwnershipProof() && (slices.Contains(dmarcEditCodes[:], code) || i18n.AdvisesDeletingRecord(code)) {
 		return

@@ -13,10 +13,9 @@ import (
 	"authd/zone"
 )
 
-// Customers make mistakes with our records. What they made of them is theirs to fix, and never a stranger's record
-// that somebody may need.
-
-// attempt says whether an answer at a name is what the customer made of our records. The check says what to change.
+// isSetupAttempt reports whether the answer for n results from the customer's attempt, possibly
+// incorrect, to publish authd's records. Nothing else depends on such a record, so a check may
+// advise changing it.
 func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
 	switch {
 	case len(v.Aliases) > 0:
@@ -33,15 +32,17 @@ func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
 	return c.mayBeProxied() || c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeTracking}, v.Records)
 }
 
-// forKey says whether a name is one that only a key has.
+// isDomainKeyName reports whether n is below a _domainkey label, where only DKIM keys belong.
 func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.Host(), "._domainkey.") }
 
-// typed is the name that a customer entered as text; empty: the text is no name.
+// nameFromTXT parses the text of a TXT record as a domain name. It returns "" if the text is not a
+// name.
 func nameFromTXT(r dnsprobe.RR) zone.Name {
 	return parseNameOrEmpty(strings.ToLower(strings.Trim(strings.Join(r.Strings, ""), ` "`)))
 }
 
-// isOurs says whether a name is in a zone of the platform, also if a DNS panel added the customer's zone to it.
+// isPlatformName reports whether n is in a platform zone, even if a control panel has appended the
+// customer's zone to it.
 func (c *checker) isPlatformName(n zone.Name) bool {
 	if n == "" {
 		return false
@@ -50,7 +51,8 @@ func (c *checker) isPlatformName(n zone.Name) bool {
 	return slices.ContainsFunc(c.platformZones, func(apex zone.Name) bool { return n.In(apex) || withoutZone.In(apex) })
 }
 
-// typedAsText says whether the name of a record has the value of this one or its neighbour as text.
+// isEnteredAsTXT reports whether the name of r has a TXT record that contains the value of r, or of
+// another required record at that name.
 func (c *checker) isEnteredAsTXT(r *Record) bool {
 	return !strings.HasPrefix(r.Answer, "MX ") && slices.ContainsFunc(c.report.Records, func(o Record) bool {
 		return o.Owner == r.Owner && strings.Contains(r.Answer, o.valueAsTXT())
@@ -61,14 +63,16 @@ func (r *Record) valueAsTXT() string { return `TXT "` + strings.TrimSuffix(r.Val
 
 func (r *Record) answerHasValueAsTXT() bool { return strings.Contains(r.Answer, r.valueAsTXT()) }
 
-// proxied says whether the customer's DNS host may answer with a proxy in place of our aliases.
+// mayBeProxied reports whether the customer's DNS provider may be answering with proxy addresses
+// instead of the required aliases.
 func (c *checker) mayBeProxied() bool {
 	p := detectProvider(c.zoneServers())
 	return p != nil && p.ProxiesCNAMEs || c.keyHasProxyAddresses()
 }
 
-// addressed says whether addresses stand at the name of a key: nobody but a proxy puts them there. If a wildcard answers for the key, the
-// bounce host must have addresses of its own too: otherwise it may be a wildcard for the customer's web sites.
+// keyHasProxyAddresses reports whether a DKIM name has A records, which only a proxy would put
+// there. If they come from a wildcard, which may be for the customer's websites, the bounce host
+// must also have A records of its own.
 func (c *checker) keyHasProxyAddresses() bool {
 	var key, exactKey, bounce bool
 	for _, r := range c.report.Records {
@@ -84,7 +88,8 @@ func (c *checker) keyHasProxyAddresses() bool {
 
 var decimalEscapes = regexp.MustCompile(`(\\[12]\d\d)+`)
 
-// legible has letters in place of the numbers that zone files have beyond ASCII. People look for what they typed.
+// decodeUTF8Escapes replaces \DDD escapes that encode printable non-ASCII characters with those
+// characters, so that customers recognize what they typed.
 func decodeUTF8Escapes(text string) string {
 	return decimalEscapes.ReplaceAllStringFunc(text, func(run string) string {
 		var raw []byte

@@ -38,10 +38,10 @@ func TestDecodeUTF8Escapes(t *testing.T) {
 	for text, want := range map[string]string{
 		`TXT "\226\128\158v=DKIM1"`: `TXT "„v=DKIM1"`,
 		`TXT "caf\195\169 \"1\""`:   `TXT "café \"1\""`,
-		`TXT "\226\128"`:            `TXT "\226\128"`,     // cut off
-		`TXT "\194\155"`:            `TXT "\194\155"`,     // a command to terminals
-		`TXT "\226\128\174"`:        `TXT "\226\128\174"`, // turns what follows around
-		`TXT "\299\299"`:            `TXT "\299\299"`,     // no numbers of octets
+		`TXT "\226\128"`:            `TXT "\226\128"`,     // truncated
+		`TXT "\194\155"`:            `TXT "\194\155"`,     // terminal control character
+		`TXT "\226\128\174"`:        `TXT "\226\128\174"`, // right-to-left override
+		`TXT "\299\299"`:            `TXT "\299\299"`,     // out of range for a byte
 	} {
 		if got := decodeUTF8Escapes(text); got != want {
 			t.Errorf("%s: %s, want %s", text, got, want)

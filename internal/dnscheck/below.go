@@ -11,32 +11,36 @@ import (
 	"authd/zone"
 )
 
-// A delegation ends all names below it, such as the shop at shop.news.customer.example. Nobody can ask a server for all names.
-// But a server that knows a name below another says that the other exists, although it has no records (RFC 8020).
+// Delegating a name hides every existing name below it, and those names cannot be enumerated.
+// However, a server answers NODATA instead of NXDOMAIN for an empty non-terminal (RFC 8020), which
+// reveals that some exist.
 
-// Below says whether there are names below one that would be delegated. The API has the same words.
+// A SubdomainPresence indicates whether names exist below a name that would be delegated. The API
+// uses the same values.
 type SubdomainPresence string
 
-// The answers; empty: the name would not be delegated.
+// These are the values of [SubdomainPresence]. It is empty if the name would not be delegated.
 const (
 	SubdomainsNone    SubdomainPresence = "none"
-	SubdomainsExist   SubdomainPresence = "some"    // at least one, and perhaps only a record of an unusual type at the name itself
-	SubdomainsUnknown SubdomainPresence = "unknown" // the servers don't show it
+	SubdomainsExist   SubdomainPresence = "some"    // or the name itself has a record of an unusual type
+	SubdomainsUnknown SubdomainPresence = "unknown" // the answers are inconclusive
 )
 
-// Labels that many people use below a name. They are tried only if something is there that was not found yet.
+// These labels are commonly used below a domain. They are tried only if subdomains exist that have
+// not been identified.
 var (
 	commonLabels    = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
 	commonSelectors = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
 )
 
-// below finds out whether there are names below the one that would be delegated, and notes those that can be guessed.
+// detectSubdomains determines whether names exist below the name that would be delegated, and
+// records in p those that it can guess.
 func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) error {
 	name := c.d.Name
 	switch {
-	case c.isDelegated(name): // the customer's own zone has nothing there that counts
+	case c.isDelegated(name): // records in the customer's own zone have no effect there
 		if p.Subdomains = SubdomainsNone; len(p.Conflicts) > 0 {
-			p.Subdomains = SubdomainsUnknown // and another one has
+			p.Subdomains = SubdomainsUnknown // the child zone may have some
 		}
 		return nil
 	case c.isNXDomain(name):
@@ -50,13 +54,13 @@ func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) erro
 	}
 	c.recordWildcardBelow(p, randomSibling, randomChild)
 	p.Subdomains = SubdomainsUnknown
-	ownsRecords := c.hasRecords(name) // then the name exists also without others below it
+	ownsRecords := c.hasRecords(name) // if so, the name exists even without subdomains
 	switch {
 	case slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name }):
 		p.Subdomains = SubdomainsExist
 	case c.haveSameAnswers(name, randomSibling) && c.haveSameAnswers(randomChild, randomSibling):
 		if c.hasRecords(randomSibling) {
-			p.Subdomains = SubdomainsNone // a wildcard answers for all three, so the name itself does not exist
+			p.Subdomains = SubdomainsNone // a wildcard matches all three, so the name does not exist
 		}
 	case !ownsRecords && !c.haveSameAnswers(name, randomSibling):
 		p.Subdomains = SubdomainsExist
@@ -65,14 +69,14 @@ func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) erro
 	return nil
 }
 
-// delegated says whether the customer's zone delegates a name.
+// isDelegated reports whether the customer's zone delegates n.
 func (c *checker) isDelegated(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeNS}].Views, func(v dnsprobe.ServerView) bool {
 		return v.Outcome == dnsprobe.OutcomeRecords && len(v.Aliases) == 0
 	})
 }
 
-// askTypes asks one server for the usual types at names.
+// queryConflictingTypes queries one server for the conflicting types at each name.
 func (c *checker) queryConflictingTypes(ctx context.Context, names ...zone.Name) error {
 	var questions []zone.Question
 	for _, n := range names {
@@ -83,7 +87,7 @@ func (c *checker) queryConflictingTypes(ctx context.Context, names ...zone.Name)
 	return c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
 }
 
-// first is what one server says of a name.
+// firstView returns the first server's answer to an earlier query for n and t.
 func (c *checker) firstView(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
 	views := c.traces[zone.Question{Name: n, Type: t}].Views
 	if len(views) == 0 {
@@ -92,7 +96,8 @@ func (c *checker) firstView(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok
 	return views[0], true
 }
 
-// alike says whether the servers answer the same for two names. No answer says nothing.
+// haveSameAnswers reports whether a and b have the same answers for all conflicting types.
+// Unanswered queries are ignored.
 func (c *checker) haveSameAnswers(a, b zone.Name) bool {
 	return !slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
 		viewA, ok := c.firstView(a, t)
@@ -101,7 +106,7 @@ func (c *checker) haveSameAnswers(a, b zone.Name) bool {
 	})
 }
 
-// shows says whether there are records at a name.
+// hasRecords reports whether earlier queries found records of a conflicting type at n.
 func (c *checker) hasRecords(n zone.Name) bool {
 	return slices.ContainsFunc(conflictingTypes[:], func(t zone.Type) bool {
 		v, _ := c.firstView(n, t)
@@ -109,7 +114,8 @@ func (c *checker) hasRecords(n zone.Name) bool {
 	})
 }
 
-// wildcard notes a wildcard record below the name. One above it answers for a made-up name beside it, too.
+// recordWildcardBelow adds a wildcard record directly below the name to p's conflicts. It ignores a
+// wildcard higher up, which also matches randomSibling.
 func (c *checker) recordWildcardBelow(p *PreflightResult, randomSibling, randomChild zone.Name) {
 	e := ExistingRecords{Name: "*." + p.Name}
 	for _, t := range conflictingTypes {
@@ -127,7 +133,8 @@ func (c *checker) recordWildcardBelow(p *PreflightResult, randomSibling, randomC
 	}
 }
 
-// guess tries names that many people have. It costs a question for each, so it is for names below which something is.
+// probeCommonSubdomains adds to p's conflicts the common subdomains and DKIM selectors that exist.
+// Each costs a query, so it is called only if subdomains are known to exist.
 func (c *checker) probeCommonSubdomains(ctx context.Context, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, label := range commonLabels {
@@ -151,7 +158,7 @@ func (c *checker) probeCommonSubdomains(ctx context.Context, p *PreflightResult)
 	return nil
 }
 
-// adviseBelow says what may end that the survey does not name.
+// addSubdomainNote warns that the delegation may hide names that the result does not list.
 func (p *PreflightResult) addSubdomainNote() {
 	listed := slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name })
 	switch {

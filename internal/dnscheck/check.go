@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// Prober asks customers' DNS; *dnsprobe.Prober does.
+// A Prober queries customers' DNS. It is implemented by [dnsprobe.Prober].
 type Prober interface {
 	Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error)
 	ZoneCuts(ctx context.Context, requester dnsprobe.Requester, name, ancestor zone.Name) ([]zone.Name, error)
@@ -22,24 +22,26 @@ type Prober interface {
 	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name zone.Name) (time.Duration, error)
 }
 
-// Record is a record that the customer has to add, and what stands in its place.
+// A Record is a record that the customer must publish, together with the result of checking it.
 type Record struct {
 	state.CustomerRecord
-	// Seen is what a check adds to the domain. Since is not set.
+	// Observed is the observation to store with the domain. Its Since field is not set.
 	Observed state.ObservedRecord
-	// Answer is what the customer's DNS says now, for people; empty: nothing is there.
+	// Answer describes the records that are currently at the name. It is empty if there are none.
 	Answer string
-	// Advice is what the customer should do; no code and no text: nothing. Fix is which part of the record it is about.
+	// Advice tells the customer what to do, and is zero if nothing is needed. Fix is the kind of
+	// change that it asks for.
 	Advice i18n.Message
 	Fix    FixKind
-	// Beside: the record is there, and another one with its name keeps it from counting. The advice is at that one.
+	// BlockedBySibling is set if the record is published, but another record at the same name keeps
+	// it from counting as found. That record carries the advice.
 	BlockedBySibling bool
 
 	verdict  verdict
-	location RecordLocation // of a record that is missing
+	location RecordLocation // where to add the record, if it is missing or wrong
 }
 
-// Status is what the record's customer sees.
+// Status returns the status to show to the customer.
 func (r *Record) Status() state.RecordStatus {
 	if r.BlockedBySibling {
 		return state.StatusFound
@@ -47,50 +49,56 @@ func (r *Record) Status() state.RecordStatus {
 	return r.Observed.Status
 }
 
-// Fix is which part of a record the customer has to change. The API has the same words.
+// A FixKind is the kind of change that the customer must make to a record. The API uses the same
+// values.
 type FixKind string
 
-// The parts; empty: the customer can change nothing.
+// These are the values of [FixKind]. It is empty if there is nothing that the customer can change.
 const (
-	FixAdd   FixKind = "add"  // the record is not there
-	FixName  FixKind = "name" // it stands at another name
+	FixAdd   FixKind = "add"  // the record is missing
+	FixName  FixKind = "name" // the record is at the wrong name
 	FixValue FixKind = "value"
 	FixType  FixKind = "type"
-	FixWait  FixKind = "wait"  // it is there, and some name servers do not have it yet
-	FixOther FixKind = "other" // other records are in its way
+	FixWait  FixKind = "wait"  // some name servers do not serve the record yet
+	FixOther FixKind = "other" // other records conflict with it
 )
 
-// Report is what one DNS check found.
+// A Report is the result of one DNS check.
 type Report struct {
 	Domain *state.Domain
-	// Zone is where the customer adds records; empty: that is not known.
+	// Zone is the zone in which the customer adds records, or "" if that is unknown.
 	Zone     zone.Name
-	Servers  []string // that answered, "name/address"
-	Failures []string // that did not, and why; also questions that nobody answered
+	Servers  []string // servers that answered, as "name/address"
+	Failures []string // unresponsive servers and unanswered queries, with reasons
 	Records  []Record
-	// Top is the highest name that the customer's DNS lets the domain sign for; empty: this check does
-	// not say.
+	// SigningScope is the highest name that the customer's DNS authorizes the domain to sign for.
+	// It is empty if this check could not determine it.
 	SigningScope zone.Name
-	// Elsewhere: all records that can prove the domain point to another tenant's domain here.
+	// PointsToOtherTenant is set if all records that could prove ownership point to a domain of
+	// another tenant.
 	PointsToOtherTenant bool
-	// Strict: the customer's DMARC policy wants a signature of exactly the From: domain.
+	// StrictAlignment is set if the customer's DMARC policy requires strict DKIM alignment
+	// (adkim=s) with an Author Domain other than the domain itself.
 	StrictAlignment bool
-	// Notes are about other records in the customer's DNS that cause trouble.
+	// Notes describe problems with other records in the customer's DNS.
 	Notes []i18n.Message
 
 	misconfiguration state.Misconfiguration
-	// denied is for how long caches may deny the records that this check found first; 0: they don't.
+	// nsecDenialTTL is how long cached NSEC records may hide the records that this check found for
+	// the first time. Zero means that they do not.
 	nsecDenialTTL time.Duration
 }
 
-// ErrUnasked is why nothing is known: no name server of the customer's answered.
+// ErrNoResponse means that a check has no result because none of the customer's name servers
+// answered.
 var ErrNoResponse = errors.New("no name server of the customer's answered")
 
-// Command is what the machine takes of a report.
+// Command returns the command that records the report in the state.
 func (r *Report) Command() state.RecordDNSCheck {
 	c := state.RecordDNSCheck{ID: r.Domain.ID, Records: make([]state.ObservedRecord, r.Domain.ObservedCount()), Servers: r.Servers, PointsToOtherTenant: r.PointsToOtherTenant}
 	for _, rec := range r.Records {
-		// A delegation has several records and one place: it works if one of them does.
+		// The NS records of a delegation share one observation, which counts as found if any of
+		// them is.
 		if i := rec.CustomerRecord.ObservedIndex; i >= 0 && i < len(c.Records) && c.Records[i].Status != state.StatusFound {
 			c.Records[i] = rec.Observed
 		}
@@ -108,7 +116,8 @@ func (r *Report) Command() state.RecordDNSCheck {
 	return c
 }
 
-// mistaken says whether the customer has to change something that they did.
+// detectMisconfiguration determines whether the customer must correct an existing record, as
+// opposed to adding one or waiting.
 func (r *Report) detectMisconfiguration() state.Misconfiguration {
 	for i := range r.Records {
 		switch r.Records[i].Fix {
@@ -119,12 +128,12 @@ func (r *Report) detectMisconfiguration() state.Misconfiguration {
 	return state.MisconfigurationNone
 }
 
-// Complete says whether each record that the customer has to add is found.
+// Complete reports whether every required record was found.
 func (r *Report) Complete() bool {
 	return !slices.ContainsFunc(r.Records, func(rec Record) bool { return rec.Observed.Status != state.StatusFound })
 }
 
-// checker is one DNS check under way.
+// A checker holds the state of one running DNS check.
 type checker struct {
 	prober        Prober
 	st            state.State
@@ -142,10 +151,11 @@ func newChecker(prober Prober, st state.State, d *state.Domain) *checker {
 	return c
 }
 
-// Quick asks one server of the customer's, and says whether all is as the machine has it. Most checks
-// end here, so that a million domains cost little. An error: nobody answered.
+// CheckQuick queries one of the customer's name servers and reports whether the records still match
+// the stored observations. Most checks end here, which keeps a million domains cheap to monitor. It
+// returns an error if no server or resolver answers.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) (unchanged bool, err error) {
-	if d.IsVerifiedByImportOnly() { // its state needs proof
+	if d.IsVerifiedByImportOnly() { // its state must be confirmed by a full check
 		return false, nil
 	}
 	c := newChecker(prober, st, d)
@@ -164,13 +174,14 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 	return result.ZoneLabels == 0, nil
 }
 
-// Full checks all of a domain's records, at all name servers of the customer's, and finds out what is
-// wrong. An error wraps ErrUnasked: nothing is known.
+// CheckFull checks all of a domain's records at all of the customer's name servers, and diagnoses
+// any misconfiguration. If no server answers, the error wraps [ErrNoResponse]. The report is
+// non-nil even on error.
 func CheckFull(ctx context.Context, prober Prober, st state.State, d *state.Domain) (*Report, error) {
 	return newChecker(prober, st, d).runFullCheck(ctx)
 }
 
-// check does one DNS check.
+// runFullCheck implements [CheckFull].
 func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 	if err := c.checkRecords(ctx, 0); err != nil {
 		c.detectReplacedNameServers(ctx)
@@ -195,8 +206,8 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 	return c.report, nil
 }
 
-// records asks for the records that the customer has to add, and judges them. servers is how many of
-// each zone's servers are asked; 0: all.
+// checkRecords queries and classifies the required records. It needs answers from the given number
+// of servers per zone, or from all of them if servers is 0.
 func (c *checker) checkRecords(ctx context.Context, servers int) error {
 	required := c.d.CustomerRecords()
 	var questions []zone.Question
@@ -227,8 +238,8 @@ func (c *checker) checkRecords(ctx context.Context, servers int) error {
 	return nil
 }
 
-// bounceSPF asks for the SPF record of the bounce host, if the customer's DNS has mail hosts in place of an
-// alias. With an alias, receivers get ours.
+// queryBounceSPF queries the SPF record of the bounce host if the customer published MX records
+// there instead of an alias. With an alias, receivers get the pool's SPF record.
 func (c *checker) queryBounceSPF(ctx context.Context, servers int, required []state.CustomerRecord) error {
 	for _, r := range required {
 		hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
@@ -239,8 +250,8 @@ func (c *checker) queryBounceSPF(ctx context.Context, servers int, required []st
 	return nil
 }
 
-// includesOurs says whether the SPF record at a name includes that of the domain's pool. With several SPF records, receivers take none
-// (RFC 7208 section 4.5).
+// includesPoolSPF reports whether n has exactly one SPF record, and that record includes the
+// pool's. Multiple SPF records are a permanent error (RFC 7208, section 4.5).
 func (c *checker) includesPoolSPF(n zone.Name) bool {
 	include, ok := c.st.PlatformConfig().SPFIncludeName(c.d.Pool)
 	return ok && slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeTXT}].Views, func(v dnsprobe.ServerView) bool {
@@ -253,7 +264,7 @@ func (c *checker) hasSPF(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeTXT}].Views, func(v dnsprobe.ServerView) bool { return len(spfTerms(v.Records)) > 0 })
 }
 
-// spfTerms are the terms of each SPF record among TXT records.
+// spfTerms returns the lower-case terms of each SPF record among the TXT records.
 func spfTerms(records []dnsprobe.RR) (all [][]string) {
 	for _, rec := range records {
 		if terms := strings.Fields(strings.ToLower(strings.Join(rec.Strings, ""))); len(terms) > 0 && terms[0] == "v=spf1" {
@@ -263,8 +274,8 @@ func spfTerms(records []dnsprobe.RR) (all [][]string) {
 	return all
 }
 
-// linkHost asks for the addresses of the pool's link host, if that is somebody else's, such as a CDN's, and
-// the customer's DNS has addresses in place of an alias.
+// queryTrackingHost queries the addresses of the pool's external tracking host, such as a CDN, if
+// the customer published addresses instead of an alias.
 func (c *checker) queryTrackingHost(ctx context.Context, required []state.CustomerRecord) error {
 	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
 	if !ok || pool.TrackingCNAME == "" {
@@ -279,12 +290,14 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 	return nil
 }
 
-// trace asks questions. servers is how many of a zone's servers are asked; 0: all, and for wildcards too.
+// trace resolves questions at the given number of servers per zone. If servers is 0, it queries all
+// of them and also detects wildcards.
 func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Question) error {
 	return c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: servers, DetectWildcards: servers == 0})
 }
 
-// request asks questions that were not asked before, and keeps the answers.
+// traceNew resolves those questions in r that have no result yet, and stores the results in
+// c.traces.
 func (c *checker) traceNew(ctx context.Context, r dnsprobe.TraceRequest) error {
 	r.OwnZones, r.Requester = c.platformZones, c.requester()
 	questions := slices.DeleteFunc(r.Questions, func(q zone.Question) bool {
@@ -306,8 +319,9 @@ func (c *checker) traceNew(ctx context.Context, r dnsprobe.TraceRequest) error {
 	return nil
 }
 
-// party is for whom questions are asked. What a claim says of its name counts for nothing: a stranger could take the
-// turns of the customer who has it.
+// requester returns the identity under which the check's queries are rate limited. The registered
+// domain counts only after verification, because otherwise an attacker could claim a name and use
+// up its owner's quota.
 func (c *checker) requester() dnsprobe.Requester {
 	p := dnsprobe.Requester{Tenant: c.d.Tenant}
 	if t, ok := c.st.Accounts().Tenant(c.d.Tenant); ok {
@@ -319,14 +333,14 @@ func (c *checker) requester() dnsprobe.Requester {
 	return p
 }
 
-// maxQuestions is how many questions one request to internal/dnsprobe has at most.
+// maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
 const maxQuestionsPerTrace = 32
 
-// noteTrace notes who answered.
+// recordServers adds the zone of t, and the servers that did or did not answer, to the report.
 func (c *checker) recordServers(t dnsprobe.Trace) {
 	encloses := t.Zone != "" && c.d.Name.In(t.Zone)
 	if !encloses && !t.Question.Name.In(c.d.Name) {
-		return // somebody else's
+		return // a third party's zone
 	}
 	if encloses && c.report.Zone == "" {
 		c.report.Zone = t.Zone
@@ -345,7 +359,7 @@ func (c *checker) recordServers(t dnsprobe.Trace) {
 
 const maxReportedServers = 8
 
-// questionFor is what a receiver asks at a record's name.
+// questionFor returns the question that a mail receiver would ask at the record's name.
 func questionFor(r state.CustomerRecord) zone.Question {
 	q := zone.Question{Name: r.Owner, Type: zone.TypeTXT}
 	switch r.Purpose {
@@ -359,12 +373,14 @@ func questionFor(r state.CustomerRecord) zone.Question {
 	return q
 }
 
-// proven says whether the customer's DNS shows that the domain's tenant may use the name.
+// hasOwnershipProof reports whether this check found a record that proves that the tenant may use
+// the name.
 func (c *checker) hasOwnershipProof() bool {
 	return slices.ContainsFunc(c.report.Records, func(r Record) bool { return r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership })
 }
 
-// denial asks for how long receivers may not see a key's record that was not there before.
+// checkNSECDenial determines how long cached NSEC records may hide a newly found key or delegation
+// from receivers.
 func (c *checker) checkNSECDenial(ctx context.Context) (err error) {
 	for _, r := range c.report.Records {
 		isKey := r.Purpose == state.PurposeDelegation || r.Purpose == state.PurposeDKIM
@@ -380,8 +396,9 @@ func (c *checker) checkNSECDenial(ctx context.Context) (err error) {
 	return nil
 }
 
-// veto asks a validating resolver about one record that was found. Where the zone's DS record is
-// stale, receivers that validate see none of its records, although the customer's servers answer well.
+// checkDNSSEC validates one found record at a resolver, and marks all found records as wrong if it
+// is bogus. With a stale DS record, validating receivers see none of the zone's records even though
+// its servers answer correctly.
 func (c *checker) checkDNSSEC(ctx context.Context) error {
 	index := slices.IndexFunc(c.report.Records, func(r Record) bool {
 		return r.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeDKIM || r.Purpose == state.PurposeDelegation)
@@ -391,7 +408,7 @@ func (c *checker) checkDNSSEC(ctx context.Context) error {
 	}
 	r := &c.report.Records[index]
 	q := questionFor(r.CustomerRecord)
-	switch { // what lies behind the record is ours, and no fault of the customer's
+	switch { // validate only the customer's record, not its target at authd
 	case r.Purpose == state.PurposeDelegation:
 		q.Type = zone.TypeDS
 	case r.Observed.TXTKeyID == 0:
@@ -399,7 +416,7 @@ func (c *checker) checkDNSSEC(ctx context.Context) error {
 	}
 	bogus, err := c.prober.IsBogus(ctx, q)
 	if err != nil && r.Purpose == state.PurposeDelegation {
-		return nil // no resolver is needed to see that it is there
+		return nil // a delegation can be confirmed without a resolver
 	}
 	if err != nil || !bogus {
 		return err

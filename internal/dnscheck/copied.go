@@ -12,18 +12,20 @@ import (
 	"authd/zone"
 )
 
-// Copied is what a customer's DNS has in place of the records that the customer of a domain adds. After a loss of all data,
-// it is all that is left of the domain's ID.
+// PublishedIDs holds what a customer's DNS contains at the names of a domain's required records.
+// After a total loss of data, those records are the only remaining source of the domain's ID.
 type PublishedIDs struct {
-	// Names are those with an ID of any domain, in the order of the records.
+	// Names lists the targets that contain a domain ID, in the order of the records.
 	Names []zone.Name
-	// Others is what else is there, for people: a pasted key, or a name without an ID.
+	// OtherRecords describes the remaining records, such as a pasted key or a target without an ID.
 	OtherRecords []string
-	// Silent are name servers that did not answer. If there are any, names may be missing.
+	// Failures describes the queries that were not answered. If there are any, Names may be
+	// incomplete.
 	Failures []string
 }
 
-// FindCopied asks for all records of a domain, each at one name server of the customer's.
+// FindPublishedIDs queries each required record of d at one of the customer's name servers, and
+// collects the targets that contain a domain ID.
 func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *state.Domain) (result PublishedIDs, err error) {
 	c := newChecker(prober, st, d)
 	var questions []zone.Question
@@ -57,7 +59,8 @@ func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *sta
 	return result, nil
 }
 
-// Has says whether a customer's DNS has a record at another host below the domain too, as with a wildcard. The answer comes from one name server.
+// HasRecordAt reports whether the customer's DNS also serves r at the label host below the domain,
+// for example through a wildcard. It queries one name server.
 func HasRecordAt(ctx context.Context, prober Prober, st state.State, d *state.Domain, r state.CustomerRecord, host string) (bool, error) {
 	if prober == nil {
 		return false, ErrNoResponse
@@ -73,13 +76,14 @@ func HasRecordAt(ctx context.Context, prober Prober, st state.State, d *state.Do
 	return false, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(c.report.Failures, "; "))
 }
 
-// KeyRecord is what receivers find at a selector that is not authd's; empty: no DKIM key. The answer comes from one name server.
+// LookupKeyRecord returns the DKIM key record that receivers find at a selector that authd does not
+// manage, or "" if there is none. It queries one name server.
 func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *state.Domain, selector string) (string, error) {
 	name := parseNameOrEmpty(selector + "._domainkey." + d.Name.Host())
 	if name == "" {
 		return "", nil
 	}
-	if d.Mode == zone.ModeDelegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd answers for it
+	if d.Mode == zone.ModeDelegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd is authoritative for the name
 		text, _ := d.Answers.LookupTXT(name)
 		return text, nil
 	}
@@ -96,16 +100,16 @@ func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *stat
 		records = c.servedTXTRecords(views[0].FinalName(name))
 	}
 	for _, r := range records {
-		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty one revokes the key
+		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty p= tag revokes the key
 			return text, nil
 		}
 	}
 	return "", nil
 }
 
-// servedTexts returns the TXT records that authd serves at name, which is in a platform zone: an
-// operator's records, or the key in a domain's slot. It leaves out a standby key, which cannot have
-// signed a message.
+// servedTXTRecords returns the TXT records that authd serves at name, which is in a platform zone:
+// an operator's records, or the key in a domain's slot. It leaves out a standby key, which cannot
+// have signed a message.
 func (c *checker) servedTXTRecords(name zone.Name) []dnsprobe.RR {
 	if texts := c.operatorTXTRecords(name); len(texts) > 0 {
 		return texts

@@ -22,8 +22,8 @@ var update = flag.Bool("update", false, "write what the DNS checks found to test
 
 const customersDir = "../../testdata/customers"
 
-// TestCustomersDNS plays each situation of testdata/customers against real name servers. Its README says
-// how to read them.
+// TestCustomerDNSScenarios runs each scenario in testdata/customers against real name servers. The
+// README there describes the format.
 func TestCustomerDNSScenarios(t *testing.T) {
 	l := zonetest.EnterLab(t)
 	if l == nil {
@@ -46,7 +46,7 @@ func TestCustomerDNSScenarios(t *testing.T) {
 		all = append(all, s)
 	}
 	servers := startServers(l, all)
-	// All wait for their servers most of the time, so they run side by side.
+	// The scenarios mostly wait for their servers, so they run concurrently.
 	done := make([]chan error, len(all))
 	for i, s := range all {
 		done[i] = make(chan error, 1)
@@ -70,7 +70,8 @@ func TestCustomerDNSScenarios(t *testing.T) {
 	}
 }
 
-// chosen says whether -run asks for a situation: the others need no servers.
+// matchesRunFlag reports whether the -run flag selects the named scenario. Servers are started only
+// for selected scenarios.
 func matchesRunFlag(t *testing.T, name string) bool {
 	_, pattern, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
 	ok, err := regexp.MatchString(pattern, name)
@@ -80,23 +81,24 @@ func matchesRunFlag(t *testing.T, name string) bool {
 	return ok
 }
 
-// situation is one file: what a customer's DNS holds, and what is expected of authd.
+// A scenario is one file in testdata/customers: the contents of a customer's DNS and the results
+// expected from authd.
 type scenario struct {
 	name, path string
 	file       *txtar.Archive
 	*simulation
-	zones       map[string]string // by apex: the text, with its placeholders filled
-	outdated    map[string]string // what outdated servers have
+	zones       map[string]string // zone text by apex, with placeholders expanded
+	outdated    map[string]string // zone text served by outdated servers
 	parent      string            // records in the zone "test."
 	serverKinds map[string][]string
-	steps       []*txtar.File // those that say what is expected, and zones that change between them
+	steps       []*txtar.File // expected results, and the zone changes between them
 
 	checks   int
 	elapsed  time.Duration
 	failures []string
 }
 
-// Names of the sections of a file. All others are zones.
+// These are the section names in a scenario file. Any other section is a zone.
 const (
 	sectionDomains     = "domains"
 	sectionServers     = "servers"
@@ -104,8 +106,8 @@ const (
 	sectionReports     = "reports" // the host to which receivers send DMARC reports
 	sectionAfterPrefix = "after "
 	sectionNow         = "now"
-	sectionBefore      = "before" // what Preflight says
-	sectionPage        = "page"   // what it says to the customer of a domain that was added
+	sectionBefore      = "before" // the Preflight result before the domain is added
+	sectionPage        = "page"   // the Preflight result after the domain is added
 )
 
 func readScenario(name, path string) (*scenario, error) {
@@ -142,7 +144,7 @@ func readScenario(name, path string) (*scenario, error) {
 	return s, nil
 }
 
-// serversOf says what each of a zone's servers is like.
+// serverKindsOf returns the behavior of each of the zone's servers, such as "current" or "lame".
 func (s *scenario) serverKindsOf(apex string) []string {
 	kinds := slices.DeleteFunc(slices.Clone(s.serverKinds[apex]), func(k string) bool { return k == "signed" })
 	if len(kinds) == 0 {
@@ -153,8 +155,8 @@ func (s *scenario) serverKindsOf(apex string) []string {
 
 func (s *scenario) isSigned(apex string) bool { return slices.Contains(s.serverKinds[apex], "signed") }
 
-// setZone takes the text of a zone: "acme.test", or "acme.test outdated". Of "test" it is what stands there
-// for this situation.
+// setZone stores the zone text of a section such as "acme.test" or "acme.test outdated". The
+// section "test" holds this scenario's records in the shared parent zone.
 func (s *scenario) setZone(f *txtar.File) {
 	if f.Name == sectionParent {
 		s.parent = s.expandPlaceholders(string(f.Data))
@@ -168,7 +170,7 @@ func (s *scenario) setZone(f *txtar.File) {
 	s.zones[apex+"."] = s.expandPlaceholders(string(f.Data))
 }
 
-// play goes through the steps of a file.
+// run executes the scenario's steps and collects mismatches in s.failures.
 func (s *scenario) run(servers *labServers) error {
 	start := time.Now()
 	s.servers = servers
@@ -188,7 +190,7 @@ func (s *scenario) run(servers *labServers) error {
 				return err
 			}
 			s.advanceTime(d)
-			for apex := range s.zones { // in this time, caches have forgotten everything
+			for apex := range s.zones { // caches would have expired by now
 				if err := servers.resolver.FlushZone(apex); err != nil {
 					return err
 				}
@@ -224,7 +226,8 @@ func (s *scenario) run(servers *labServers) error {
 	return nil
 }
 
-// fill puts a domain's own names and keys in place of {dkim1}, {bounce} and such.
+// expandPlaceholders replaces placeholders such as {dkim1} and {bounce} with the domain's targets
+// and keys.
 func (s *scenario) expandPlaceholders(text string) string {
 	return placeholderPattern.ReplaceAllStringFunc(text, func(word string) string {
 		if value, ok := s.placeholders()[word]; ok {

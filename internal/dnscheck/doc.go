@@ -1,27 +1,29 @@
-// Package dnscheck does DNS checks. They say what a customer's DNS has for a domain: whether each record that the customer
-// has to add points to authd, whether that shows that the customer let the domain's tenant in, and what
-// is wrong if it does not.
+// Package dnscheck checks a customer's DNS for the records that a domain needs. A check determines
+// whether each required record resolves to authd, whether the records prove that the customer
+// authorized the domain's tenant, and what the customer must change otherwise.
 //
-// A record is judged by where resolution leads, never by the text of one CNAME. So a chain of the
-// customer's own aliases counts, and so does a key that the customer pasted.
+// The package only observes. The leader checks all domains periodically (internal/leader), and the
+// API checks one on request. Both propose [Report.Command] if it would change the state. Package
+// internal/dnsprobe sends the queries, and cluster/state decides the consequences.
 //
-// The package changes nothing. The leader checks all domains regularly (internal/leader), and the API checks one when
-// somebody asks. Both propose Report.Command if it changes something. Package internal/dnsprobe asks the
-// questions, and cluster/state decides what follows.
+// Start with [CheckFull] and its [Report]. The entry points are:
 //
-//   - check.go asks about one domain. judge.go judges each answer.
-//   - advice.go says what customers should do. Package i18n has the sentences. slips.go finds records in wrong places.
-//   - copied.go finds the IDs in a customer's DNS after a loss of all data.
-//   - mail.go looks for what else keeps mail from arriving.
-//   - reach.go finds the highest name that the domain may sign for.
-//   - preflight.go checks a name before it is added. provider.go knows the commonest DNS hosts, and providers.go has the table of them.
+//   - [CheckFull] classifies every record at every name server, diagnoses misconfigurations,
+//     determines the highest name that the domain may sign for, and looks for other obstacles to
+//     mail delivery. The text of its advice is in package i18n.
+//   - [CheckQuick] and [CheckInitial] are cheaper checks for unchanged and for new domains.
+//   - [Preflight] inspects a name before it is added, and recognizes common DNS providers
+//     ([Provider]).
+//   - [FindPublishedIDs] recovers domain IDs from a customer's DNS after a total loss of data.
 //
-// testdata/customers has what customers really do, and what authd makes of it.
+// The scenarios in testdata/customers show real customer mistakes and how authd responds.
 //
 // # Decisions
 //
-//   - authd checks what a record resolves to, not its text. So a chain of the customer's own aliases counts as found, and so does
-//     a key that the customer pasted.
-//   - Nobody is asked to delete what authd did not ask for. A stranger can ask for the names that keep somebody's mail or website
-//     working. So if a name is in use at the first check, the domain gets another one (strange.go).
+//   - A record is classified by what it resolves to, not by its text. A chain of the customer's own
+//     aliases therefore counts as found, and so does a key that the customer pasted into a TXT
+//     record.
+//   - Customers are never told to delete a record that authd did not ask for. An attacker can claim
+//     a domain and choose the names on which its owner's mail or website depends. If a name is in
+//     use at the first check, the domain therefore gets a different one.
 package dnscheck

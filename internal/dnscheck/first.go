@@ -11,12 +11,13 @@ import (
 	"authd/zone"
 )
 
-// firstServers is how many name servers the first check asks.
+// initialCheckServers is the number of name servers that [CheckInitial] queries.
 const initialCheckServers = 3
 
-// First asks only what proves a domain and finds its first key, with three questions at most to the customer's name
-// servers. So thousands of new customers at one DNS host are verified within minutes. The command says nothing of
-// the other records, and seldom for which names above its own the domain signs. found: the domain is proven.
+// CheckInitial checks only the record that proves ownership of d and leads to its first key, and
+// reports whether ownership is proven. That takes at most three queries to the customer's name
+// servers, so thousands of new domains at one DNS provider are verified within minutes. The command
+// omits the other records, and usually the signing scope.
 func CheckInitial(ctx context.Context, prober Prober, st state.State, d *state.Domain) (command state.RecordDNSCheck, proven bool, err error) {
 	c := newChecker(prober, st, d)
 	required := slices.DeleteFunc(d.CustomerRecords(), func(r state.CustomerRecord) bool {
@@ -28,7 +29,7 @@ func CheckInitial(ctx context.Context, prober Prober, st state.State, d *state.D
 	first := questionFor(required[0])
 	r := dnsprobe.TraceRequest{Questions: []zone.Question{first}, ServersPerZone: initialCheckServers, ZoneHint: d.RegisteredDomain}
 	if d.Mode == zone.ModeDelegated {
-		r.ServersPerZone-- // one question is left for the DS record
+		r.ServersPerZone-- // leave one query for the DS record
 	}
 	if err := c.traceNew(ctx, r); err != nil {
 		return command, false, err
@@ -52,12 +53,12 @@ func CheckInitial(ctx context.Context, prober Prober, st state.State, d *state.D
 	if err := c.checkNSECDenial(ctx); err != nil {
 		return command, false, err
 	}
-	// No other zone fits between a delegated name and the organisation's domain directly above it. So the
-	// delegation shows without more questions that the organisation let the domain in. The next check reads the
-	// organisation's DMARC records too.
+	// No zone cut fits between a delegated name and a registrable domain that is its parent, so the
+	// delegation itself shows that the organization authorized the domain. The next check also
+	// reads the organization's DMARC Policy Records.
 	if d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain && c.proofName() != "" {
 		c.report.SigningScope = d.RegisteredDomain
 	}
-	c.report.Zone = "" // a zone that begins below the registered domain may not have shown
+	c.report.Zone = "" // a zone cut below the registrable domain may have gone unnoticed
 	return c.report.Command(), c.hasOwnershipProof(), nil
 }

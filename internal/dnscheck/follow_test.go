@@ -15,14 +15,16 @@ import (
 	"authd/zone"
 )
 
-// beyond are the codes of advice that no customer can follow alone in their own DNS settings.
+// unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
 var unactionableAdvice = []string{"servers-silent", "record-partly", "dnssec", "in-use", "in-use-dmarc", "wildcard-in-use"}
 
-// policyTypes are the codes of notes that have reports sent to the platform, with the type of the customer's DMARC record.
+// policyTypes maps the codes of notes about DMARC reporting to the type of record that the customer
+// must add.
 var policyTypes = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TXT"}
 
-// follow does what a domain's customer is told, as the code and the values of the advice have it, until nothing is left to
-// do. Then each record must be there. It takes all back before the file goes on.
+// followAdvice acts as the customer of domain n and applies the advice, using only its codes and
+// values, until none is left. All records must then be found. It undoes its changes before
+// returning.
 func (s *scenario) followAdvice(n int) (err error) {
 	before, zones, parent, edited := *s.simulation, maps.Clone(s.zones), s.parent, map[zone.Name]bool{}
 	defer func() {
@@ -34,18 +36,18 @@ func (s *scenario) followAdvice(n int) (err error) {
 		}
 	}()
 	s.simulation.changed = state.Delta{}
-	const maxRounds = 4 // checks, so that advice in a circle ends
+	const maxRounds = 4 // stops advice that goes in circles
 	for round := 0; ; round++ {
 		r, err := dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
 		if err != nil {
-			return nil // nobody answers, and the advice is to ask the DNS provider
+			return nil // no server answers, and the advice is to contact the DNS provider
 		}
 		remaining := slices.DeleteFunc(slices.Clone(r.Records), func(rec dnscheck.Record) bool {
-			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code) || rec.Fix == dnscheck.FixAdd && rec.Advice.Text == "" // there is no key yet
+			return rec.Status() == state.StatusFound || slices.Contains(unactionableAdvice, rec.Advice.Code) || rec.Fix == dnscheck.FixAdd && rec.Advice.Text == "" // no key to paste yet
 		})
 		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return policyTypes[note.Code] == "" })
 		if _, ownsZone := s.zones[r.Zone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && r.Zone.String() != sectionParent+"." {
-			return nil // all is there, or somebody else has the zone by now
+			return nil // all records are found, or the zone has changed hands
 		}
 		if round == maxRounds {
 			for _, rec := range remaining {
@@ -81,7 +83,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 	}
 }
 
-// edit is what the customer does at the DNS panel about one record.
+// applyAdvice edits the zone at apex as the advice for r instructs.
 func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 	v := r.Advice.Values
 	panel := &controlPanel{text: s.zones[apex.String()], apex: apex.Host()}
@@ -119,7 +121,7 @@ func (s *scenario) applyAdvice(apex zone.Name, r dnscheck.Record) {
 	}
 }
 
-// editPolicy is what the customer does about the DMARC record.
+// applyDMARCNote replaces the DMARC Policy Record as note instructs.
 func (s *scenario) applyDMARCNote(apex zone.Name, note i18n.Message) {
 	panel := &controlPanel{text: s.zones[apex.String()], apex: apex.Host()}
 	panel.delete(note.Values["name"], "", "")
@@ -129,16 +131,17 @@ func (s *scenario) applyDMARCNote(apex zone.Name, note i18n.Message) {
 
 func (s *scenario) publishZone(apex zone.Name) error { return s.servers.updateZone(s, apex.String()) }
 
-// panel is a DNS panel. It takes what is entered as it is, and each value that is a name for a whole one.
+// A controlPanel edits zone text like a DNS provider's control panel. It stores input unchanged,
+// and treats names in values as fully qualified.
 type controlPanel struct{ text, apex string }
 
-// delete removes the records with a name, and with a type and value where these are not empty.
+// delete removes the records at name. A non-empty rrType or value restricts which ones.
 func (p *controlPanel) delete(name, rrType, value string) {
 	var kept strings.Builder
 	for line := range strings.Lines(p.text) {
 		fields := strings.Fields(line)
 		matches := len(fields) > 2 && p.sameName(fields[0], name) && (rrType == "" || fields[1] == rrType) &&
-			(value == "" || strings.TrimSuffix(fields[2], ".") == value || fields[2]+"."+p.apex == value) // without a dot, it is relative
+			(value == "" || strings.TrimSuffix(fields[2], ".") == value || fields[2]+"."+p.apex == value) // a value without a trailing dot is relative
 		if !matches {
 			kept.WriteString(line)
 		}

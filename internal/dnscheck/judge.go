@@ -11,56 +11,58 @@ import (
 	"authd/zone"
 )
 
-// mistake is what is wrong with a record, for the advice.
+// A misconfiguration identifies what is wrong with a record, and so selects the advice.
 type misconfiguration uint8
 
 const (
 	misconfigNone                misconfiguration = iota
-	misconfigOther                                // something else is there, or nothing
-	misconfigSwappedTarget                        // it points to another name of the same domain
-	misconfigOtherDomain                          // it points to another domain here
-	misconfigDeletedDomain                        // it points to a domain that ended
-	misconfigCorruptKey                           // a key of the domain is there, with something added
-	misconfigTruncatedKey                         // the first part of a key of the domain is there
-	misconfigMultipleTXT                          // a key of the domain is there, and another text too
-	misconfigForeignNS                            // name servers of others, beside ours or alone
-	misconfigCNAMEForNS                           // our name server in an alias, where a delegation should be
-	misconfigUnexpectedDS                         // a DS record for a zone that is not signed
-	misconfigBogusDNSSEC                          // receivers that validate reject the customer's zone
-	misconfigAliasLoop                            // aliases in a circle
-	misconfigInconsistentServers                  // not all name servers have it
-	misconfigMissingSPF                           // our mail hosts are there, and no SPF record that includes ours
+	misconfigOther                                // an unrelated record, or none at all
+	misconfigSwappedTarget                        // points to another target of the same domain
+	misconfigOtherDomain                          // points to a target of another domain
+	misconfigDeletedDomain                        // points to a target of a deleted domain
+	misconfigCorruptKey                           // a pasted key with extra characters
+	misconfigTruncatedKey                         // only the beginning of a pasted key
+	misconfigMultipleTXT                          // a pasted key next to another TXT record
+	misconfigForeignNS                            // the delegation lists other name servers
+	misconfigCNAMEForNS                           // a CNAME instead of an NS record
+	misconfigUnexpectedDS                         // a DS record for the unsigned delegated zone
+	misconfigBogusDNSSEC                          // validating resolvers reject the customer's zone
+	misconfigAliasLoop                            // the aliases form a loop
+	misconfigInconsistentServers                  // only some name servers have the record
+	misconfigMissingSPF                           // the pool's MX records without its SPF include
 )
 
-// verdict is what one server's answer means.
+// A verdict is the classification of one server's answer for a record, or of several merged
+// answers.
 type verdict struct {
 	state.ObservedRecord
 	misconfig        misconfiguration
-	answer           string      // for people
-	misplacementCode string      // code of the advice, if the customer's record stands at another name
-	misplacedAt      zone.Name   // that name
-	foreignServers   []string    // name servers of others
-	ownServers       []zone.Name // the domain's own name servers that are there
+	answer           string      // human-readable form of the answer
+	misplacementCode string      // advice code, if the record was found at a wrong name
+	misplacedAt      zone.Name   // that wrong name
+	foreignServers   []string    // listed name servers that are not the domain's
+	ownServers       []zone.Name // listed name servers that are the domain's
 	otherDomain      state.ID
-	// wildcard: the answer says nothing of that very name.
+	// wildcard is set if the answer was synthesized instead of coming from the name itself.
 	wildcard bool
 }
 
-// same says whether two servers' answers mean the same.
+// agreesWith reports whether two verdicts are equivalent.
 func (v verdict) agreesWith(o verdict) bool {
 	return v.Status == o.Status && v.ProvesOwnership == o.ProvesOwnership && v.TXTKeyID == o.TXTKeyID && v.TXTKeyChecksum == o.TXTKeyChecksum
 }
 
-// judge says what stands in place of a record.
+// classifyRecord determines the status of r from the answers of all servers that were queried.
 func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 	var all []verdict
 	previous, unresolved := c.d.Observation(r), false
 	views := c.traces[questionFor(r)].Views
-	if r.Purpose == state.PurposeDelegation { // ours are asked if the customer has them for the whole zone, too
+	if r.Purpose == state.PurposeDelegation { // ignore authd's own servers, which are queried if the customer listed them at the apex
 		views = slices.DeleteFunc(slices.Clone(views), func(v dnsprobe.ServerView) bool { return c.isOwnServer(v.Server) })
 	}
 	for len(views) > 0 {
-		// A server has one vote. Whoever has a zone further along decides on how many ways it leads there.
+		// Each server gets one vote, because the owner of a zone later in the alias chain controls
+		// how many views it produces.
 		var verdicts []verdict
 		for server := views[0].Server; len(views) > 0 && views[0].Server == server; views = views[1:] {
 			view := views[0]
@@ -70,7 +72,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 			}
 			v := c.classifyView(r, view)
 			v.answer, v.CacheTTL, v.wildcard = describeView(view), view.TTL, view.Synthesized
-			if v.misconfig == misconfigSwappedTarget && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's own *._domainkey answers for a selector that is not there
+			if v.misconfig == misconfigSwappedTarget && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's *._domainkey record is answering for a missing selector
 				v = verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
 			}
 			verdicts = append(verdicts, v)
@@ -80,15 +82,15 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 		}
 	}
 	found := mergeVerdicts(all, previous)
-	if unresolved && found.Status == state.StatusFound && previous.Status != state.StatusFound { // perhaps a server leads elsewhere
+	if unresolved && found.Status == state.StatusFound && previous.Status != state.StatusFound { // an unresolved alias may lead elsewhere
 		found.ObservedRecord, found.misconfig = state.ObservedRecord{}, misconfigInconsistentServers
 	}
 	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answer, verdict: found}
 }
 
-// agreed is what the servers of a zone say together. A record counts as found only if all of them show
-// it, because receivers ask any of them. Once it was found, most of them decide, and a tie changes
-// nothing: one outdated server must not end a customer's signing.
+// mergeVerdicts combines the verdicts of a zone's servers. A new record counts as found only if all
+// servers have it, because receivers may query any of them. Once it has been found, the majority
+// decides and a tie changes nothing, so that one outdated server cannot stop a customer's signing.
 func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
 	var best verdict
 	bestCount, anyFound := 0, false
@@ -123,18 +125,18 @@ func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
 	return best
 }
 
-// verdict judges what a receiver gets that asks one server.
+// classifyView classifies the result that a receiver gets through one server.
 func (c *checker) classifyView(r state.CustomerRecord, view dnsprobe.ServerView) verdict {
 	v := verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusWrong}, misconfig: misconfigOther}
 	switch {
 	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
-	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // somebody uses the name
+	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // the name is already in use
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		v.misconfig = misconfigAliasLoop
 	case view.Outcome == dnsprobe.OutcomeOwnZone:
 		end := view.FinalName(r.Owner)
-		if slices.Contains(view.Aliases, r.Target) { // a DMARC policy that domains share lies behind it
+		if slices.Contains(view.Aliases, r.Target) { // the target may itself be an alias to a shared DMARC policy
 			end = r.Target
 		}
 		if texts := c.operatorTXTRecords(end); r.Purpose == state.PurposeDKIM && len(texts) > 0 {
@@ -158,7 +160,8 @@ func (c *checker) classifyView(r state.CustomerRecord, view dnsprobe.ServerView)
 	return v
 }
 
-// ownTexts are the TXT records that an operator has set at a name in a platform zone. Many customers' CNAMEs may point to one such name.
+// operatorTXTRecords returns the TXT records that an operator has set at n in a platform zone. Many
+// customers' CNAME records may point to one such name.
 func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 	p := c.st.PlatformConfig().EnclosingZone(n)
 	if p == nil {
@@ -180,10 +183,11 @@ func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 	return texts
 }
 
-// leadsHere judges an alias into a platform zone.
+// classifyPlatformAlias classifies an alias chain that ends at a name in a platform zone.
 func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end zone.Name) {
 	if end == r.Target {
-		// Nobody else has the target: it contains the domain's ID, or is bound to the domain.
+		// The target is unique to this domain: it contains the domain's ID or is bound to the
+		// domain.
 		v.Status, v.misconfig, v.ProvesOwnership = state.StatusFound, misconfigNone, r.Purpose == state.PurposeDKIM
 		return
 	}
@@ -197,7 +201,7 @@ func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end 
 	}
 }
 
-// delegation judges the name servers to which the zone above delegates the domain.
+// classifyDelegation classifies the NS records that the parent zone has for the domain.
 func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []zone.Name
 	var others []string
@@ -229,7 +233,8 @@ func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records
 	}
 }
 
-// ended says whether name servers are names of ours for domains that ended. These names no longer exist, so resolvers ask the others.
+// areDeletedDomainServers reports whether all servers are authd's name server names for deleted
+// domains. Those names no longer exist, so resolvers use the remaining servers.
 func (c *checker) areDeletedDomainServers(servers []string) bool {
 	return !slices.ContainsFunc(servers, func(server string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(server, "."))
@@ -241,7 +246,8 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 	})
 }
 
-// pasted judges texts where an alias to a key should be: the customer may have pasted the key.
+// classifyPastedKey classifies TXT records found in place of an alias to a key. The customer may
+// have pasted the key itself.
 func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	for _, rr := range records {
 		text := strings.Join(rr.Strings, "")
@@ -250,16 +256,17 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 			want := publicKey(k.Payload)
 			switch {
 			case want == "":
-			case p == want && len(records) == 1: // receivers take none of several (RFC 6376 section 3.6.2.2)
+			case p == want && len(records) == 1: // the result for multiple records is undefined (RFC 6376, section 3.6.2.2)
 				v.Status, v.misconfig, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, misconfigNone, k.ID, keyChecksum(p)
-				// Whoever knows a public key can name it: only the private key shows whose it is. No tenant can bring a private
-				// key that another one has. Only an operator can, who moves in with one key for many customers.
+				// Anyone can import a public key, so only a private key proves ownership. A tenant
+				// cannot import a private key that another tenant has. Only an operator can, when
+				// migrating many customers that share one key.
 				v.ProvesOwnership = !k.PublicOnly
 				return
 			case p == want:
 				v.misconfig = misconfigMultipleTXT
 			case !strings.Contains(text, want[:min(minKeyPrefixLen, len(want))]):
-			case len(records) > 1: // perhaps the key's parts
+			case len(records) > 1: // perhaps the key was split across records
 				v.misconfig = misconfigMultipleTXT
 			case strings.HasPrefix(want, p) && p != "":
 				v.misconfig = misconfigTruncatedKey
@@ -267,17 +274,17 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 				v.misconfig = misconfigCorruptKey
 			}
 		}
-		if previous := c.d.Observation(r); p != "" && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a key that ended, and still stands there
+		if previous := c.d.Observation(r); p != "" && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a revoked key that is still published
 			v.Status, v.misconfig, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, misconfigNone, previous.TXTKeyID, previous.TXTKeyChecksum
 		}
 	}
 }
 
-// minCut is how much of a key must be there so that it counts as that key, cut short. All RSA keys of one
-// length begin with the same 44 characters.
+// minKeyPrefixLen is how much of a key a TXT record must contain to count as a damaged copy of it.
+// All RSA keys of one size begin with the same 44 characters.
 const minKeyPrefixLen = 60
 
-// keysFor are the keys in the slot to which a record leads.
+// keysInSlot returns the keys in the slot that r points to.
 func (c *checker) keysInSlot(r state.CustomerRecord) []keys.Key {
 	slot := c.d.SlotLabel(r)
 	return slices.DeleteFunc(slices.Clone(c.d.Ring().Keys), func(k keys.Key) bool { return k.Selector != slot })
@@ -285,8 +292,8 @@ func (c *checker) keysInSlot(r state.CustomerRecord) []keys.Key {
 
 func keyChecksum(p string) uint32 { return crc32.ChecksumIEEE([]byte(p)) }
 
-// publicKey is the p= of a DKIM record, without white space (RFC 6376 section 3.6.1); empty: receivers take
-// the text for no such record.
+// publicKey returns the p= tag of a DKIM key record without white space (RFC 6376, section 3.6.1).
+// It returns "" if receivers would not accept the text as a key record.
 func publicKey(record string) (p string) {
 	for part := range strings.SplitSeq(record, ";") {
 		name, value, ok := strings.Cut(part, "=")
@@ -300,8 +307,9 @@ func publicKey(record string) (p string) {
 	return p
 }
 
-// copied says whether records are those to which an alias should lead. Some DNS hosts replace an alias by
-// what it points to, and some have no aliases, so that customers copy the records.
+// matchesAliasTarget reports whether records are those at the target of the required alias r. Some
+// DNS providers flatten aliases, and at others that lack aliases, customers copy the target's
+// records.
 func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.RR) bool {
 	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
 	if !ok {
@@ -321,7 +329,8 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 	})
 }
 
-// elsewhere says whether all records that can prove the domain point to another tenant's.
+// pointsToOtherTenant reports whether all records that could prove ownership point to a domain of
+// another tenant.
 func (c *checker) pointsToOtherTenant() bool {
 	found := false
 	for _, r := range c.report.Records {
@@ -337,7 +346,8 @@ func (c *checker) pointsToOtherTenant() bool {
 	return found
 }
 
-// describe says what a view has, for people.
+// describeView returns the aliases and records of v in human-readable form, truncated to
+// maxAnswerLen.
 func describeView(v dnsprobe.ServerView) string {
 	var parts []string
 	for _, n := range v.Aliases {
@@ -353,4 +363,4 @@ func describeView(v dnsprobe.ServerView) string {
 	return text
 }
 
-const maxAnswerLen = 200 // bytes
+const maxAnswerLen = 200 // in bytes

@@ -16,7 +16,7 @@ import (
 	"authd/zone"
 )
 
-// answers are what the servers of one zone say, whatever they are asked.
+// A fixedProber is a Prober that returns the same views for every question.
 type fixedProber []dnsprobe.ServerView
 
 // Trace implements Prober.
@@ -27,20 +27,17 @@ func (a fixedProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces [
 	return traces, nil
 }
 
-// Cuts implements Prober.
 func (fixedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-// Bogus implements Prober.
 func (fixedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-// Denial implements dnscheck.Prober.
 func (fixedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
-// customer is a machine with one domain in mode cname, and that domain.
+// newTestDomain returns a state that has one domain in CNAME mode, and that domain.
 func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	t.Helper()
 	st := state.Empty()
@@ -61,7 +58,7 @@ func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	return st, d
 }
 
-// turns notes whose turn each question takes at a busy server.
+// A tenantRecorder is a Prober that records the tenants on whose behalf it is queried.
 type tenantRecorder struct {
 	fixedProber
 	tenants map[string]bool
@@ -73,7 +70,7 @@ func (a tenantRecorder) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]d
 	return a.fixedProber.Trace(ctx, r)
 }
 
-// Otherwise one tenant with many names would hold up everybody's.
+// Without per-tenant accounting, one tenant with many names would delay all others.
 func TestPreflightChargesQueriesToTenant(t *testing.T) {
 	st, d := newTestDomain(t)
 	prober := tenantRecorder{fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
@@ -85,7 +82,8 @@ func TestPreflightChargesQueriesToTenant(t *testing.T) {
 	}
 }
 
-// One of four servers is a stranger's, and leads to the stranger's domain on many ways.
+// An attacker controls one of up to four servers, which reaches the attacker's domain through many
+// different alias chains.
 func TestEachServerGetsOneVote(t *testing.T) {
 	st, d := newTestDomain(t)
 	target := d.Targets.Keys[0].Name
@@ -124,8 +122,9 @@ func TestEachServerGetsOneVote(t *testing.T) {
 	}
 }
 
-// Home-made scripts often gave one key to all domains of a customer. It proves each of them for the tenant that has the private key.
-// A stranger who publishes the public key proves nothing with it, and takes nothing away.
+// Home-grown scripts often use one key for all of a customer's domains. That key proves each domain
+// for the tenant that has the private key. An attacker who imports only the public key proves
+// nothing, and does not affect the owner.
 func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	st, _ := newTestDomain(t)
 	pair := keystest.Pair(3)
@@ -138,7 +137,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		st = next
 	}
 	mustApply(accounts.AddTenant{ID: "stranger"})
-	names := []string{"thief.test", "brand-a.test", "brand-b.test"} // the thief was first
+	names := []string{"thief.test", "brand-a.test", "brand-b.test"} // the attacker imports the key first
 	for i, name := range names {
 		tenant := "acme"
 		k := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), Sealed: []byte("sealed"), Imported: true}

@@ -20,10 +20,11 @@ import (
 	"authd/zone"
 )
 
-// start is when each machine begins: 2026-01-01.
+// startTime is the initial time of every simulation, 2026-01-01 in Unix seconds.
 const startTime = 1767225600
 
-// foundation is the machine that all situations begin with: a platform called letters, with two zones.
+// baseState returns the state from which all scenarios start: a platform called "letters" with two
+// zones.
 var baseState = sync.OnceValue(func() state.State {
 	sim := &simulation{now: startTime, st: state.Empty()}
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
@@ -50,24 +51,24 @@ var baseState = sync.OnceValue(func() state.State {
 	return sim.st
 })
 
-// life is a machine in simulated time. It does what the leader does: DNS checks, and the steps of keys that
-// are due.
+// A simulation runs the state machine in simulated time. It takes the leader's role by applying DNS
+// check results and due key steps.
 type simulation struct {
 	name         string
 	st           state.State
 	now          int64
-	numGenerated int // keys and IDs
+	numGenerated int // keys and IDs generated so far
 	domains      []state.ID
-	changed      state.Delta // since the foundation
-	servers      *labServers // nil: nothing is published yet
-	stuckReason  string      // what goes wrong with a step of a key
+	changed      state.Delta // relative to baseState
+	servers      *labServers // nil until the scenario runs
+	stuckReason  string      // why a due key step keeps being rejected
 }
 
 func newSimulation(name string) *simulation {
 	return &simulation{name: name, st: baseState(), now: startTime + 3600}
 }
 
-// do applies a command, and publishes what it changed.
+// apply applies c and publishes its changes to the DNS server.
 func (sim *simulation) apply(c state.Command) *apply.Rejection {
 	next, results, changed := sim.st.Apply(sim.st.Index()+1, []state.Entry{{At: sim.now, Actor: "admin-1", Command: c}})
 	old := sim.st
@@ -85,7 +86,7 @@ func (sim *simulation) mustApply(c state.Command) {
 	}
 }
 
-// id makes an ID that depends on the situation's name alone.
+// newID returns the next ID in a sequence that depends only on the scenario's name.
 func (sim *simulation) newID() (newID state.ID) {
 	sim.numGenerated++
 	sum := sha256.Sum256(fmt.Append(nil, sim.name, sim.numGenerated))
@@ -93,9 +94,10 @@ func (sim *simulation) newID() (newID state.ID) {
 	return newID
 }
 
-// add adds a domain: its name, its mode, and its tenant. More words say what is unusual: "registered" and
-// a name where the public suffix list decides, "selectors" and three names, "uploads" for the public key of
-// another sender's key, "pool" and the pool "cdn" or "wildcard".
+// addDomain adds the domain described by words: a name, a mode and a tenant, followed by
+// option-value pairs. For example, "registered" overrides the registrable domain, "selectors" lists
+// three selectors, "uploads" imports another sender's public key, and "pool" selects the pool "cdn"
+// or "wildcard".
 func (sim *simulation) addDomain(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
@@ -129,7 +131,7 @@ func (sim *simulation) addDomain(words []string) error {
 		}
 	}
 	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool { d, ok := sim.st.Domain(id); return ok && d.Name == c.Name })
-	if c.Mode == zone.ModeCNAME && !duplicate { // short names, so that the situations are easy to read
+	if c.Mode == zone.ModeCNAME && !duplicate { // short names keep the scenarios readable
 		if len(c.Names.DKIM) == 0 {
 			c.Names.DKIM = []string{"letters1", "letters2", "letters3"}
 		}
@@ -137,11 +139,12 @@ func (sim *simulation) addDomain(words []string) error {
 	}
 	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
 	c.Active = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 1}, c.Mode)}
-	if !uploads { // there is one key at most in a slot that nobody has found
+	if !uploads { // at most one key may be in a slot that has not been observed
 		c.Standby = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 2}, c.Mode)}
 	}
 	for n := range sim.domains {
-		// A name below the tenant's own delegated domain was added when that was verified.
+		// A name can be added below the tenant's own delegated domain only after that domain is
+		// verified.
 		if o := sim.domain(n); o.Mode == zone.ModeDelegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
 			sim.mustApply(state.RecordDNSCheck{ID: o.ID, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
 		}
@@ -158,7 +161,7 @@ func (sim *simulation) addDomain(words []string) error {
 	return nil
 }
 
-// material is a key whose public key is real.
+// newKeyMaterial returns key material with a real public key and a fake private key.
 func (sim *simulation) newKeyMaterial(placement keys.Placement, mode zone.Mode) keys.Material {
 	sim.numGenerated++
 	if mode == zone.ModeDelegated {
@@ -170,10 +173,10 @@ func (sim *simulation) newKeyMaterial(placement keys.Placement, mode zone.Mode) 
 	}
 }
 
-// anotherSendersKey is a key whose private key is elsewhere.
+// foreignKey returns the key record of another sender, whose private key authd does not have.
 func foreignKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
-// domain is the n-th domain of the situation; nil: it is gone.
+// domain returns the nth domain of the scenario, or nil if it has been deleted.
 func (sim *simulation) domain(n int) *state.Domain {
 	d, ok := sim.st.Domain(sim.domains[n])
 	if !ok {
@@ -182,7 +185,8 @@ func (sim *simulation) domain(n int) *state.Domain {
 	return d
 }
 
-// placeholders are what files have in place of a domain's own names and keys.
+// placeholders maps each placeholder used in scenario files to the target or key that it stands
+// for.
 func (sim *simulation) placeholders() map[string]string {
 	all := map[string]string{"{another sender's key}": quoteTXT(foreignKey())}
 	for n := range sim.domains {
@@ -216,7 +220,7 @@ func (sim *simulation) placeholders() map[string]string {
 	return all
 }
 
-// quoted is a text as strings of a TXT record.
+// quoteTXT splits text into the quoted strings of a TXT record.
 func quoteTXT(text string) string {
 	var parts []string
 	for len(text) > 255 {
@@ -225,8 +229,8 @@ func quoteTXT(text string) string {
 	return strings.Join(append(parts, `"`+text+`"`), " ")
 }
 
-// pass lets time go on, and takes the steps of keys that become due. Each name server answers with all
-// that is committed.
+// advanceTime advances the clock by d and runs the key steps that become due. It assumes that every
+// name server serves all committed changes.
 func (sim *simulation) advanceTime(d time.Duration) {
 	until := sim.now + int64(d/time.Second)
 	for range 1000 {
@@ -235,7 +239,7 @@ func (sim *simulation) advanceTime(d time.Duration) {
 		var rejection *apply.Rejection
 		for _, task := range due {
 			sim.now = max(sim.now, sim.domainByID(task.Domain).DueAt)
-			if r := sim.runTask(task); r != nil { // perhaps the steps before it changed the ring
+			if r := sim.runTask(task); r != nil { // an earlier step may have changed the ring
 				rejection = r
 				continue
 			}

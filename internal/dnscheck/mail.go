@@ -13,20 +13,21 @@ import (
 	"authd/zone"
 )
 
-// mail looks for what else in the customer's DNS keeps mail from arriving. The records belong to the
-// customer, so authd only tells of them.
+// checkMailRecords looks for MX, DMARC and SPF problems in the customer's DNS that would harm mail
+// delivery. These records belong to the customer, so it only adds notes.
 func (c *checker) checkMailRecords(ctx context.Context) {
-	// Mail mostly comes from addresses of the highest domain that the customer's DNS allows, and replies go there.
+	// The Author Domain, which also receives replies, is usually the highest name in the signing
+	// scope.
 	from, checkReplies := c.d.Name, true
 	switch {
 	case c.d.Mode == zone.ModeDelegated:
 		if from = c.report.SigningScope; from == "" || from == c.d.Name {
-			return // authd answers all of its records
+			return // authd serves all of these records
 		}
 	case c.report.SigningScope != "" && c.proofName() != "":
 		from = c.report.SigningScope
 	default:
-		checkReplies = from == c.d.RegisteredDomain // otherwise nobody knows yet from where mail comes
+		checkReplies = from == c.d.RegisteredDomain // otherwise the Author Domain is not known yet
 	}
 	orgDomain := c.d.RegisteredDomain
 	if orgDomain == "" {
@@ -43,7 +44,8 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 	}
 	shared, reports := c.st.PlatformConfig().SharedDMARCPolicy()
 	offered := c.st.OfferedDMARCTarget(c.d)
-	// Another company may answer for the DMARC record alone. No CNAME record fits there.
+	// The _dmarc name may be delegated to another provider. A CNAME record cannot be added at that
+	// zone's apex.
 	loc := c.locateQuestion(ctx, dmarcQuery)
 	separateZone := c.isAbsent(dmarcQuery) && loc.Zone == dmarcQuery.Name
 	switch policy, count := c.dmarcRecord(orgDomain); {
@@ -69,8 +71,9 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 	c.noteDNSProviderIfAllMissing()
 }
 
-// lostReplies says if nobody can reply to the customer's mail. It comes from the domain, or from the highest one that it signs for, and
-// nobody says from which. So it is enough if either receives mail.
+// checkReplyDelivery adds a note if replies to the customer's mail cannot be delivered. The Author
+// Domain may be the domain itself or the highest name that it signs for, so it is enough if either
+// accepts mail.
 func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) error {
 	names, code := []zone.Name{highest}, ""
 	if c.d.Mode == zone.ModeCNAME && highest != c.d.Name {
@@ -102,7 +105,8 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 	return nil
 }
 
-// offered notes that the customer added the DMARC record that authd offered, for the organisation. It also counts for the domain's own policy.
+// markOfferedPolicyFound handles a customer who published the offered DMARC Policy Record at the
+// Organizational Domain. That record also satisfies the domain's own DMARC requirement.
 func (c *checker) markOfferedPolicyFound() {
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Purpose == state.PurposeDMARC && r.Answer == "" {
@@ -111,8 +115,8 @@ func (c *checker) markOfferedPolicyFound() {
 	}
 }
 
-// reportedTo is a DMARC record that asks for reports to one more address. People copy it whole: if a record has a mistake, receivers
-// ignore the policy in it.
+// withReportURI returns policy with address added to its rua tag. Customers are given the whole
+// record to copy, because receivers ignore a malformed one.
 func withReportURI(policy, address string) string {
 	tags := strings.Split(policy, ";")
 	for i, part := range tags {
@@ -128,18 +132,18 @@ func withReportURI(policy, address string) string {
 	return strings.TrimRight(policy, "; ") + "; rua=" + address
 }
 
-// leads says whether an alias leads from a name to one of ours.
+// resolvesThrough reports whether the resolution of q passes through or ends at name.
 func (c *checker) resolvesThrough(q zone.Question, name zone.Name) bool {
 	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool {
 		return v.FinalName(q.Name) == name || slices.Contains(v.Aliases, name)
 	})
 }
 
-// replies is the question where mail to a domain goes.
+// mxQuestion returns the question for the MX records of from.
 func mxQuestion(from zone.Name) zone.Question { return zone.Question{Name: from, Type: zone.TypeMX} }
 
-// elsewhereHosted says where the zone's DNS is, if none of the records is there: people add them in the
-// panel of a company that no longer answers for the domain.
+// noteDNSProviderIfAllMissing adds a note that names the zone's DNS provider if no required record
+// exists. Customers often edit the records at a provider that no longer serves the zone.
 func (c *checker) noteDNSProviderIfAllMissing() {
 	if slices.ContainsFunc(c.report.Records, func(r Record) bool {
 		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.verdict.misplacementCode != ""
@@ -149,7 +153,7 @@ func (c *checker) noteDNSProviderIfAllMissing() {
 	c.addNote("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.defaultLocation(c.d.Name).providerName())
 }
 
-// absent says whether all servers that were asked said that there is nothing of a type at a name.
+// isAbsent reports whether q was answered, and every answer was NODATA or NXDOMAIN.
 func (c *checker) isAbsent(q zone.Question) bool {
 	views := c.traces[q].Views
 	return len(views) > 0 && !slices.ContainsFunc(views, func(v dnsprobe.ServerView) bool {

@@ -11,19 +11,22 @@ import (
 	"authd/zone"
 )
 
-// Place is where a customer adds a record: a zone, and the name to enter in the DNS settings of that zone.
+// A RecordLocation is where a customer must add a record: a zone, and the name to enter in that
+// zone's control panel.
 //
-// Usually, all records of a domain belong into the zone of its registered domain. But a name below that may be a zone of its own, at the
-// same name servers or at others. And another company may answer for a part of the names: services for DKIM and DMARC want an NS record at
-// _domainkey or _dmarc, or a DNAME record. Then records that the customer adds in the settings of the domain have no effect.
+// Usually all records of a domain belong in the zone of its registrable domain. However, a
+// subdomain may be a separate zone, on the same name servers or on others, and DKIM and DMARC
+// services often take over _domainkey or _dmarc with an NS or DNAME record. Records added to the
+// main zone then have no effect.
 type RecordLocation struct {
-	Zone zone.Name // empty: nobody knows
+	Zone zone.Name // empty if unknown
 	Host string
-	// Servers are the names of the zone's servers.
+	// Servers lists the names of the zone's name servers.
 	Servers []string
 }
 
-// provider is who has the DNS of a place, for people.
+// providerName returns the name of the zone's DNS provider, or the names of its servers if the
+// provider is not recognized.
 func (p RecordLocation) providerName() string {
 	if known := detectProvider(p.Servers); known != nil {
 		return known.Name
@@ -31,17 +34,19 @@ func (p RecordLocation) providerName() string {
 	return strings.Join(p.Servers, ", ")
 }
 
-// ZoneOf finds the zone in which the customer of a new domain adds the records, with one question to their name servers; empty: nobody answers.
+// FindCustomerZone returns the zone in which the customer of a new domain must add the records,
+// using one query to the customer's name servers. It returns "" if no server answers.
 func FindCustomerZone(ctx context.Context, prober Prober, st state.State, d *state.Domain) zone.Name {
 	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.CustomerRecord) bool { return r.Purpose == state.PurposeWildcard })
 	c := newChecker(prober, st, d)
-	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last is no key, whose name another company may answer
+	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last record is not a key, whose name may be delegated
 		return ""
 	}
 	return c.report.Zone
 }
 
-// placeOf finds the place of what a question asks for, from the answers to it.
+// locateQuestion returns the location for the name in q, which must already have been traced. It
+// follows a DNAME record.
 func (c *checker) locateQuestion(ctx context.Context, q zone.Question) RecordLocation {
 	if target := dnameTarget(c.traces[q]); target != "" {
 		q = zone.Question{Name: target, Type: zone.TypeTXT}
@@ -52,7 +57,7 @@ func (c *checker) locateQuestion(ctx context.Context, q zone.Question) RecordLoc
 	return c.locationInZone(c.traces[q].Zone, q.Name)
 }
 
-// placeIn is the place of a name in a zone.
+// locationInZone returns the location of n in the zone at apex.
 func (c *checker) locationInZone(apex, n zone.Name) RecordLocation {
 	p := RecordLocation{Zone: apex, Host: n.RelativeHost(apex)}
 	for _, t := range c.traces {
@@ -69,15 +74,16 @@ func (c *checker) locationInZone(apex, n zone.Name) RecordLocation {
 	return p
 }
 
-// usual is the place of a name in the zone where the customer adds most records.
+// defaultLocation returns the location of n in the zone where the customer adds most records.
 func (c *checker) defaultLocation(n zone.Name) RecordLocation {
 	return c.locationInZone(c.report.Zone, n)
 }
 
-// servers are the names of that zone's servers.
+// zoneServers returns the names of the servers of the zone where the customer adds most records.
 func (c *checker) zoneServers() []string { return c.defaultLocation(c.d.Name).Servers }
 
-// renamed is what a DNAME record above a name makes of it; empty: there is none. Other than a wildcard, it keeps the first label.
+// dnameTarget returns the name to which a DNAME record rewrites the traced name, or "" if there is
+// none. Unlike a wildcard, a DNAME record preserves the first label.
 func dnameTarget(t dnsprobe.Trace) zone.Name {
 	for _, v := range t.Views {
 		if v.Synthesized && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
@@ -87,26 +93,27 @@ func dnameTarget(t dnsprobe.Trace) zone.Name {
 	return ""
 }
 
-// places finds out who answers for the names of records that are missing.
+// locateMissingRecords sets the location of each record that must be added or changed.
 func (c *checker) locateMissingRecords(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
 		if !r.needsFix() || r.verdict.misplacementCode != "" {
 			continue
 		}
-		if r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord)); r.location.Zone == r.Owner && r.Answer == "" { // no CNAME record fits there
+		if r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord)); r.location.Zone == r.Owner && r.Answer == "" { // a CNAME record cannot be added at a zone apex
 			r.Answer = "NS " + strings.Join(r.location.Servers, ", NS ")
 		}
 	}
 }
 
-// addThere is the advice for a missing record that has no effect in the customer's usual DNS settings; no code: it has.
+// adviseOtherZone returns the advice for a missing record that must be added somewhere other than
+// its default location. Otherwise it returns a zero message.
 func (c *checker) adviseOtherZone(r *Record) i18n.Message {
 	defaultLoc := c.defaultLocation(r.Owner)
 	switch {
 	case r.location.Zone == "", r.location.Zone == r.Owner, r.location.Zone == defaultLoc.Zone && r.location.Host == defaultLoc.Host:
 		return i18n.Message{}
-	case r.Answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // something else is there
+	case r.Answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "": // another record occupies the name
 		return i18n.Message{}
 	}
 	return c.recordMessage(r, "record-add-there", "zone", r.location.Zone.Host(), "provider", r.location.providerName(), "name", r.location.Host,

@@ -12,51 +12,53 @@ import (
 	"authd/zone"
 )
 
-// Survey is what a name's DNS has before somebody adds the name. It tells nothing of whether somebody
-// did.
+// A PreflightResult describes the DNS of a name that is about to be added as a domain. It does not
+// reveal whether the name has already been added.
 type PreflightResult struct {
 	Name string
-	// Zone is where the customer adds records.
+	// Zone is the zone in which the customer adds records.
 	Zone        string
 	NameServers []string
-	// Provider runs these servers; nil: it is not among the commonest.
+	// Provider is the operator of the name servers, or nil if it is not recognized.
 	Provider *Provider
-	// InTheWay are records at and below a name that would be delegated.
+	// Conflicts lists the records at and below the name that a delegation would hide.
 	Conflicts []ExistingRecords
-	// Below says whether there are names below the one that would be delegated, also such as nobody can guess.
+	// Subdomains indicates whether names exist below a name that would be delegated, including
+	// names that cannot be guessed.
 	Subdomains SubdomainPresence
 	// Wildcard lists the records at *._domainkey. It is set only in CNAME mode.
 	Wildcard []string
-	// CAA are the CAs that may issue certificates for the name; empty: all.
+	// CAA lists the CAs that may issue certificates for the name. Empty means any CA.
 	CAA []string
-	// DMARC is the record that counts for the name; empty: there is none.
+	// DMARC is the DMARC Policy Record that applies to the name, or "" if there is none.
 	DMARC string
-	// Notes are for the customer, the most important one first.
+	// Notes are messages for the customer, most important first.
 	Notes []i18n.Message
 }
 
-// Existing is what stands at a name.
+// ExistingRecords describes the records that already exist at one name.
 type ExistingRecords struct {
 	Name    string
 	Records []string
 }
 
-// mail says whether people receive mail at the name.
+// hasMX reports whether the name receives mail.
 func (e ExistingRecords) hasMX() bool { return strings.HasPrefix(e.Records[0], "MX ") }
 
-// usualPool is the pool whose CAA records are looked for.
+// defaultPoolID is the pool whose settings a preflight check assumes.
 const defaultPoolID = "default"
 
-// commonNames are what people have below a name. Nobody can ask for all names that there are.
+// commonMailAndWebLabels lists the subdomains that are always probed, because a zone's names cannot
+// be enumerated.
 var commonMailAndWebLabels = [...]string{"www", "mail", "smtp", "webmail", "autodiscover", "_dmarc"}
 
-// Preflight checks a name before a domain is added: what is in the way, and what the customer has to know. Its questions take
-// the turns of the tenant who asks.
+// Preflight inspects a name before it is added as a domain, and reports conflicting records and
+// anything else that the customer should know. Its queries count against the rate limit of tenant.
 func Preflight(ctx context.Context, prober Prober, st state.State, tenant string, name zone.Name, mode zone.Mode) (*PreflightResult, error) {
 	c := newChecker(prober, st, &state.Domain{Name: name, Mode: mode, Tenant: tenant, Pool: defaultPoolID})
 	first := zone.Question{Name: name, Type: zone.TypeNS}
 	if mode == zone.ModeCNAME {
-		first = zone.Question{Name: childName(name, "links"), Type: zone.TypeMX} // below _domainkey, another company may answer
+		first = zone.Question{Name: childName(name, "links"), Type: zone.TypeMX} // avoid _domainkey, which may be delegated
 	}
 	if err := c.trace(ctx, 0, first); err != nil {
 		return nil, err
@@ -69,7 +71,7 @@ func Preflight(ctx context.Context, prober Prober, st state.State, tenant string
 	if mode == zone.ModeDelegated {
 		for _, v := range c.traces[first].Views[:1] {
 			v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isOwnDelegation)
-			if len(v.Records) > 0 && len(v.Aliases) == 0 { // an alias counts below
+			if len(v.Records) > 0 && len(v.Aliases) == 0 { // findConflicts reports an alias
 				p.Conflicts = append(p.Conflicts, ExistingRecords{Name: name.Host(), Records: []string{describeView(v)}})
 			}
 		}
@@ -81,19 +83,20 @@ func Preflight(ctx context.Context, prober Prober, st state.State, tenant string
 		return nil, err
 	}
 	p.addNotes(mode)
-	if pool, ok := st.PlatformConfig().Pool(defaultPoolID); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records go before
+	if pool, ok := st.PlatformConfig().Pool(defaultPoolID); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records take precedence
 		p.addNote("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
 	}
 	return p, nil
 }
 
-// ownDelegation says whether an NS record is one that the tenant's customer has added already, perhaps with a slip.
+// isOwnDelegation reports whether r is an NS record that the tenant's customer has already added
+// for authd, possibly with a typo.
 func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
 	d, ok := c.st.DomainOfTarget(r.Name)
 	return c.isPlatformName(r.Name) && !ok || ok && d.Tenant == c.d.Tenant
 }
 
-// existing finds records that are in the way.
+// findConflicts records in p the existing records that conflict with the domain.
 func (c *checker) findConflicts(ctx context.Context, p *PreflightResult) error {
 	if c.d.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
 		return c.findDomainKeyWildcard(ctx, p)
@@ -113,13 +116,15 @@ func (c *checker) findConflicts(ctx context.Context, p *PreflightResult) error {
 	return c.detectSubdomains(ctx, p)
 }
 
-// missing says whether a name does not exist. Then there is nothing below it either (RFC 8020).
+// isNXDomain reports whether n does not exist, which means that no name below it exists either (RFC
+// 8020).
 func (c *checker) isNXDomain(n zone.Name) bool {
 	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
 }
 
-// standing notes what stands at names. Wildcards do not count, because a record of the name itself takes their
-// place, and neither does what the customer made of our records.
+// recordConflictsAt adds the records at names to p's conflicts, with mail hosts first. It ignores
+// wildcard matches, which an explicit record overrides, and the customer's attempts to publish
+// authd's records.
 func (c *checker) recordConflictsAt(ctx context.Context, names []zone.Name, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, n := range names {
@@ -161,7 +166,8 @@ func (c *checker) recordConflictsAt(ctx context.Context, names []zone.Name, p *P
 	return nil
 }
 
-// policies finds the CAA and DMARC records that count for the name: the closest ones, from the name up.
+// findCAAAndDMARC records in p the CAA records and the DMARC Policy Record that apply to the name,
+// which are the closest ones at or above it.
 func (c *checker) findCAAAndDMARC(ctx context.Context, p *PreflightResult) error {
 	var ancestors []zone.Name
 	for n := c.d.Name; n.NumLabels() > 1 && len(ancestors) < maxTreeWalkQueries; n = n.Parent() {
@@ -198,7 +204,7 @@ func (p *PreflightResult) addNote(code string, pairs ...string) {
 	p.Notes = append(p.Notes, i18n.NewMessage(code, pairs...))
 }
 
-// advise writes the notes.
+// addNotes derives the notes for the customer from the other fields of p.
 func (p *PreflightResult) addNotes(mode zone.Mode) {
 	var mailNames, others []string
 	for _, e := range p.Conflicts {
@@ -226,7 +232,7 @@ func (p *PreflightResult) addNotes(mode zone.Mode) {
 	}
 }
 
-// advise says what is special in the provider's panel.
+// addPanelNotes calls note for each quirk of the provider's control panel that matters in mode.
 func (p *Provider) addPanelNotes(note func(code string, pairs ...string), mode zone.Mode) {
 	if p.NoDelegation && mode == zone.ModeDelegated {
 		note("panel-no-ns", "provider", p.Name)

@@ -2,24 +2,28 @@ package dnscheck
 
 import "strings"
 
-// Provider is a company that runs customers' DNS, and what is special in its panel.
+// A Provider describes a DNS provider and the quirks of its control panel.
 type Provider struct {
 	Name string
-	// AddsZone: the panel adds the zone's name to each name, also to a whole one.
+	// AppendsZoneName is set if the control panel appends the zone to every name, even a fully
+	// qualified one.
 	AppendsZoneName bool
-	// NeedsDot: a value without a dot at its end is taken for a name in the zone.
+	// NeedsTrailingDot is set if a value without a trailing dot is taken as relative to the zone.
 	NeedsTrailingDot bool
-	// Proxies: aliases may be hidden behind a proxy, which has to be off.
+	// ProxiesCNAMEs is set if the provider can hide aliases behind a proxy, which must be turned
+	// off.
 	ProxiesCNAMEs bool
-	// NoDelegation: names below the domain cannot be delegated.
+	// NoDelegation is set if subdomains cannot be delegated.
 	NoDelegation bool
-	// Help is the page of theirs that says how to add records.
+	// HelpURL is the provider's page on adding records.
 	HelpURL string
-	// Fields are the panel's English words where they are not Name and Value: for "name", and for the value by the record's type.
+	// FieldLabels holds the control panel's English labels where they differ from "Name" and
+	// "Value". The key is "name" for the name field, and the record type for the value field.
 	FieldLabels map[string]string
 }
 
-// providerOf knows a provider by its name servers; nil: it is not among the commonest.
+// detectProvider returns the provider that runs one of the name servers, or nil if none is
+// recognized.
 func detectProvider(servers []string) *Provider {
 	for _, s := range servers {
 		for _, p := range providers {

@@ -61,9 +61,9 @@ func TestPreflightNotesControlPanelQuirks(t *testing.T) {
 		{"ns1.dns-parking.com", "Use CNAME records instead", zone.ModeDelegated},
 		{"ns1.dns-parking.com", "Enter only the part before it", zone.ModeCNAME},
 		{"kiki.ns.cloudflare.com", `"DNS only"`, zone.ModeCNAME},
-		{"kiki.ns.cloudflare.com", "", zone.ModeDelegated}, // there is nothing to proxy
+		{"kiki.ns.cloudflare.com", "", zone.ModeDelegated}, // NS records are not proxied
 		{"kiki.ns.cloudflare.com", "orange cloud", zone.ModeCNAME},
-		{"dns104.ovh.net", "a dot at the end of each value", zone.ModeCNAME}, // their guide says so
+		{"dns104.ovh.net", "a dot at the end of each value", zone.ModeCNAME}, // documented by the provider
 		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.ModeDelegated},
 	} {
 		s := PreflightResult{Name: "send.acme.example", Provider: detectProvider([]string{c.server})}

@@ -1,28 +1,33 @@
 package dnscheck
 
-// providers are the companies whose DNS most customers have, by a part of their servers' names.
+// providers lists the most common DNS providers, each identified by a substring of its name
+// servers' names.
 //
-// Each line has the page that says so, and the day on which it was read. What no page says is left out: a customer who
-// looks for a field that is not there is worse off than one who reads "Value".
+// Each entry cites its source and the date on which that was read. Details without a source are
+// omitted, because a wrong field label confuses a customer more than the generic "Value".
 var providers = [...]struct {
 	serverPattern string
 	Provider
 }{
 	// https://developers.cloudflare.com/dns/proxy-status/ and, for the fields,
-	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-cloudflare, 2026-12-21
+	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-cloudflare,
+	// 2026-12-21
 	{".ns.cloudflare.com.", Provider{
 		Name: "Cloudflare", ProxiesCNAMEs: true, HelpURL: "https://developers.cloudflare.com/dns/manage-dns-records/how-to/create-dns-records/",
 		FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content", "MX": "Mail server"},
 	}},
 	// https://www.godaddy.com/help/add-a-txt-record-19232, 2026-12-21
 	{".domaincontrol.com.", Provider{Name: "GoDaddy", AppendsZoneName: true, HelpURL: "https://www.godaddy.com/help/manage-dns-records-680"}},
-	// https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/, 2026-12-21
+	// https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/,
+	// 2026-12-21
 	{".registrar-servers.com.", Provider{
 		Name: "Namecheap", AppendsZoneName: true, HelpURL: "https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/",
 		FieldLabels: map[string]string{"name": "Host"},
 	}},
-	// https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/ and,
-	// for MX records, https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-ionos-com, 2026-12-21
+	// https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/
+	// and, for MX records,
+	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-ionos-com,
+	// 2026-12-21
 	{".ui-dns.", Provider{
 		Name: "IONOS", HelpURL: "https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/",
 		FieldLabels: map[string]string{"name": "Host name", "CNAME": "Points to", "MX": "Points to"},
@@ -33,13 +38,14 @@ var providers = [...]struct {
 		Name: "OVHcloud", NeedsTrailingDot: true, HelpURL: "https://docs.ovhcloud.com/en/guides/web-cloud/domains/dns-zone-edit",
 		FieldLabels: map[string]string{"name": "Sub-domain", "CNAME": "Target", "MX": "Target"},
 	}},
-	// https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-values-basic.html, 2026-12-21
+	// https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-values-basic.html,
+	// 2026-12-21
 	{".awsdns-", Provider{
 		Name: "Amazon Route 53", HelpURL: "https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-creating.html",
 		FieldLabels: map[string]string{"name": "Record name"},
 	}},
-	// https://www.hostinger.com/support/10085192-cname-vs-alias-records-at-hostinger/, 2026-12-21. No page of theirs says
-	// that NS records for a subdomain are impossible; customers found that out.
+	// https://www.hostinger.com/support/10085192-cname-vs-alias-records-at-hostinger/, 2026-12-21.
+	// The lack of NS records for subdomains is undocumented; customers reported it.
 	{".dns-parking.com.", Provider{
 		Name: "Hostinger", AppendsZoneName: true, NoDelegation: true, HelpURL: "https://www.hostinger.com/support/4738777-how-to-manage-cname-records-on-hpanel",
 		FieldLabels: map[string]string{"CNAME": "Target"},
@@ -50,15 +56,17 @@ var providers = [...]struct {
 	{".ns.hetzner.com.", hetzner},
 	{".ns.hetzner.de.", hetzner},
 	// https://www.strato.de/faq/domains/was-ist-der-txt-record-und-wie-kann-ich-ihn-verwenden/ and
-	// https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/, 2026-12-21
+	// https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/,
+	// 2026-12-21
 	{".rzone.de.", Provider{
 		Name: "STRATO", AppendsZoneName: true, NeedsTrailingDot: true, HelpURL: "https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/",
 	}},
 
-	// Where the company's help page could not be read, the link comes from the set-up guides of several other companies, which
-	// point to it. What it calls the fields is then from https://learn.microsoft.com/microsoft-365/admin/dns/, in
-	// create-dns-records-at-dreamhost, -wix, -network-solutions, -name-com, -bluehost, -hover, -dnsmadeeasy, -123-reg-co-uk
-	// and -for-azure-dns-zones, 2026-12-21.
+	// For the following providers, where the help page could not be read, its URL comes from the
+	// setup guides of several other companies. The field labels are then from
+	// https://learn.microsoft.com/microsoft-365/admin/dns/, in create-dns-records-at-dreamhost,
+	// -wix, -network-solutions, -name-com, -bluehost, -hover, -dnsmadeeasy, -123-reg-co-uk and
+	// -for-azure-dns-zones, 2026-12-21.
 	{".dreamhost.com.", Provider{Name: "DreamHost", NeedsTrailingDot: true, HelpURL: "https://help.dreamhost.com/hc/en-us/articles/214694348-Basic-DNS-records"}},
 	{".wixdns.net.", Provider{
 		Name: "Wix", HelpURL: "https://support.wix.com/en/article/managing-dns-records-in-your-wix-account",
@@ -90,8 +98,8 @@ var providers = [...]struct {
 		Name: "123 Reg", NeedsTrailingDot: true,
 		FieldLabels: map[string]string{"name": "Hostname", "CNAME": "Destination CNAME", "MX": "Destination MX", "TXT": "Destination TXT/SPF"},
 	}},
-	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-register-com, 2026-12-21. The field for the name of
-	// an alias has no word there.
+	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-register-com,
+	// 2026-12-21. That page has no label for the name field of a CNAME record.
 	{".register.com.", Provider{
 		Name: "Register.com", FieldLabels: map[string]string{"CNAME": "Points to", "MX": "Mail Server", "TXT": "TXT Record"},
 	}},
@@ -101,8 +109,8 @@ var providers = [...]struct {
 	// https://vercel.com/docs/cli/dns points to this page, 2026-12-21
 	{".vercel-dns.com.", Provider{Name: "Vercel", HelpURL: "https://vercel.com/docs/domains/managing-dns-records"}},
 
-	{".googledomains.com.", Provider{Name: "Google Cloud DNS / Squarespace"}},    // one name for two panels
-	{".example-dns.test.", Provider{Name: "Example DNS", AppendsZoneName: true}}, // which authd dev plays
+	{".googledomains.com.", Provider{Name: "Google Cloud DNS / Squarespace"}},    // two control panels share these servers
+	{".example-dns.test.", Provider{Name: "Example DNS", AppendsZoneName: true}}, // simulated by "authd dev"
 }
 
 var hetzner = Provider{Name: "Hetzner", NeedsTrailingDot: true, HelpURL: "https://docs.hetzner.com/networking/dns/faq/records"}

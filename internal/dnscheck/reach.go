@@ -10,9 +10,10 @@ import (
 	"authd/zone"
 )
 
-// reach finds the highest name that the domain may sign for. It has to lie in the same DNS zone as the
-// records that prove the domain, because only who edits that zone has let the tenant in. And it has to
-// belong to the same organisation, by the public suffix list and by the tree walk of RFC 9989.
+// findSigningScope determines the highest name that the domain may sign for. That name must be in
+// the same zone as the records that prove ownership, because only that zone's editor has authorized
+// the tenant. It must also have the same Organizational Domain, according to both the public suffix
+// list and the DNS Tree Walk of RFC 9989.
 func (c *checker) findSigningScope(ctx context.Context) {
 	c.report.SigningScope = c.d.Name
 	top, proof := c.d.RegisteredDomain, c.proofName()
@@ -22,11 +23,11 @@ func (c *checker) findSigningScope(ctx context.Context) {
 	cuts, err := c.prober.ZoneCuts(ctx, c.requester(), proof, top)
 	orgDomain := c.organizationalDomain(ctx)
 	if err != nil || orgDomain == "" {
-		c.report.SigningScope = "" // what was known stays
+		c.report.SigningScope = "" // keep the previously known scope
 		return
 	}
 	for _, cut := range cuts {
-		// The delegation itself is a record of the zone above.
+		// The delegation itself is a record in the parent zone.
 		if cut != c.d.Name || c.d.Mode == zone.ModeCNAME {
 			top = cut
 		}
@@ -39,8 +40,9 @@ func (c *checker) findSigningScope(ctx context.Context) {
 	}
 }
 
-// proof is the name of a record that proves the domain; empty: only wildcards and DNAME records of others do. They
-// were not made for this domain, so they give no right above it.
+// proofName returns the name of a record that proves ownership, or "" if there is none. Answers
+// synthesized from a wildcard or DNAME record do not count: they were not created for this domain,
+// so they grant no rights above it.
 func (c *checker) proofName() zone.Name {
 	for _, r := range c.report.Records {
 		if r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership && !r.verdict.wildcard {
@@ -50,8 +52,9 @@ func (c *checker) proofName() zone.Name {
 	return ""
 }
 
-// organisation is the domain of the organisation by the tree walk of RFC 9989 section 4.10; empty: nobody
-// answered. Where no name has a DMARC record, the public suffix list decides alone.
+// organizationalDomain returns the Organizational Domain found by the DNS Tree Walk (RFC 9989,
+// section 4.10), or "" if a query went unanswered. If no name has a DMARC Policy Record, the public
+// suffix list decides.
 func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
 	names := []zone.Name{c.d.Name}
 	for n := c.d.Name; n != c.d.RegisteredDomain; {
@@ -59,7 +62,7 @@ func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
 		names = append(names, n)
 	}
 	if c.d.Mode == zone.ModeDelegated {
-		names = names[1:] // authd answers for the name itself
+		names = names[1:] // authd is authoritative for the name itself
 	}
 	names = names[max(0, len(names)-maxTreeWalkQueries):]
 	var questions []zone.Question
@@ -88,19 +91,20 @@ func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
 	return highest
 }
 
-// policyOf is the question for the DMARC record of a name.
+// dmarcQuestion returns the question for the DMARC Policy Record of n.
 func dmarcQuestion(n zone.Name) zone.Question {
 	return zone.Question{Name: childName(n, "_dmarc"), Type: zone.TypeTXT}
 }
 
-// maxWalk is how many names a tree walk asks for (RFC 9989 section 4.10).
+// maxTreeWalkQueries limits the names that a DNS Tree Walk queries (RFC 9989, section 4.10).
 const maxTreeWalkQueries = 8
 
-// maxPolicy is how much of a DMARC record is read, in bytes. Nodes keep what thousands of checks found.
+// maxDMARCRecordLen limits the bytes that are read from a DMARC Policy Record, because nodes cache
+// the results of thousands of checks.
 const maxDMARCRecordLen = 1000
 
-// policy is the DMARC record of a name, and how many there are: more than one count for none
-// (RFC 9989 section 4.10).
+// dmarcRecord returns the DMARC Policy Record of n and the number of such records. If there is more
+// than one, receivers discard them all (RFC 9989, section 4.10).
 func (c *checker) dmarcRecord(n zone.Name) (dmarcRecord string, count int) {
 	for _, v := range c.traces[dmarcQuestion(n)].Views {
 		count = 0
@@ -114,7 +118,8 @@ func (c *checker) dmarcRecord(n zone.Name) (dmarcRecord string, count int) {
 	return dmarcRecord, count
 }
 
-// printable is a text from somebody's DNS without characters that a terminal or a page would obey.
+// sanitizeText replaces non-printable characters in untrusted text, so that it cannot control a
+// terminal or page.
 func sanitizeText(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
@@ -124,7 +129,8 @@ func sanitizeText(text string) string {
 	}, text)
 }
 
-// tag is the value of a tag of a record, in lower case.
+// tagValue returns the lower-case value of the named tag in a tag-value list, or "" if it is
+// absent.
 func tagValue(record, name string) string {
 	for part := range strings.SplitSeq(record, ";") {
 		if n, value, ok := strings.Cut(part, "="); ok && strings.TrimSpace(n) == name {
@@ -134,6 +140,7 @@ func tagValue(record, name string) string {
 	return ""
 }
 
+// childName returns the name label.n, or "" if that is not a valid name.
 func childName(n zone.Name, label string) zone.Name {
 	c, err := n.Child(label)
 	if err != nil {

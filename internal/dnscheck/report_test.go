@@ -21,7 +21,7 @@ import (
 	"authd/zone/zonetest"
 )
 
-// prober is a prober that remembers nothing, as after some hours.
+// newProber returns a Prober with an empty cache, as it would be after a few hours.
 func newProber() *dnsprobe.Prober {
 	p, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolverAddress + ":53")}, DNSSECTestName: mustName("test"),
@@ -33,8 +33,8 @@ func newProber() *dnsprobe.Prober {
 	return p
 }
 
-// check does what the leader does: good news counts at once, and bad news if a second check ten
-// minutes later says the same.
+// checkDomain checks domain n as the leader would. Improvements count at once, and a regression
+// counts after a second check ten minutes later.
 func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 	var report *dnscheck.Report
 	before := s.domain(n)
@@ -43,7 +43,7 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 	}
 	unchanged, quickErr := dnscheck.CheckQuick(context.Background(), newProber(), s.st, before)
 	defer func() {
-		// Of several servers, the quick check may have asked the one that has not changed.
+		// If the servers disagree, the quick check may have queried the unchanged one.
 		if quickErr == nil && unchanged && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdated) == 0 {
 			s.failures = append(s.failures, "a quick check saw no change, and the domain is "+s.domain(n).State.String())
 		}
@@ -52,7 +52,7 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 		var err error
 		s.checks++
 		report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
-		if errors.Is(err, dnscheck.ErrNoResponse) { // perhaps for the moment
+		if errors.Is(err, dnscheck.ErrNoResponse) { // retry in case the failure is transient
 			report, err = dnscheck.CheckFull(context.Background(), newProber(), s.st, s.domain(n))
 		}
 		if err != nil {
@@ -72,8 +72,9 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 	return report, nil
 }
 
-// first does the first check of a new domain. The full check that follows must confirm it: otherwise the domain
-// would have signed for a name that is not its customer's.
+// runInitialCheck runs CheckInitial for a new domain. The returned function verifies that the
+// following full check confirmed the result; otherwise the domain could have signed for a name that
+// its customer does not own.
 func (s *scenario) runInitialCheck(d *state.Domain) (compare func()) {
 	result, found, err := dnscheck.CheckInitial(context.Background(), newProber(), s.st, d)
 	return func() {
@@ -88,7 +89,7 @@ func (s *scenario) runInitialCheck(d *state.Domain) (compare func()) {
 	}
 }
 
-// worse says whether a check no longer finds what was found.
+// hasRegression reports whether c shows a previously found record as missing or wrong.
 func hasRegression(d *state.Domain, c state.RecordDNSCheck) bool {
 	for i, previous := range d.Observed {
 		if current := c.Records[i]; previous.Status == state.StatusFound && current.Status != state.StatusFound && current.Status != state.StatusUnknown {
@@ -98,7 +99,7 @@ func hasRegression(d *state.Domain, c state.RecordDNSCheck) bool {
 	return false
 }
 
-// report checks each domain, and says what authd makes of it.
+// renderReport checks each domain and returns the results in the format of the scenario files.
 func (s *scenario) renderReport() (string, error) {
 	var b strings.Builder
 	for n := range s.domains {
@@ -147,7 +148,8 @@ func (s *scenario) renderReport() (string, error) {
 	return s.restorePlaceholders(b.String()), nil
 }
 
-// preflight says what there is at the name of the first domain.
+// renderPreflight returns the Preflight result for the first domain in the format of the scenario
+// files.
 func (s *scenario) renderPreflight(st state.State) (string, error) {
 	d := s.domain(0)
 	found, err := dnscheck.Preflight(context.Background(), newProber(), st, d.Tenant, d.Name, d.Mode)
@@ -172,8 +174,8 @@ func (s *scenario) renderPreflight(st state.State) (string, error) {
 	return s.restorePlaceholders(b.String()), nil
 }
 
-// strangersSignNothing checks that the tenant "stranger" does not sign for the customer's registered
-// domain, whatever the situation.
+// checkNoTakeover verifies that the tenant "stranger" cannot sign for the customer's registrable
+// domain, which must hold in every scenario.
 func (s *scenario) checkNoTakeover() {
 	for apex := range s.zones {
 		d, _ := s.st.SigningDomainFor(mustName(apex), state.TenantSender("stranger"))
@@ -183,7 +185,8 @@ func (s *scenario) checkNoTakeover() {
 	}
 }
 
-// unfill puts placeholders in place of a domain's own names and keys, the longest first.
+// restorePlaceholders replaces the domains' targets and keys in text with their placeholders,
+// longest first.
 func (s *scenario) restorePlaceholders(text string) string {
 	all := s.placeholders()
 	words := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
@@ -199,7 +202,8 @@ func (s *scenario) relativeHost(host string, d *state.Domain) string {
 	return strings.TrimSuffix(host, "."+d.RegisteredDomain.Host())
 }
 
-// signing says which key signs, and whether receivers can verify it. What authd says of it must be true.
+// describeSigning describes the active key and whether receivers can verify it. It records a
+// failure if authd's own assessment differs.
 func (s *scenario) describeSigning(n int) (string, error) {
 	key, text, err := s.verifyActiveKey(n)
 	return "signs with " + key + text, err
@@ -228,8 +232,8 @@ func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 	return selector, text, nil
 }
 
-// about is how long a rotation took. The exact time depends on caches and policies, which have tests of
-// their own.
+// describeDuration rounds the duration of a rotation. The exact time depends on caches and
+// policies, which have their own tests.
 func describeDuration(d time.Duration) string {
 	switch {
 	case d <= 3*time.Hour:
@@ -240,15 +244,16 @@ func describeDuration(d time.Duration) string {
 	return fmt.Sprintf("after %d days", int(d.Hours()/24+0.5))
 }
 
-// Who can verify a key.
+// These values describe which receivers can verify a key.
 const (
 	verifiersNone = "nobody"
 	verifiersSome = "not everybody"
 	verifiersAll  = "everybody"
 )
 
-// receivers asks as receivers do, whether a key stands at a name. Their resolvers ask any of the customer's
-// name servers. So if some of these do not know the name, some receivers do not find it.
+// lookUpKeyAsReceiver resolves name as receivers do and returns which of them find payload there.
+// Resolvers may query any of the customer's name servers, so if one of those lacks the name, only
+// some receivers find it.
 func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 	verifiers := verifiersAll
 	for apex := range s.outdated {
@@ -283,17 +288,19 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 	return verifiersNone, nil
 }
 
-// planned tries a planned rotation.
+// describePlannedRotation tries a planned rotation and describes the outcome.
 func (s *scenario) describePlannedRotation(n int) (string, error) {
 	return s.describeRotation(n, "planned rotation", state.RotationSpec{OldKeyAction: keys.ActionRetire})
 }
 
-// emergency tries what happens if the key that signs is stolen.
+// describeEmergencyRotation tries the rotation that follows the theft of the active key and
+// describes the outcome.
 func (s *scenario) describeEmergencyRotation(n int) (string, error) {
 	return s.describeRotation(n, "emergency", state.RotationSpec{OldKeyAction: keys.ActionRevoke, Emergency: true})
 }
 
-// rotation replaces the key that signs, says what came of it within 30 days, and takes it all back.
+// describeRotation rotates the active key, describes the outcome after at most 30 days, and then
+// undoes the rotation.
 func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec) (string, error) {
 	before, original := *s.simulation, s.domain(n)
 	s.simulation.changed = state.Delta{}

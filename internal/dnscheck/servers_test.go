@@ -19,28 +19,29 @@ import (
 	"authd/zone/zonetest"
 )
 
-// Addresses of the servers that all situations share.
+// These are the addresses of the servers that all scenarios share.
 const (
 	rootAddress     = "192.0.2.10"
-	tldAddress      = "192.0.2.11" // the zone "test.", which is signed
+	tldAddress      = "192.0.2.11" // serves the signed zone "test."
 	platformAddress = "192.0.2.53" // authd
 	resolverAddress = "192.0.2.100"
 )
 
-// servers are the name servers of the Internet in the lab.
+// labServers holds the name servers and the resolver of the lab's simulated Internet.
 type labServers struct {
 	lab                       *zonetest.Lab
 	parent, current, outdated *zonetest.Knot
 	resolver                  *zonetest.Unbound
-	// addresses are those of a zone's servers, by apex.
+	// addresses lists the addresses of each zone's servers, by apex.
 	addresses map[string][]string
 
-	mu       sync.Mutex // guards changes of the tree, and what follows
+	mu       sync.Mutex // guards edits of index, and registry
 	index    *zone.Index
-	registry map[string]string // records in the zone "test.", by situation
+	registry map[string]string // records in the zone "test.", by scenario
 }
 
-// startServers starts the customers' servers, their parents, authd's answers and a resolver.
+// startServers starts the customers' name servers, those of their parent zones, an authd DNS server
+// and a resolver.
 func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	l.Helper()
 	for _, network := range []string{"198.51.100.1/24", "203.0.113.1/24"} {
@@ -68,7 +69,7 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 			if _, dup := current[apex]; dup {
 				l.Fatalf("%s: another situation has the zone %s too: choose another name", sc.name, apex)
 			}
-			current[apex] = "" // until the addresses of all are known
+			current[apex] = "" // filled in once all addresses are known
 			for _, kind := range sc.serverKindsOf(apex) {
 				if pools[kind] == nil {
 					l.Fatalf("%s: a server of %s is %q: want current, outdated, lame, tcp, liar or silent", sc.name, apex, kind)
@@ -111,7 +112,8 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	return s
 }
 
-// register notes what the zone "test." has for a situation, and gives the whole zone.
+// updateParentZone stores the scenario's records for the zone "test." and returns the text of that
+// whole zone.
 func (s *labServers) updateParentZone(sc *scenario) string {
 	s.registry[sc.name] = sc.parent
 	for apex := range sc.zones {
@@ -126,7 +128,7 @@ func (s *labServers) updateParentZone(sc *scenario) string {
 		strings.Join(slices.Collect(maps.Values(s.registry)), "")
 }
 
-// keyOf is the key that signs a zone.
+// queryDNSKEY returns the first DNSKEY record of the zone at apex.
 func queryDNSKEY(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
 	l.Helper()
 	r, err := zonetest.Query(address+":53", apex, dns.TypeDNSKEY)
@@ -136,7 +138,7 @@ func queryDNSKEY(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
 	return r.Answer[0].(*dns.DNSKEY)
 }
 
-// pool gives addresses away.
+// An addressPool allocates IP addresses for one kind of server.
 type addressPool struct {
 	prefix    string
 	used      int
@@ -146,7 +148,7 @@ type addressPool struct {
 func (p *addressPool) next() string {
 	p.used++
 	address := fmt.Sprint(p.prefix, p.used)
-	if p.used > 253 { // only the current ones are so many
+	if p.used > 253 { // only the "current" pool grows this large
 		address = fmt.Sprint("203.0.113.", p.used-100)
 	}
 	p.allocated = append(p.allocated, address)
@@ -157,7 +159,7 @@ func (p *addressPool) listenAddresses() []string {
 	return append(slices.Clone(p.allocated), p.prefix+"254")
 }
 
-// above is the zone of a situation that delegates another; empty: "test." does.
+// parentZone returns the scenario's zone that delegates apex, or "" if "test." delegates it.
 func parentZone(s *scenario, apex string) string {
 	for {
 		_, rest, ok := strings.Cut(apex, ".")
@@ -171,7 +173,7 @@ func parentZone(s *scenario, apex string) string {
 	}
 }
 
-// delegation has the NS records of a zone, and the addresses of its servers.
+// delegationRecords returns the NS records of a zone and the addresses of its servers.
 func (s *labServers) delegationRecords(apex string) string {
 	var b strings.Builder
 	for i, a := range s.addresses[apex] {
@@ -180,9 +182,9 @@ func (s *labServers) delegationRecords(apex string) string {
 	return b.String()
 }
 
-// text is a zone's master file. What each zone has anyway is added: its servers, those of the zones
-// below, and in a registered domain mailboxes and a DMARC record, unless the text begins with "; nothing
-// else".
+// zoneFile returns text completed with the zone's NS records and the delegations of its children. A
+// registrable domain also gets an MX record and a DMARC Policy Record, unless text begins with ";
+// nothing else".
 func (s *labServers) zoneFile(sc *scenario, apex, zoneFile string) string {
 	all := s.delegationRecords(apex) + zoneFile
 	for child := range sc.zones {
@@ -196,7 +198,8 @@ func (s *labServers) zoneFile(sc *scenario, apex, zoneFile string) string {
 	return all
 }
 
-// change gives the servers of a zone its new text.
+// updateZone loads the scenario's current text for apex into its servers and flushes the resolver's
+// cache.
 func (s *labServers) updateZone(sc *scenario, apex string) error {
 	if apex == sectionParent+"." {
 		s.mu.Lock()
@@ -222,7 +225,7 @@ func (s *labServers) updateZone(sc *scenario, apex string) error {
 	return s.resolver.FlushZone(apex)
 }
 
-// publish answers with what a situation's machine has.
+// publish updates authd's DNS answers from the state old to st.
 func (s *labServers) publish(old, st state.State, changed state.Delta) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,7 +234,7 @@ func (s *labServers) publish(old, st state.State, changed state.Delta) {
 	e.Commit()
 }
 
-// overTCP passes TCP connections on to a server. Over UDP nobody answers.
+// startTCPProxy forwards TCP connections from address to another server. It does not serve UDP.
 func startTCPProxy(l *zonetest.Lab, address, to string) {
 	l.Helper()
 	listener, err := net.Listen("tcp", address+":53")
@@ -259,8 +262,8 @@ func startTCPProxy(l *zonetest.Lab, address, to string) {
 	}()
 }
 
-// lying passes questions on to a server, and keeps quiet about SOA and NS records. So it looks as if the
-// zone were part of the one above.
+// startCutHidingProxy forwards queries from address to another server and strips the SOA and NS
+// records from the responses, so that the zone appears to be part of its parent.
 func startCutHidingProxy(l *zonetest.Lab, address, to string) {
 	l.Helper()
 	in, err := net.ListenPacket("udp", address+":53")

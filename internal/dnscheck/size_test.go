@@ -14,7 +14,8 @@ import (
 	"authd/zone"
 )
 
-// verbose is a customer's DNS that says as much as internal/dnsprobe reads, whatever it is asked.
+// An oversizedProber is a Prober that answers every question with the most data that package
+// dnsprobe can return.
 type oversizedProber struct{ fixedProber }
 
 // Trace implements Prober.
@@ -38,9 +39,10 @@ func (oversizedProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces
 	return traces, nil
 }
 
-// Nodes keep what ten thousand checks found. Somebody with a DNS server and a few free accounts must not fill their memory.
+// Nodes cache the results of ten thousand checks. An attacker with a name server and a few free
+// accounts must not be able to exhaust their memory.
 func TestReportSizeIsBounded(t *testing.T) {
-	const maxSize = 10 << 10 // without bounds, it was 19 KiB
+	const maxSize = 10 << 10 // 19 KiB without the limits
 	st, d := newTestDomain(t)
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{DMARCReportHost: parseNameOrEmpty("reports.p-dns.test")}}},

@@ -10,13 +10,13 @@ import (
 	"authd/zone"
 )
 
-// Customers enter the right records in wrong places. Each slip below is one that people really make, and costs a question or two.
-
-// slip is a way in which names come out wrong.
+// A misplacement is a common way in which customers enter a correct record at the wrong name.
+// Testing for one costs one or two queries.
 type misplacement struct {
-	// name is where a record is that should be at another name; empty: it cannot come out so.
+	// wrongName returns the name at which the record would end up, or "" if this misplacement
+	// cannot affect it.
 	wrongName func(c *checker, correct zone.Name) zone.Name
-	code      string // of the advice
+	code      string // advice code
 }
 
 var misplacements = [...]misplacement{
@@ -31,13 +31,14 @@ var misplacements = [...]misplacement{
 	}, "name-too-short"},
 	{func(_ *checker, n zone.Name) zone.Name {
 		if isDomainKeyName(n) {
-			return "" // nobody takes that for a website
+			return "" // a DKIM name is not mistaken for a website
 		}
 		return childName(n, "www")
 	}, "name-with-www"},
 }
 
-// doubled is what a DNS panel makes of a whole name.
+// withZoneAppended returns n followed by the customer's zone, as some control panels store a fully
+// qualified name. It returns "" if the zone is unknown.
 func (c *checker) withZoneAppended(n zone.Name) zone.Name {
 	if c.report.Zone == "" {
 		return ""
@@ -49,11 +50,13 @@ func withoutUnderscore(host string) string {
 	return strings.Replace(host, "._domainkey.", ".domainkey.", 1)
 }
 
-// tooShort is a name without the part between the customer's DNS zone and the record's own part.
+// withoutSubdomain returns n without the labels between the record's own labels and the customer's
+// zone.
 func (c *checker) withoutSubdomain(n zone.Name) string {
 	return strings.TrimSuffix(n.Host(), c.d.Name.Host()) + c.report.Zone.Host()
 }
 
+// parseNameOrEmpty parses host as a domain name, or returns "" if it is invalid.
 func parseNameOrEmpty(host string) zone.Name {
 	n, err := zone.ParseName(host)
 	if err != nil {
@@ -62,8 +65,9 @@ func parseNameOrEmpty(host string) zone.Name {
 	return n
 }
 
-// misplaced looks for records that are right, but stand at a wrong name. Who made a slip with one record mostly made it
-// with others of its kind. So authd asks for the first of each kind, and for all only if that is found.
+// findMisplacedRecords looks for correct records at wrong names. Customers tend to repeat a mistake
+// for all records of one purpose, so it tests the first record of each purpose, and the others only
+// if one of those is misplaced.
 func (c *checker) findMisplacedRecords(ctx context.Context) {
 	var unfixed, first []*Record
 	for i := range c.report.Records {
@@ -81,13 +85,14 @@ func (c *checker) findMisplacedRecords(ctx context.Context) {
 	}
 }
 
-// leftOver notes the records with a wrong name that the customer can delete, because all are at their right names too. The name servers may
-// be busy. So authd checks for the commonest slip alone, and with CNAME records, only as long as it finds any.
+// noteLeftoverRecords adds a note for each misplaced record that can be deleted now that all
+// records also exist at their correct names. To spare the name servers, it tests only the most
+// common misplacement, and in CNAME mode stops at the first record that has no leftover.
 func (c *checker) noteLeftoverRecords(ctx context.Context) {
 	for i := range c.report.Records {
 		r := &c.report.Records[i]
 		if r.verdict.misplacementCode == "" && !c.existsWithZoneAppended(ctx, r) {
-			if r.Purpose != state.PurposeDelegation { // all of those have one name, so the others cost no question
+			if r.Purpose != state.PurposeDelegation { // NS records share one name, so the rest need no more queries
 				return
 			}
 			continue
@@ -96,7 +101,8 @@ func (c *checker) noteLeftoverRecords(ctx context.Context) {
 	}
 }
 
-// isDoubled asks whether a record is also there with the name that a DNS panel makes of a whole one.
+// existsWithZoneAppended reports whether r also exists at its name with the zone appended. It sends
+// a query.
 func (c *checker) existsWithZoneAppended(ctx context.Context, r *Record) bool {
 	moved, ok := c.misplacedRecord(r, misplacements[0])
 	if !ok || c.traceNew(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{questionFor(moved)}, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}) != nil {
@@ -106,7 +112,8 @@ func (c *checker) existsWithZoneAppended(ctx context.Context, r *Record) bool {
 	return c.existsExactly(moved)
 }
 
-// slipped notes which records stand at the names where a slip puts them, and says whether any does.
+// markMisplaced tests every misplacement for each of the records, marks those that are misplaced,
+// and reports whether any is.
 func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found bool) {
 	var questions []zone.Question
 	for _, r := range records {
@@ -135,29 +142,32 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 	return found
 }
 
-// stands says whether a record is at a name itself, and does not come from a wildcard.
+// existsExactly reports whether r was found at its own name instead of being synthesized from a
+// wildcard.
 func (c *checker) existsExactly(r state.CustomerRecord) bool {
 	result := c.classifyRecord(r)
 	return result.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeWildcard || !result.verdict.wildcard)
 }
 
-// ofAnother says whether what stands in place of a record may belong to another domain of the customer: mail hosts and addresses are the same
-// for all. At the right name with more behind it, it is this domain's.
+// mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the
+// customer's domains, since MX and address records are the same for all domains. A name that merely
+// has extra labels appended always belongs to this domain.
 func (c *checker) mayBelongToOtherDomain(r *Record, moved state.CustomerRecord) bool {
 	hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
 	return (r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking) && !strings.HasPrefix(moved.Owner.String(), r.Owner.String()) &&
 		slices.ContainsFunc(c.traces[questionFor(moved)].Views, hasRecords)
 }
 
-// moved is a record at the name where a slip puts it.
+// misplacedRecord returns a copy of r at the name that s would produce, and reports whether that
+// name is valid and different.
 func (c *checker) misplacedRecord(r *Record, s misplacement) (misplacedRecord state.CustomerRecord, ok bool) {
 	misplacedRecord = r.CustomerRecord
 	misplacedRecord.Owner = s.wrongName(c, r.Owner)
 	return misplacedRecord, misplacedRecord.Owner != "" && misplacedRecord.Owner != r.Owner
 }
 
-// exchanged asks for a record whose name and value the customer entered the wrong way round. Its name has the domain's ID, so
-// nobody else has it.
+// swappedQuestion returns the question that finds r if the customer swapped its name and value. The
+// resulting name contains the domain's ID, so it cannot exist for another reason.
 func (c *checker) swappedQuestion(r *Record) zone.Question {
 	q := zone.Question{Name: c.withZoneAppended(r.Target), Type: zone.TypeCNAME}
 	if r.Purpose == state.PurposeDelegation {
@@ -166,15 +176,17 @@ func (c *checker) swappedQuestion(r *Record) zone.Question {
 	return q
 }
 
-// isExchanged says whether there is such a record. Some DNS panels take the short name in the value for a whole one.
+// hasNameAndValueSwapped reports whether r was entered with its name and value swapped. Some
+// control panels treat the relative name in the value as fully qualified.
 func (c *checker) hasNameAndValueSwapped(r *Record) bool {
 	return slices.ContainsFunc(c.traces[c.swappedQuestion(r)].Views, func(v dnsprobe.ServerView) bool {
 		return slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool { return rr.Name == r.Owner || rr.Name.Host() == c.relativeName(r.Owner) })
 	})
 }
 
-// unnamed finds an NS record that the customer added without a name. It is one of the whole zone then: our name server
-// is asked for the zone, and knows nothing of it. While no record is at the right name, one without a name stands for all.
+// detectNSAtApex marks r as misplaced if the customer added it with an empty name. It then applies
+// to the whole zone, so authd's name server is queried for a zone that it does not serve. While no
+// NS record is at the correct name, one at the apex marks all of them.
 func (c *checker) detectNSAtApex(r *Record) {
 	t := c.traces[questionFor(r.CustomerRecord)]
 	isOurs := func(server string) bool {
@@ -185,13 +197,14 @@ func (c *checker) detectNSAtApex(r *Record) {
 	}
 }
 
-// isServer says whether a server that was asked is one of the domain's own.
+// isOwnServer reports whether server, in "name/address" form, is one of the domain's own name
+// servers.
 func (c *checker) isOwnServer(server string) bool {
 	return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return strings.HasPrefix(server, s.Name.String()+"/") })
 }
 
-// replaced finds out why nobody answers: the customer may have entered our name servers for the whole domain, where they
-// registered it.
+// detectReplacedNameServers explains why no server answered, if the cause is that the customer
+// entered authd's name servers at the registrar for the whole registrable domain.
 func (c *checker) detectReplacedNameServers(ctx context.Context) {
 	if c.d.Mode != zone.ModeDelegated || c.d.VerifiedAt != 0 {
 		return

@@ -12,28 +12,29 @@ import (
 	"authd/zone"
 )
 
-// Receivers reject an SPF record that needs more look-ups than these, or finds nothing more often (RFC 7208
-// section 4.6.4).
+// Receivers reject an SPF record that needs more DNS lookups, or more void lookups, than these
+// limits (RFC 7208, section 4.6.4).
 const (
 	MaxSPFLookups     = 10
 	MaxSPFVoidLookups = 2
 )
 
-// SPFCost is what a mail vendor's SPF record costs receivers.
+// An SPFCost counts the DNS lookups that receivers need to evaluate an included SPF record.
 type SPFCost struct {
 	Include zone.Name
-	// Lookups are the questions that receivers ask, with that for the record itself. Past MaxSPFLookups, authd counts
-	// no further.
+	// Lookups is the number of lookups, including the one for the record itself. Counting stops
+	// once it exceeds MaxSPFLookups.
 	Lookups int
-	// Void are those that find nothing.
+	// VoidLookups is the number of lookups that return no records.
 	VoidLookups int
-	// Wrong is why receivers reject each record that includes this one; empty: they don't.
+	// PermError, if not empty, describes why receivers reject any record that includes this one.
 	PermError string
-	// Unknown is why authd can't say; empty: it can.
+	// TempError, if not empty, describes the DNS failure that left the count incomplete.
 	TempError string
 }
 
-// CountSPF follows what the SPF record of a name includes. by is for whom it asks.
+// CountSPFLookups follows the SPF record at include and counts the DNS lookups that it causes. Its
+// queries count against the rate limit of requester.
 func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requester, include zone.Name) SPFCost {
 	c := SPFCost{Include: include, Lookups: 1}
 	next := []zone.Question{{Name: include, Type: zone.TypeTXT}}
@@ -51,7 +52,7 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 	return c
 }
 
-// read counts what one answer adds, and says what receivers ask then.
+// addTrace adds the cost of one answer and returns the lookups that receivers would make next.
 func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 	if len(t.Views) == 0 || t.Views[0].Outcome == dnsprobe.OutcomeUnknown {
 		c.TempError = "no name server answers for " + t.Question.Name.Host()
@@ -92,17 +93,20 @@ func (c *SPFCost) addTrace(t dnsprobe.Trace) (next []zone.Question) {
 	return next
 }
 
-// ownSPF are the mail vendors that want to see their SPF record at the domain itself, and not only at its bounce host. A pool may ask
-// for it before it sends through the vendor.
+// vendorsNeedingApexSPF lists the mail vendors that require their SPF include at the domain itself,
+// not only at its bounce host. A pool may list the include before it sends through the vendor.
 var vendorsNeedingApexSPF = [...]vendorSPF{{"include:mailgun.org", "Mailgun"}}
 
 type vendorSPF struct{ include, name string }
 
-// countTime is how long a check waits for the size of SPF records. Thousands of customers may have the same mail host.
+// spfCountTimeout limits the time that a check spends counting SPF lookups. Thousands of customers
+// may include the same mail provider, whose name servers are then rate limited.
 const spfCountTimeout = 2 * time.Second
 
-// ownRecord says what is missing in the SPF record of a domain with CNAMEs whose mail goes through such a vendor. In a
-// delegated domain, the record is ours. The customer's other mail depends on this record too, so no advice may break it.
+// checkDomainSPF adds a note if a domain in CNAME mode uses a vendor in vendorsNeedingApexSPF and
+// its own SPF record is missing, lacks the include or needs too many lookups. For a delegated
+// domain, authd serves that record. The customer's other mail depends on the record too, so the
+// advice must not break it.
 func (c *checker) checkDomainSPF(ctx context.Context) {
 	pool, ok := c.st.PlatformConfig().Pool(c.d.Pool)
 	if !ok || c.d.Mode != zone.ModeCNAME {
@@ -115,7 +119,7 @@ func (c *checker) checkDomainSPF(ctx context.Context) {
 	}
 	vendor, v, host := vendorsNeedingApexSPF[i], c.traces[q].Views[0], c.d.Name.Host()
 	if v.Outcome != dnsprobe.OutcomeRecords && v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain {
-		return // there may be a record, and a second one would end both
+		return // a record may exist, and adding a second would invalidate both
 	}
 	var records []string
 	for _, r := range v.Records {
@@ -125,11 +129,12 @@ func (c *checker) checkDomainSPF(ctx context.Context) {
 	}
 	switch {
 	case len(records) == 0:
-		// With ?all, receivers treat all other mail as if there were no record (RFC 7208 section 8.2).
+		// With ?all, receivers treat all other mail as if there were no record (RFC 7208, section
+		// 8.2).
 		c.addNote("spf-missing", "vendor", vendor.name, "zone", host, "name", c.relativeName(c.d.Name), "value", "v=spf1 "+vendor.include+" ?all")
 	case len(records) > 1 || !slices.Contains(strings.Fields(records[0]), vendor.include):
 		c.adviseSPFInclude(ctx, vendor)
-	case c.d.VerifiedAt == 0: // later, each check would ask ten questions more
+	case c.d.VerifiedAt == 0: // only until verified, because this takes up to ten more queries
 		ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
 		defer cancel()
 		ctx, release := dnsprobe.WithOptionalQueries(ctx)
@@ -140,8 +145,9 @@ func (c *checker) checkDomainSPF(ctx context.Context) {
 	}
 }
 
-// adviseInclude says how the customer's SPF record can include the vendor's. Receivers reject a record that needs too many look-ups,
-// and then all mail of the customer suffers.
+// adviseSPFInclude adds a note on how to add the vendor's include to the customer's SPF record. It
+// counts the lookups first, because exceeding the limit would make SPF fail for all of the
+// customer's mail.
 func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 	ctx, cancel := context.WithTimeout(ctx, spfCountTimeout)
 	defer cancel()
@@ -159,7 +165,7 @@ func (c *checker) adviseSPFInclude(ctx context.Context, vendor vendorSPF) {
 	}
 	code := "spf-include"
 	switch {
-	case domainCost.Lookups-1+vendorCost.Lookups > MaxSPFLookups, domainCost.VoidLookups+vendorCost.VoidLookups > MaxSPFVoidLookups: // no look-up counts for the customer's record itself
+	case domainCost.Lookups-1+vendorCost.Lookups > MaxSPFLookups, domainCost.VoidLookups+vendorCost.VoidLookups > MaxSPFVoidLookups: // fetching the customer's own record does not count
 		code = "spf-full"
 	case domainCost.TempError != "", vendorCost.TempError != "", vendorCost.PermError != "":
 		code = "spf-include-perhaps"

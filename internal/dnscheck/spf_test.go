@@ -15,7 +15,7 @@ import (
 	"authd/zone"
 )
 
-// records are the TXT records of names. All other names have nothing.
+// A txtProber is a Prober that serves TXT records by name. All other names do not exist.
 type txtProber map[string][]string
 
 // Trace implements Prober.
@@ -26,7 +26,7 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 			if text == "silent" {
 				return nil, errors.New("nobody answers")
 			}
-			if text == "unknown" { // an alias leads to servers that are silent
+			if text == "unknown" { // an alias to unresponsive servers
 				v.Outcome = dnsprobe.OutcomeUnknown
 				continue
 			}
@@ -37,20 +37,18 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 	return traces, nil
 }
 
-// Cuts implements Prober.
 func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-// Bogus implements Prober.
 func (txtProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-// Denial implements dnscheck.Prober.
 func (txtProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
-// RFC 7208 section 4.6.4 counts include, a, mx, ptr, exists and redirect, also in records that are included.
+// RFC 7208, section 4.6.4 counts include, a, mx, ptr, exists and redirect, including those in
+// included records.
 func TestCountSPFLookups(t *testing.T) {
 	dns := txtProber{
 		"flat.test":    {"verification=1", "v=spf1 ip4:192.0.2.0/24 ip6:2001:db8::/32 -all"},
@@ -96,8 +94,8 @@ func TestCountSPFLookups(t *testing.T) {
 	}
 }
 
-// Mailgun looks for its SPF record at the customer's own domain. Others do not, and in a delegated domain the record is ours. The
-// advice must not break the customer's other mail.
+// Mailgun, unlike other vendors, requires its SPF include at the customer's own domain. The advice
+// must not break the customer's other mail.
 func TestSPFAdviceForMailgun(t *testing.T) {
 	st, d := newTestDomain(t)
 	const insertAdvice = "In the SPF record of customer.test, write this after “v=spf1”, with a space before and after it: include:mailgun.org"
@@ -108,12 +106,12 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 	}{
 		{"include:mailgun.org", nil, "Add this record: type TXT, name customer.test, value v=spf1 include:mailgun.org ?all"},
 		{"include:mailgun.org", []string{"v=spf1 mx -all"}, insertAdvice},
-		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, insertAdvice}, // ten look-ups
+		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, insertAdvice}, // ten lookups
 		{"include:mailgun.org", []string{"v=spf1 a mx include:one.test -all"}, "has no room for Mailgun's. Remove from it what you no longer use. Then check here again."},
 		{"include:mailgun.org", []string{"v=spf1 include:quiet.test -all"}, "If it has room for Mailgun's, write this after “v=spf1”, with a space before and after it: include:mailgun.org"},
 		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, and receivers want one. Fix that first. The record also needs include:mailgun.org"},
 		{"include:mailgun.org", []string{"v=spf1 mx Include:Mailgun.org -all"}, ""},
-		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a -all"}, ""}, // ten
+		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a -all"}, ""}, // ten lookups
 		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a a -all"}, "look-ups, and that of customer.test does. Remove from it what you no longer use."},
 		{"include:mailgun.org", []string{"unknown"}, ""},
 		{"include:amazonses.com", nil, ""},
@@ -126,9 +124,9 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 		}
 		c := newChecker(txtProber{
 			"customer.test": tt.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
-			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven look-ups with the include
+			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven lookups, counting the include
 		}, next, d)
-		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // nobody asks others' customers to edit records
+		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // advice to edit records requires proof of ownership
 		c.checkDomainSPF(t.Context())
 		if got := joinNoteTexts(c.report.Notes); !strings.HasSuffix(got, tt.want) || (got == "") != (tt.want == "") {
 			t.Errorf("with %s and the record %q, the customer reads %q", tt.spf, tt.record, got)
@@ -136,7 +134,7 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 	}
 }
 
-// spoken are all sentences.
+// joinNoteTexts returns the texts of notes, separated by spaces.
 func joinNoteTexts(notes []i18n.Message) string {
 	var all []string
 	for _, n := range notes {

@@ -9,14 +9,16 @@ import (
 	"authd/keys"
 )
 
-// Anybody can have an account, claim any name, and choose the names of the records. So what a customer's DNS has there may be what
-// keeps their mail or their website working. Until a domain was proven once, nobody is asked to delete or to change that.
+// Anyone can open an account, claim any domain and choose the names of its records. The existing
+// records at those names may be what keeps the owner's mail or website working, so authd never
+// advises deleting or changing them until the domain has been verified.
 
-// edits are the notes that ask the customer to weaken or to change a DMARC record of their own.
+// dmarcEditCodes lists the notes that ask the customer to weaken or change an existing DMARC Policy
+// Record.
 var dmarcEditCodes = [...]string{"dmarc-strict", "dmarc-reports"}
 
-// strange says whether something is at a record's name that was not made for this domain. Of what was, there is a sign: the
-// domain's ID, or one of its keys.
+// isForeignRecord reports whether the domain is unproven and the name of r has a record that was
+// not created for it. Records created for the domain are recognized by its ID or one of its keys.
 func (c *checker) isForeignRecord(r *Record) bool {
 	if c.d.VerifiedAt != 0 || r.Answer == "" || r.BlockedBySibling || r.verdict.wildcard || r.verdict.misplacementCode != "" {
 		return false
@@ -38,7 +40,8 @@ func (c *checker) isForeignRecord(r *Record) bool {
 	return r.Purpose != state.PurposeDelegation || r.Observed.Status != state.StatusMissing || !strings.HasPrefix(r.Answer, "NS ")
 }
 
-// onlyOurKey says whether all texts at a name are parts of a key of the domain: a DNS panel may make several records of a long text.
+// hasOnlyOwnKey reports whether every TXT record at the name of r is a copy or fragment of one of
+// the domain's keys. A control panel may split a long value into several records.
 func (c *checker) hasOnlyOwnKey(r *Record) bool {
 	for _, view := range c.traces[questionFor(r.CustomerRecord)].Views {
 		for _, rr := range view.Records {
@@ -53,7 +56,8 @@ func (c *checker) hasOnlyOwnKey(r *Record) bool {
 	return true
 }
 
-// onlyOldServers says whether all name servers of others at a delegated name are slips in ours, or those of a domain that ended.
+// hasOnlyStaleServers reports whether every unexpected NS target is a mistyped authd name server,
+// or belongs to a deleted domain or to another domain of the same tenant.
 func (c *checker) hasOnlyStaleServers(r *Record) bool {
 	return !slices.ContainsFunc(r.verdict.foreignServers, func(other string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(other, "."))
@@ -64,7 +68,8 @@ func (c *checker) hasOnlyStaleServers(r *Record) bool {
 	})
 }
 
-// leaveIt is what the customer reads of something that they use.
+// adviseKeepRecord returns the message for a name that is in use, whose records the customer must
+// not be told to delete.
 func (c *checker) adviseKeepRecord(r *Record) i18n.Message {
 	switch {
 	case r.Purpose == state.PurposeDMARC:

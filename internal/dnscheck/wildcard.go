@@ -8,7 +8,7 @@ import (
 	"authd/zone"
 )
 
-// surveyWildcard sets p.Wildcard to the records at *._domainkey.
+// findDomainKeyWildcard sets p.Wildcard to the records at *._domainkey.
 func (c *checker) findDomainKeyWildcard(ctx context.Context, p *PreflightResult) error {
 	owner := parseNameOrEmpty("*._domainkey." + c.d.Name.Host())
 	if owner == "" {
@@ -55,7 +55,7 @@ func conflictQuestions(name zone.Name) []zone.Question {
 	return questions
 }
 
-// recordsAt describes the records that earlier questions found at name. It does not follow aliases.
+// recordsAt describes the records that earlier queries found at name. It does not follow aliases.
 func (c *checker) recordsAt(name zone.Name) []string {
 	var records []string
 	for _, q := range conflictQuestions(name) {
