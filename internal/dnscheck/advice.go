@@ -72,7 +72,7 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 		}
 	}
 	if err := c.traceNew(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
-		c.report.Failures = append(c.report.Failures, "asking what else is at these names: "+err.Error())
+		c.report.Failures = append(c.report.Failures, "query for conflicting records: "+err.Error())
 	}
 }
 

@@ -16,9 +16,9 @@ func TestProxyDetection(t *testing.T) {
 		purpose state.Purpose
 		want    bool
 	}{
-		"a host with a proxy":            {"kiki.ns.cloudflare.com./192.0.2.1", state.PurposeTracking, true},
-		"addresses at the name of a key": {"ns1.customer.test./192.0.2.1", state.PurposeDKIM, true},
-		"a web site":                     {"ns1.customer.test./192.0.2.1", state.PurposeTracking, false},
+		"provider that offers a proxy": {"kiki.ns.cloudflare.com./192.0.2.1", state.PurposeTracking, true},
+		"addresses at a DKIM name":     {"ns1.customer.test./192.0.2.1", state.PurposeDKIM, true},
+		"ordinary website":             {"ns1.customer.test./192.0.2.1", state.PurposeTracking, false},
 	} {
 		c := newChecker(nil, st, d)
 		answers.Views[0].Server, answers.Zone, c.report.Zone = tt.server, d.Name, d.Name
@@ -29,7 +29,7 @@ func TestProxyDetection(t *testing.T) {
 			}
 		}
 		if got := c.mayBeProxied(); got != tt.want {
-			t.Errorf("%s: %t", name, got)
+			t.Errorf("%s: mayBeProxied() = %t, want %t", name, got, tt.want)
 		}
 	}
 }
@@ -44,7 +44,7 @@ func TestDecodeUTF8Escapes(t *testing.T) {
 		`TXT "\299\299"`:            `TXT "\299\299"`,     // out of range for a byte
 	} {
 		if got := decodeUTF8Escapes(text); got != want {
-			t.Errorf("%s: %s, want %s", text, got, want)
+			t.Errorf("decodeUTF8Escapes(%s) = %s, want %s", text, got, want)
 		}
 	}
 }

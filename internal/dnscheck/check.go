@@ -91,7 +91,7 @@ type Report struct {
 
 // ErrNoResponse means that a check has no result because none of the customer's name servers
 // answered.
-var ErrNoResponse = errors.New("no name server of the customer's answered")
+var ErrNoResponse = errors.New("none of the customer's name servers answered")
 
 // Command returns the command that records the report in the state.
 func (r *Report) Command() state.RecordDNSCheck {
@@ -192,7 +192,7 @@ func (c *checker) runFullCheck(ctx context.Context) (*Report, error) {
 		return c.report, err
 	}
 	if err := c.checkDNSSEC(ctx); err != nil {
-		c.report.Failures = append(c.report.Failures, "the resolvers of this node do not say whether the zone's DNSSEC signatures are right")
+		c.report.Failures = append(c.report.Failures, "this node's resolvers could not validate the zone's DNSSEC signatures")
 	}
 	if err := c.checkNSECDenial(ctx); err != nil {
 		return c.report, err
@@ -389,7 +389,7 @@ func (c *checker) checkNSECDenial(ctx context.Context) (err error) {
 		}
 		apex := c.traces[questionFor(r.CustomerRecord)].Zone
 		if c.report.nsecDenialTTL, err = c.prober.NSECDenialTTL(ctx, c.requester(), apex, r.Owner); err != nil {
-			return fmt.Errorf("asking whether caches deny new names of %s: %w", apex.Host(), err)
+			return fmt.Errorf("check NSEC records of %s: %w", apex.Host(), err)
 		}
 		return nil
 	}

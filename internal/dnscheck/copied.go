@@ -40,7 +40,7 @@ func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *sta
 	for _, q := range questions {
 		t := c.traces[q]
 		if len(t.Views) == 0 {
-			result.Failures = append(result.Failures, append(t.Failures, "nobody could be asked for "+q.Name.Host())[0])
+			result.Failures = append(result.Failures, append(t.Failures, "no name server answered for "+q.Name.Host())[0])
 			continue
 		}
 		view := t.Views[0]

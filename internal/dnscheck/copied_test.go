@@ -16,7 +16,7 @@ func TestKeyRecordFollowsAliasIntoPlatformZone(t *testing.T) {
 	key := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k3", Payload: payload, Imported: true, PublicOnly: true}
 	st, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: state.ImportKey{Domain: d.ID, Material: key}}})
 	if r := results[0].Rejection; r != nil {
-		t.Fatalf("BringKey: %s: %s", r.Field, r.Message)
+		t.Fatalf("ImportKey rejected: %s: %s", r.Field, r.Message)
 	}
 	d, _ = st.Domain(d.ID)
 	wildcard, _ := d.WildcardRecord()
@@ -32,7 +32,7 @@ func TestKeyRecordFollowsAliasIntoPlatformZone(t *testing.T) {
 	} {
 		prober := fixedProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeOwnZone, Aliases: tt.aliases}}
 		if got, err := LookupKeyRecord(t.Context(), prober, st, d, "resend"); got != tt.want || err != nil {
-			t.Errorf("%s: KeyRecord(resend) = %q, %v, want %q, nil", tt.name, got, err, tt.want)
+			t.Errorf("%s: LookupKeyRecord(resend) = %q, %v, want %q, nil", tt.name, got, err, tt.want)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"authd/zone/zonetest"
 )
 
-var update = flag.Bool("update", false, "write what the DNS checks found to testdata/customers anew")
+var update = flag.Bool("update", false, "rewrite the expected results in testdata/customers")
 
 const customersDir = "../../testdata/customers"
 
@@ -31,7 +31,7 @@ func TestCustomerDNSScenarios(t *testing.T) {
 	}
 	paths, err := filepath.Glob(filepath.Join(customersDir, "*.txt"))
 	if err != nil || len(paths) == 0 {
-		t.Fatalf("no situations in %s: %v", customersDir, err)
+		t.Fatalf("no scenarios in %s: %v", customersDir, err)
 	}
 	var all []*scenario
 	for _, path := range paths {

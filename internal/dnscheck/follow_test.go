@@ -53,7 +53,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 			for _, rec := range remaining {
 				policies = append(policies, rec.Advice)
 			}
-			s.failures = append(s.failures, fmt.Sprintf("%s: a customer who did all that was said reads: %s", s.domain(n).Name, policies[0].Text))
+			s.failures = append(s.failures, fmt.Sprintf("%s: after following all advice, the customer is still told: %s", s.domain(n).Name, policies[0].Text))
 			return nil
 		}
 		for _, note := range policies {
@@ -63,7 +63,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 		for _, rec := range remaining {
 			if strings.HasPrefix(rec.Advice.Code, "taken") && s.domain(n).Mode == zone.ModeDelegated {
 				if rejection := s.apply(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.ModeCNAME}); rejection != nil {
-					return fmt.Errorf("choosing CNAME records: %s", rejection.Message)
+					return fmt.Errorf("change to CNAME mode: %s", rejection.Message)
 				}
 				break
 			}

@@ -78,7 +78,7 @@ func TestPreflightChargesQueriesToTenant(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(prober.tenants) != 1 || !prober.tenants["zeta"] {
-		t.Errorf("the questions take the turns of %v", prober.tenants)
+		t.Errorf("queries were charged to %v, want only zeta", prober.tenants)
 	}
 }
 
@@ -102,11 +102,11 @@ func TestEachServerGetsOneVote(t *testing.T) {
 		previous state.RecordStatus
 		want     state.RecordStatus
 	}{
-		"others have nothing":              {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
-		"others lead where nobody answers": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusUnknown, state.StatusUnknown},
-		"others no longer have it":         {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
-		"all lead there":                   {nil, state.StatusUnknown, state.StatusFound},
-		"others lead nowhere for a moment": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusFound, state.StatusFound},
+		"other servers lack the record":           {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
+		"other servers have unresolvable aliases": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusUnknown, state.StatusUnknown},
+		"other servers dropped the record":        {[]dnsprobe.ServerView{nxdomain("a/192.0.2.1"), nxdomain("b/192.0.2.2"), nxdomain("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
+		"only one server":                         {nil, state.StatusUnknown, state.StatusFound},
+		"other servers fail temporarily":          {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusFound, state.StatusFound},
 	} {
 		d := *d
 		if c.previous == state.StatusFound {
@@ -117,7 +117,7 @@ func TestEachServerGetsOneVote(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := r.Records[0].Observed; got.Status != c.want || got.ProvesOwnership != (c.want == state.StatusFound) {
-			t.Errorf("%s: the record is %s and proves %t, want %s", name, got.Status, got.ProvesOwnership, c.want)
+			t.Errorf("%s: status = %s, proves ownership = %t, want %s, with proof only if found", name, got.Status, got.ProvesOwnership, c.want)
 		}
 	}
 }
@@ -162,23 +162,23 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := r.Records[0].Observed; got.Status != state.StatusFound || got.ProvesOwnership != (i > 0) {
-			t.Errorf("%s: the record is %s and proves %t", name, got.Status, got.ProvesOwnership)
+			t.Errorf("%s: status = %s, proves ownership = %t, want found, %t", name, got.Status, got.ProvesOwnership, i > 0)
 		}
 		mustApply(r.Command())
 		d, _ = st.Domain(id)
 		if unchanged, err := CheckQuick(t.Context(), prober, st, d); err != nil || !unchanged {
-			t.Errorf("%s: a quick check finds another answer: %v", name, err)
+			t.Errorf("%s: CheckQuick() = %t, %v, want true, nil", name, unchanged, err)
 		}
 		before := *d
 		before.Observed = slices.Clone(d.Observed)
 		before.Observed[0].ProvesOwnership = !before.Observed[0].ProvesOwnership
 		if unchanged, err := CheckQuick(t.Context(), prober, st, &before); err != nil || unchanged {
-			t.Errorf("%s: a quick check does not see what a record proves: %v", name, err)
+			t.Errorf("%s: CheckQuick() with a different stored proof = %t, %v, want false, nil", name, unchanged, err)
 		}
 	}
 	for i, name := range names {
 		if d, _ := st.Domain(state.ID{byte(i + 2)}); (d.State == state.DomainVerified) != (i > 0) {
-			t.Errorf("%s is %s", name, d.State)
+			t.Errorf("%s: state = %s, want verified = %t", name, d.State, i > 0)
 		}
 	}
 }

@@ -82,7 +82,7 @@ func (sim *simulation) apply(c state.Command) *apply.Rejection {
 
 func (sim *simulation) mustApply(c state.Command) {
 	if r := sim.apply(c); r != nil {
-		panic(fmt.Sprintf("%T refused: %s: %s", c, r.Field, r.Message))
+		panic(fmt.Sprintf("%T rejected: %s: %s", c, r.Field, r.Message))
 	}
 }
 
@@ -127,7 +127,7 @@ func (sim *simulation) addDomain(words []string) error {
 		case "uploads":
 			uploads = true
 		default:
-			return fmt.Errorf("domain %q: %q is unknown", words, options[0])
+			return fmt.Errorf("domain %q: unknown option %q", words, options[0])
 		}
 	}
 	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool { d, ok := sim.st.Domain(id); return ok && d.Name == c.Name })
@@ -246,14 +246,14 @@ func (sim *simulation) advanceTime(d time.Duration) {
 			progressed = true
 		}
 		if !progressed && sim.stuckReason == "" {
-			sim.stuckReason = "a step is due, and always refused: " + rejection.Message
+			sim.stuckReason = "due key step is always rejected: " + rejection.Message
 		}
 		if len(due) == 0 || !progressed {
 			sim.now = until
 			return
 		}
 	}
-	panic(sim.name + ": steps of keys never end")
+	panic(sim.name + ": key steps do not terminate")
 }
 
 func (sim *simulation) domainByID(id state.ID) *state.Domain {

@@ -35,7 +35,7 @@ func TestDetectProviderByNameServer(t *testing.T) {
 			got = p.Name
 		}
 		if got != want {
-			t.Errorf("%s: %q, want %q", server, got, want)
+			t.Errorf("detectProvider(%s) = %q, want %q", server, got, want)
 		}
 	}
 }
@@ -43,11 +43,11 @@ func TestDetectProviderByNameServer(t *testing.T) {
 func TestProviderTableIsValid(t *testing.T) {
 	for _, p := range providers {
 		if u, err := url.Parse(p.HelpURL); p.HelpURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
-			t.Errorf("%s: %q is no address of a page", p.Name, p.HelpURL)
+			t.Errorf("%s: HelpURL = %q, want an https URL", p.Name, p.HelpURL)
 		}
 		for field, label := range p.FieldLabels {
 			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, field) || label == "" || label == "Name" || label == "Value" {
-				t.Errorf("%s calls %s %q: the page does not need that", p.Name, field, label)
+				t.Errorf("%s: FieldLabels[%s] = %q, want a known field with a non-default label", p.Name, field, label)
 			}
 		}
 	}
@@ -69,7 +69,7 @@ func TestPreflightNotesControlPanelQuirks(t *testing.T) {
 		s := PreflightResult{Name: "send.acme.example", Provider: detectProvider([]string{c.server})}
 		s.addNotes(c.mode)
 		if got := joinNoteTexts(s.Notes); !strings.Contains(got, c.want) || c.want == "" && got != "" {
-			t.Errorf("%s, mode %d: %q does not say %q", c.server, c.mode, got, c.want)
+			t.Errorf("%s, mode %d: notes = %q, want %q in them", c.server, c.mode, got, c.want)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func (s *scenario) checkDomain(n int) (*dnscheck.Report, error) {
 	defer func() {
 		// If the servers disagree, the quick check may have queried the unchanged one.
 		if quickErr == nil && unchanged && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdated) == 0 {
-			s.failures = append(s.failures, "a quick check saw no change, and the domain is "+s.domain(n).State.String())
+			s.failures = append(s.failures, "CheckQuick reported no change, but the domain became "+s.domain(n).State.String())
 		}
 	}()
 	for range 2 {
@@ -84,7 +84,7 @@ func (s *scenario) runInitialCheck(d *state.Domain) (compare func()) {
 		}
 		scopeKnown := d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain
 		if after.VerifiedAt == 0 || result.ScopeLabels != after.ScopeLabels && (scopeKnown || result.ScopeLabels != 0) {
-			s.failures = append(s.failures, fmt.Sprintf("the first check found that %s signs for a name of %d labels. The full check says %s, and %d", d.Name, result.ScopeLabels, after.State, after.ScopeLabels))
+			s.failures = append(s.failures, fmt.Sprintf("CheckInitial verified %s with a scope of %d labels, but after CheckFull it is %s with %d labels", d.Name, result.ScopeLabels, after.State, after.ScopeLabels))
 		}
 	}
 }
@@ -180,7 +180,7 @@ func (s *scenario) checkNoTakeover() {
 	for apex := range s.zones {
 		d, _ := s.st.SigningDomainFor(mustName(apex), state.TenantSender("stranger"))
 		if d != nil && strings.Count(apex, ".") == 2 {
-			s.failures = append(s.failures, "a takeover: the stranger signs for "+apex)
+			s.failures = append(s.failures, "domain takeover: tenant stranger can sign for "+apex)
 		}
 	}
 }
@@ -221,7 +221,7 @@ func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 		return "", "", err
 	}
 	if d.IsVerifiable() != (verifiers != verifiersNone) {
-		s.failures = append(s.failures, fmt.Sprintf("authd says that %s is verifiable: %t. It can be verified by %s", selector, d.IsVerifiable(), verifiers))
+		s.failures = append(s.failures, fmt.Sprintf("%s: IsVerifiable() = %t, but it can be verified by %s", selector, d.IsVerifiable(), verifiers))
 	}
 	if verifiers != verifiersAll {
 		text = "; " + verifiers + " can verify that"

@@ -67,7 +67,7 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	for _, sc := range all {
 		for _, apex := range slices.Sorted(maps.Keys(sc.zones)) {
 			if _, dup := current[apex]; dup {
-				l.Fatalf("%s: another situation has the zone %s too: choose another name", sc.name, apex)
+				l.Fatalf("%s: another scenario also uses the zone %s: choose a different name", sc.name, apex)
 			}
 			current[apex] = "" // filled in once all addresses are known
 			for _, kind := range sc.serverKindsOf(apex) {
@@ -133,7 +133,7 @@ func queryDNSKEY(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
 	l.Helper()
 	r, err := zonetest.Query(address+":53", apex, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
-		l.Fatalf("asking for the key of %s: %v, %v", apex, r, err)
+		l.Fatalf("query DNSKEY of %s = %v, %v, want a record", apex, r, err)
 	}
 	return r.Answer[0].(*dns.DNSKEY)
 }

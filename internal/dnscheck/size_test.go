@@ -76,7 +76,7 @@ func TestReportSizeIsBounded(t *testing.T) {
 			bytes += len(rec.Answer) + size(rec.Advice)
 		}
 		if bytes > maxSize {
-			t.Errorf("a report takes %d bytes", bytes)
+			t.Errorf("report size = %d bytes, want at most %d", bytes, maxSize)
 		}
 	}
 	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
@@ -89,7 +89,7 @@ func TestReportSizeIsBounded(t *testing.T) {
 			bytes += len(e.Name) + len(strings.Join(e.Records, ""))
 		}
 		if bytes > maxSize {
-			t.Errorf("a pre-flight takes %d bytes", bytes)
+			t.Errorf("preflight result size = %d bytes, want at most %d", bytes, maxSize)
 		}
 	}
 }

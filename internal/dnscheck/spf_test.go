@@ -24,7 +24,7 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain}
 		for _, text := range p[q.Name.Host()] {
 			if text == "silent" {
-				return nil, errors.New("nobody answers")
+				return nil, errors.New("no response")
 			}
 			if text == "unknown" { // an alias to unresponsive servers
 				v.Outcome = dnsprobe.OutcomeUnknown
@@ -55,7 +55,7 @@ func TestCountSPFLookups(t *testing.T) {
 		"deep.test":    {"v=spf1 include:one.test include:flat.test ~all"},
 		"one.test":     {"V=SPF1 redirect=two.test"},
 		"two.test":     {"v=spf1 a mx:there.test/24 exists:%{i}.x.test ~all"},
-		"there.test":   {"this test's DNS has one type of records"},
+		"there.test":   {"the fake returns this record for every type"},
 		"void.test":    {"v=spf1 a:gone.test ?mx:gone2.test/28 a:there.test -all"},
 		"endless.test": {"v=spf1 include:endless.test -all"},
 		"wide.test":    {"v=spf1 include:deep.test include:deep2.test include:flat.test a a a a a a a -all"},
@@ -79,17 +79,17 @@ func TestCountSPFLookups(t *testing.T) {
 		"none.test":    {lookups: 1, permError: "none.test has no SPF record"},
 		"double.test":  {lookups: 1, permError: "double.test has 2 SPF records"},
 		"bad.test":     {lookups: 2, permError: "write ip4:192.0.2.1"},
-		"half.test":    {lookups: 3, tempError: "nobody answers"},
+		"half.test":    {lookups: 3, tempError: "no response"},
 	} {
 		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parseNameOrEmpty(name))
 		if c.Include != parseNameOrEmpty(name) || c.Lookups != want.lookups || c.VoidLookups != want.void {
-			t.Errorf("%s costs %d look-ups, %d of them void: want %d and %d", name, c.Lookups, c.VoidLookups, want.lookups, want.void)
+			t.Errorf("%s: Lookups = %d, VoidLookups = %d, want %d, %d", name, c.Lookups, c.VoidLookups, want.lookups, want.void)
 		}
 		if !strings.Contains(c.PermError, want.permError) || (c.PermError == "") != (want.permError == "") {
-			t.Errorf("%s is wrong: %q, want %q", name, c.PermError, want.permError)
+			t.Errorf("%s: PermError = %q, want %q", name, c.PermError, want.permError)
 		}
 		if !strings.Contains(c.TempError, want.tempError) || (c.TempError == "") != (want.tempError == "") {
-			t.Errorf("%s is not known: %q, want %q", name, c.TempError, want.tempError)
+			t.Errorf("%s: TempError = %q, want %q", name, c.TempError, want.tempError)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{tt.spf}, SPFIncludes: true, SPFAll: "~all"},
 		}}})
 		if r := results[0].Rejection; r != nil {
-			t.Fatal(r.Message)
+			t.Fatalf("PutPool rejected: %s", r.Message)
 		}
 		c := newChecker(txtProber{
 			"customer.test": tt.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
@@ -129,7 +129,7 @@ func TestSPFAdviceForMailgun(t *testing.T) {
 		c.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // advice to edit records requires proof of ownership
 		c.checkDomainSPF(t.Context())
 		if got := joinNoteTexts(c.report.Notes); !strings.HasSuffix(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("with %s and the record %q, the customer reads %q", tt.spf, tt.record, got)
+			t.Errorf("pool SPF %s, customer record %q: notes = %q, want suffix %q", tt.spf, tt.record, got, tt.want)
 		}
 	}
 }
