@@ -26,22 +26,22 @@ type Diagnosis struct {
 }
 
 // weight says whom a cause keeps from an answer.
-type weight uint8
+type impact uint8
 
 const (
-	everybody weight = iota // all receivers, or all that validate
-	some                    // those that ask one of the servers, or over one protocol
-	later                   // nobody yet, but it costs time, or the next change will break it
+	impactAllReceivers  impact = iota // all receivers, or all that validate
+	impactSomeReceivers               // those that ask one of the servers, or over one protocol
+	impactLatent                      // nobody yet, but it costs time, or the next change will break it
 )
 
 // finding is something wrong, and after how many steps it was found.
 type finding struct {
 	Diagnosis
-	weight weight
-	after  int
+	impact   impact
+	numSteps int
 }
 
 // add notes something wrong. Of equal weight, the first counts.
-func (w *walk) add(how weight, code, who string, z zone.Name, do, format string, about ...any) {
-	w.found = append(w.found, finding{Diagnosis{code, fmt.Sprintf(format, about...), who, z.Host(), do, how == everybody}, how, len(w.steps)})
+func (c *checker) addFinding(level impact, code, responsible string, z zone.Name, remedy, format string, args ...any) {
+	c.findings = append(c.findings, finding{Diagnosis{code, fmt.Sprintf(format, args...), responsible, z.Host(), remedy, level == impactAllReceivers}, level, len(c.steps)})
 }

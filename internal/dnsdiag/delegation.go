@@ -32,9 +32,9 @@ type Config struct {
 }
 
 // Repeated is for many checks. Together they ask no server more often than one check would.
-func (c Config) WithSharedRateLimiter() Config {
-	c.Prober.RateLimiter = new(dnsprobe.RateLimiter)
-	return c
+func (cfg Config) WithSharedRateLimiter() Config {
+	cfg.Prober.RateLimiter = new(dnsprobe.RateLimiter)
+	return cfg
 }
 
 // Result is what a check came to.
@@ -66,62 +66,62 @@ type Step struct {
 
 const (
 	// maxTime bounds one check. Prometheus has to wait for it.
-	maxTime = 25 * time.Second
+	checkTimeout = 25 * time.Second
 	// maxAliases is how many may follow each other. Resolvers take few more.
 	maxAliases = 6
 	// maxAsked is how many questions one check asks, or some hundred more: whoever has a zone decides what there is to ask.
-	maxAsked = 1000
+	maxQueries = 1000
 	// settle is how long servers may differ: a change reaches them one after the other.
-	settle = 4 * time.Second
+	settleDelay = 4 * time.Second
 )
 
 // walk is one check under way.
-type walk struct {
-	ctx     context.Context // ends when the check must
-	ask     *dnsprobe.Prober
-	private bool                        // the root is not that of the Internet
-	open    map[dnsprobe.Transport]bool // ways on which this machine gets answers
-	found   []finding
-	steps   []Step
-	notes   []string
+type checker struct {
+	ctx         context.Context // ends when the check must
+	prober      *dnsprobe.Prober
+	privateRoot bool                        // the root is not that of the Internet
+	transports  map[dnsprobe.Transport]bool // ways on which this machine gets answers
+	findings    []finding
+	steps       []Step
+	notes       []string
 	// zones are those that were judged. True: a customer's, which authd answers.
-	zones map[zone.Name]bool
-	asked int
-	spent bool // something was not asked, because there was too much
+	zones           map[zone.Name]bool
+	numQueries      int
+	budgetExhausted bool // something was not asked, because there was too much
 }
 
 // part does a part of the check, and counts what it costs.
-func (w *walk) part(ctx context.Context, do func(context.Context)) {
-	if w.asked > maxAsked {
-		w.spent = true
+func (c *checker) runWithBudget(ctx context.Context, f func(context.Context)) {
+	if c.numQueries > maxQueries {
+		c.budgetExhausted = true
 		return
 	}
-	ctx, effort := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
-	defer effort.Release()
-	do(ctx)
-	w.asked += effort.QueriesUsed()
-	w.spent = w.spent || effort.Exhausted()
+	ctx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
+	defer budget.Release()
+	f(ctx)
+	c.numQueries += budget.QueriesUsed()
+	c.budgetExhausted = c.budgetExhausted || budget.Exhausted()
 }
 
 // Check follows a name from the root. It asks at most a few hundred questions, and ends within half a minute. An error
 // says that the configuration is wrong.
-func Check(ctx context.Context, c Config, name zone.Name) (Report, error) {
-	c.Prober.Roots = c.Roots
-	if len(c.Roots) == 0 {
-		c.Prober.Roots = dnsprobe.RootServers()
+func Check(ctx context.Context, cfg Config, name zone.Name) (Report, error) {
+	cfg.Prober.Roots = cfg.Roots
+	if len(cfg.Roots) == 0 {
+		cfg.Prober.Roots = dnsprobe.RootServers()
 	} else {
-		c.Prober.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+		cfg.Prober.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
 	}
-	ask, err := dnsprobe.New(c.Prober)
+	prober, err := dnsprobe.New(cfg.Prober)
 	if err != nil {
 		return Report{}, err
 	}
-	limited, cancel := context.WithTimeout(ctx, maxTime)
+	limited, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	w := &walk{ctx: limited, ask: ask, private: len(c.Roots) > 0, zones: map[zone.Name]bool{}}
-	problem := w.begin(limited)
+	c := &checker{ctx: limited, prober: prober, privateRoot: len(cfg.Roots) > 0, zones: map[zone.Name]bool{}}
+	problem := c.probeNetwork(limited)
 	if problem == nil {
-		w.follow(limited, name)
+		c.followAliases(limited, name)
 	}
 	if ctx.Err() != nil {
 		return Report{}, ctx.Err()
@@ -129,131 +129,131 @@ func Check(ctx context.Context, c Config, name zone.Name) (Report, error) {
 	if problem != nil {
 		return Report{Name: name.Host(), Result: ResultUnknown, Steps: []Step{}, Notes: []string{}, Problem: problem}, nil
 	}
-	return w.report(name), nil
+	return c.buildReport(name), nil
 }
 
 // begin finds out what this machine can ask.
-func (w *walk) begin(ctx context.Context) *Diagnosis {
-	var instead string
-	w.part(ctx, func(ctx context.Context) { w.open, instead = w.ask.ProbeTransports(ctx) })
-	open := w.open
-	four, six := open[dnsprobe.Transport{}], open[dnsprobe.Transport{IPv6: true}]
+func (c *checker) probeNetwork(ctx context.Context) *Diagnosis {
+	var intercepted string
+	c.runWithBudget(ctx, func(ctx context.Context) { c.transports, intercepted = c.prober.ProbeTransports(ctx) })
+	transports := c.transports
+	hasIPv4, hasIPv6 := transports[dnsprobe.Transport{}], transports[dnsprobe.Transport{IPv6: true}]
 	switch {
-	case !four && !six && instead != "" && w.private:
-		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", instead), ResponsibleUser, "", "Name another one.", false}
-	case !four && !six && instead != "":
-		return &Diagnosis{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", instead),
+	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.privateRoot:
+		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", intercepted), ResponsibleUser, "", "Name another one.", false}
+	case !hasIPv4 && !hasIPv6 && intercepted != "":
+		return &Diagnosis{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", intercepted),
 			ResponsibleUser, "", "Run the command on a machine whose DNS queries leave its network unchanged.", false}
-	case !four && !six:
+	case !hasIPv4 && !hasIPv6:
 		return &Diagnosis{"no_network", "No root server answers this machine over UDP.", ResponsibleUser, "", "Let this machine send DNS queries to port 53 of the Internet, or use another machine.", false}
 	}
-	for _, way := range []struct {
+	for _, family := range []struct {
 		dnsprobe.Transport
 		name string
 	}{{dnsprobe.Transport{}, "IPv4"}, {dnsprobe.Transport{IPv6: true}, "IPv6"}} {
-		tcp := way.Transport
+		tcp := family.Transport
 		tcp.TCP = true
 		switch {
-		case !open[way.Transport]:
-			w.notes = append(w.notes, "This machine has no "+way.name+", so nothing was asked over it.")
-		case !open[tcp]:
-			w.notes = append(w.notes, "This machine gets no answers over TCP with "+way.name+", so nobody is blamed for that.")
+		case !transports[family.Transport]:
+			c.notes = append(c.notes, "This machine has no "+family.name+", so nothing was asked over it.")
+		case !transports[tcp]:
+			c.notes = append(c.notes, "This machine gets no answers over TCP with "+family.name+", so nobody is blamed for that.")
 		}
 	}
 	return nil
 }
 
 // follow judges the zone of a name, and then that of its alias's target.
-func (w *walk) follow(ctx context.Context, name zone.Name) {
-	passed := []zone.Name{name}
+func (c *checker) followAliases(ctx context.Context, name zone.Name) {
+	chain := []zone.Name{name}
 	for {
-		next, more := w.at(ctx, passed)
+		next, more := c.checkName(ctx, chain)
 		if !more {
 			return
 		}
-		if slices.Contains(passed, next) || len(passed) == maxAliases {
-			w.add(everybody, "alias_endless", ResponsibleOwner, name, "Make it point to the name that the platform gave.",
+		if slices.Contains(chain, next) || len(chain) == maxAliases {
+			c.addFinding(impactAllReceivers, "alias_endless", ResponsibleOwner, name, "Make it point to the name that the platform gave.",
 				"The alias %s leads in a circle, or through more than %d others.", name.Host(), maxAliases)
 			return
 		}
-		passed = append(passed, next)
+		chain = append(chain, next)
 	}
 }
 
 // at judges the last name of a way and its zone. It gives the target of an alias.
-func (w *walk) at(ctx context.Context, passed []zone.Name) (next zone.Name, more bool) {
-	name := passed[len(passed)-1]
-	var place dnsprobe.Location
-	w.part(ctx, func(ctx context.Context) { place = w.ask.Locate(ctx, name) })
-	if place.Zone == "" {
+func (c *checker) checkName(ctx context.Context, chain []zone.Name) (next zone.Name, more bool) {
+	name := chain[len(chain)-1]
+	var loc dnsprobe.Location
+	c.runWithBudget(ctx, func(ctx context.Context) { loc = c.prober.Locate(ctx, name) })
+	if loc.Zone == "" {
 		return "", false // there was too much to ask
 	}
-	if place.NXDomain && place.Zone.NumLabels() < 2 { // the registry says so
-		w.missing(place, passed)
+	if loc.NXDomain && loc.Zone.NumLabels() < 2 { // the registry says so
+		c.reportMissingName(loc, chain)
 		return "", false
 	}
-	if !w.zone(ctx, place) {
+	if !c.checkZone(ctx, loc) {
 		return "", false // nobody there says more
 	}
-	if place.Failure != "" {
+	if loc.Failure != "" {
 		return "", false
 	}
-	w.part(ctx, func(ctx context.Context) { next, more = w.records(ctx, place, passed) })
+	c.runWithBudget(ctx, func(ctx context.Context) { next, more = c.checkRecords(ctx, loc, chain) })
 	return next, more
 }
 
 // zone judges a zone, unless that was done, and says whether any of its servers answers.
-func (w *walk) zone(ctx context.Context, place dnsprobe.Location) bool {
-	if _, judged := w.zones[place.Zone]; judged {
+func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
+	if _, checked := c.zones[loc.Zone]; checked {
 		return true
 	}
-	w.zones[place.Zone] = false
-	z := &judged{apex: place.Zone, dead: place.Failure != "", walk: w}
-	w.part(ctx, func(ctx context.Context) {
-		if z.above(ctx); len(z.hosts) > 0 {
-			z.servers(ctx)
+	c.zones[loc.Zone] = false
+	z := &zoneChecker{apex: loc.Zone, unresponsive: loc.Failure != "", checker: c}
+	c.runWithBudget(ctx, func(ctx context.Context) {
+		if z.checkDelegation(ctx); len(z.serverAddrs) > 0 {
+			z.checkServers(ctx)
 		}
 	})
-	w.zones[place.Zone] = slices.ContainsFunc(z.names, customers)
+	c.zones[loc.Zone] = slices.ContainsFunc(z.serverNames, isAuthdServerName)
 	// The name servers of a customer's zone are names in platform zones, so these must be found, too.
-	for _, n := range z.names {
-		if customers(n) {
-			var of dnsprobe.Location
-			w.part(ctx, func(ctx context.Context) { of = w.ask.Locate(ctx, n) })
-			if of.Zone != "" { // there was room to ask
-				w.zone(ctx, of)
+	for _, n := range z.serverNames {
+		if isAuthdServerName(n) {
+			var serverLoc dnsprobe.Location
+			c.runWithBudget(ctx, func(ctx context.Context) { serverLoc = c.prober.Locate(ctx, n) })
+			if serverLoc.Zone != "" { // there was room to ask
+				c.checkZone(ctx, serverLoc)
 			}
 		}
 	}
-	return slices.ContainsFunc(z.health, working)
+	return slices.ContainsFunc(z.health, servesZone)
 }
 
 // customers says whether a name server is one that authd gives to a customer: ID.ns1 in a platform zone.
-func customers(n zone.Name) bool {
-	return n.NumLabels() > 3 && len(n.FirstLabel()) == idLength && strings.HasPrefix(n.Parent().FirstLabel(), "ns")
+func isAuthdServerName(n zone.Name) bool {
+	return n.NumLabels() > 3 && len(n.FirstLabel()) == domainIDLen && strings.HasPrefix(n.Parent().FirstLabel(), "ns")
 }
 
-const idLength = 26
+const domainIDLen = 26
 
 // ok notes a step without a fault.
-func (w *walk) ok(z zone.Name, format string, about ...any) {
-	w.steps = append(w.steps, Step{z.Host(), true, fmt.Sprintf(format, about...)})
+func (c *checker) addStep(z zone.Name, format string, args ...any) {
+	c.steps = append(c.steps, Step{z.Host(), true, fmt.Sprintf(format, args...)})
 }
 
 // report takes the worst of what was found.
-func (w *walk) report(name zone.Name) Report {
-	r := Report{Name: name.Host(), Result: ResultOK, Steps: append([]Step{}, w.steps...), Notes: append([]string{}, w.notes...)}
-	if len(w.found) == 0 {
+func (c *checker) buildReport(name zone.Name) Report {
+	r := Report{Name: name.Host(), Result: ResultOK, Steps: append([]Step{}, c.steps...), Notes: append([]string{}, c.notes...)}
+	if len(c.findings) == 0 {
 		switch {
-		case w.ctx.Err() != nil:
-			r.Result, r.Problem = ResultUnknown, &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", maxTime), ResponsibleNone, "", "Try again.", false}
-		case w.spent:
+		case c.ctx.Err() != nil:
+			r.Result, r.Problem = ResultUnknown, &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
+		case c.budgetExhausted:
 			r.Result, r.Problem = ResultUnknown, &Diagnosis{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
 		}
 		return r
 	}
-	worst := slices.MinFunc(w.found, func(a, b finding) int { return int(a.weight) - int(b.weight) })
+	worst := slices.MinFunc(c.findings, func(a, b finding) int { return int(a.impact) - int(b.impact) })
 	r.Result, r.Problem = ResultFailed, &worst.Diagnosis
-	r.Steps = append(r.Steps[:min(worst.after, len(r.Steps))], Step{worst.Zone, false, worst.Message})
+	r.Steps = append(r.Steps[:min(worst.numSteps, len(r.Steps))], Step{worst.Zone, false, worst.Message})
 	return r
 }

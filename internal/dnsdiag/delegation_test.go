@@ -12,43 +12,43 @@ import (
 	"github.com/miekg/dns"
 )
 
-func TestNothingIsWrongWhereAllIsWell(t *testing.T) {
+func TestCheckPassesHealthyZones(t *testing.T) {
 	for _, name := range []string{"p-dns.test", "customer.test", "send.customer.test", "news.customer.test", "below.send.customer.test", "2611-abc._domainkey.send.customer.test", "2611-rsa._domainkey.send.customer.test", "mail1._domainkey.customer.test"} {
-		for what, change := range map[string]func(w *world){
-			"as it should be":          func(*world) {},
-			"this machine has no IPv6": func(w *world) { w.noIPv6 = true },
-			"IPv6 leads nowhere from here": func(w *world) {
-				w.each(func(s *server) {
+		for condition, change := range map[string]func(w *fakeInternet){
+			"as it should be":          func(*fakeInternet) {},
+			"this machine has no IPv6": func(w *fakeInternet) { w.noIPv6 = true },
+			"IPv6 leads nowhere from here": func(w *fakeInternet) {
+				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }
 				})
 			},
-			"no TCP from here": func(w *world) {
-				w.each(func(s *server) {
+			"no TCP from here": func(w *fakeInternet) {
+				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
 				})
 			},
-			"one lost packet in five": func(w *world) {
-				w.each(func(s *server) {
+			"one lost packet in five": func(w *fakeInternet) {
+				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool {
-						w.asked++
-						return proto == "udp" && w.asked%5 == 0
+						w.numQueries++
+						return proto == "udp" && w.numQueries%5 == 0
 					}
 				})
 			},
-			"a change on its way": func(w *world) {
-				old, began := w.servers["node2"].records, time.Now()
-				w.replace(t, "p-dns.test. 7 1", "p-dns.test. 8 1", "node1", "node2")
-				now := w.servers["node2"].records
-				w.servers["node2"].before = func(s *server) {
-					if s.records = old; time.Since(began) > 3*time.Second {
-						s.records = now
+			"a change on its way": func(w *fakeInternet) {
+				old, start := w.servers["node2"].records, time.Now()
+				w.replaceRecords(t, "p-dns.test. 7 1", "p-dns.test. 8 1", "node1", "node2")
+				updated := w.servers["node2"].records
+				w.servers["node2"].onQuery = func(s *fakeServer) {
+					if s.records = old; time.Since(start) > 3*time.Second {
+						s.records = updated
 					}
 				}
 			},
 		} {
-			t.Run(name+", "+what, func(t *testing.T) {
+			t.Run(name+", "+condition, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWorld(t)
+					w := newFakeInternet(t)
 					change(w)
 					if r := w.check(t, name); r.Result != ResultOK || len(r.Steps) < 2 {
 						t.Errorf("%+v %+v", r, r.Problem)
@@ -60,105 +60,105 @@ func TestNothingIsWrongWhereAllIsWell(t *testing.T) {
 }
 
 // rcode makes a server answer with a code alone.
-func rcode(code int) func(string, *dns.Msg) {
+func respondWithRcode(code int) func(string, *dns.Msg) {
 	return func(_ string, m *dns.Msg) {
 		m.Rcode, m.Answer, m.Ns, m.Extra, m.Authoritative = code, nil, nil, nil, false
 	}
 }
 
-func TestEachFaultIsNamed(t *testing.T) {
-	const customers, platform = "send.customer.test", "p-dns.test"
+func TestCheckDiagnosesEachFault(t *testing.T) {
+	const customerZone, platform = "send.customer.test", "p-dns.test"
 	const ds = "p-dns.test. 300 IN DS 4711 13 2 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\n"
-	drops := func(what func(proto string, to netip.Addr, q *dns.Msg) bool, names ...string) func(*testing.T, *world) {
-		return func(_ *testing.T, w *world) {
+	drops := func(match func(proto string, to netip.Addr, q *dns.Msg) bool, names ...string) func(*testing.T, *fakeInternet) {
+		return func(_ *testing.T, w *fakeInternet) {
 			for _, name := range names {
-				w.servers[name].drops = what
+				w.servers[name].drops = match
 			}
 		}
 	}
-	change := func(old, to string, names ...string) func(*testing.T, *world) {
-		return func(t *testing.T, w *world) { w.replace(t, old, to, names...) }
+	change := func(old, to string, names ...string) func(*testing.T, *fakeInternet) {
+		return func(t *testing.T, w *fakeInternet) { w.replaceRecords(t, old, to, names...) }
 	}
-	edit := func(name string, how func(string, *dns.Msg)) func(*testing.T, *world) {
-		return func(_ *testing.T, w *world) { w.servers[name].edit = how }
+	edit := func(name string, f func(string, *dns.Msg)) func(*testing.T, *fakeInternet) {
+		return func(_ *testing.T, w *fakeInternet) { w.servers[name].edit = f }
 	}
-	all := func(string, netip.Addr, *dns.Msg) bool { return true }
+	dropAll := func(string, netip.Addr, *dns.Msg) bool { return true }
 	for _, c := range []struct {
-		fault, target string
-		make          func(*testing.T, *world)
-		code          string
-		who, zone     string
+		fault, target     string
+		setup             func(*testing.T, *fakeInternet)
+		code              string
+		responsible, zone string
 	}{
 		{"the registry gives an old address", platform, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
-		{"the same, for a customer", customers, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
+		{"the same, for a customer", customerZone, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
 		{"the registry has no glue", platform, change("ns1.p-dns.test. 300 IN A", "x.p-dns.test. 300 IN A", "registry"), "glue_missing", ResponsibleOwner, platform},
 		{"a server does not have the zone", platform, change("p-dns.test. 300 IN SOA", "other.test. 300 IN SOA", "node2"), "server_lame", ResponsibleOperator, platform},
-		{"a server answers REFUSED", customers, edit("node2", rcode(dns.RcodeRefused)), "server_lame", ResponsibleOperator, customers},
-		{"a server answers SERVFAIL", customers, edit("node2", rcode(dns.RcodeServerFailure)), "server_fails", ResponsibleOperator, customers},
-		{"a server is no authority", customers, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleOperator, customers},
-		{"no server has the zone", customers, change("send.customer.test. 300 IN SOA", "other.test. 300 IN SOA", "node1", "node2"), "server_lame", ResponsibleOperator, customers},
-		{"a node has an older serial", customers, change("p-dns.test. 9 1", "p-dns.test. 8 1", "node2"), "server_behind", ResponsibleOperator, customers},
-		{"a node has an older key", "2611-abc._domainkey.send.customer.test", change("_domainkey.send.customer.test. 300 IN TXT KEY", `_domainkey.send.customer.test. 300 IN TXT "v=DKIM1; p=old"`, "node2"), "answers_differ", ResponsibleOperator, customers},
-		{"a server has a wrong answer", customers, change("198.51.100.0/24", "203.0.113.0/24", "node1"), "answers_differ", ResponsibleOperator, customers},
+		{"a server answers REFUSED", customerZone, edit("node2", respondWithRcode(dns.RcodeRefused)), "server_lame", ResponsibleOperator, customerZone},
+		{"a server answers SERVFAIL", customerZone, edit("node2", respondWithRcode(dns.RcodeServerFailure)), "server_fails", ResponsibleOperator, customerZone},
+		{"a server is no authority", customerZone, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleOperator, customerZone},
+		{"no server has the zone", customerZone, change("send.customer.test. 300 IN SOA", "other.test. 300 IN SOA", "node1", "node2"), "server_lame", ResponsibleOperator, customerZone},
+		{"a node has an older serial", customerZone, change("p-dns.test. 9 1", "p-dns.test. 8 1", "node2"), "server_behind", ResponsibleOperator, customerZone},
+		{"a node has an older key", "2611-abc._domainkey.send.customer.test", change("_domainkey.send.customer.test. 300 IN TXT KEY", `_domainkey.send.customer.test. 300 IN TXT "v=DKIM1; p=old"`, "node2"), "answers_differ", ResponsibleOperator, customerZone},
+		{"a server has a wrong answer", customerZone, change("198.51.100.0/24", "203.0.113.0/24", "node1"), "answers_differ", ResponsibleOperator, customerZone},
 		{"TCP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1"), "tcp_blocked", ResponsibleOperator, platform},
 		{"TCP is blocked everywhere", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1", "node2"), "tcp_blocked", ResponsibleOperator, platform},
 		{"UDP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "udp" }, "node1"), "udp_blocked", ResponsibleOperator, platform},
 		{"IPv6 is dead", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }, "node1", "node2"), "ipv6_dead", ResponsibleOperator, platform},
 		{"IPv4 is dead", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is4() }, "node1"), "server_silent", ResponsibleOperator, platform},
-		{"a server is off", platform, drops(all, "node2"), "server_silent", ResponsibleOperator, platform},
-		{"all servers are off", platform, drops(all, "node1", "node2"), "server_silent", ResponsibleOperator, platform},
-		{"the customer's DNS host is off", customers, drops(all, "host1", "host2"), "server_silent", ResponsibleOperator, "customer.test"},
+		{"a server is off", platform, drops(dropAll, "node2"), "server_silent", ResponsibleOperator, platform},
+		{"all servers are off", platform, drops(dropAll, "node1", "node2"), "server_silent", ResponsibleOperator, platform},
+		{"the customer's DNS host is off", customerZone, drops(dropAll, "host1", "host2"), "server_silent", ResponsibleOperator, "customer.test"},
 		{"a server drops questions with EDNS", platform, drops(func(proto string, _ netip.Addr, q *dns.Msg) bool { return proto == "udp" && q.IsEdns0() != nil }, "node2"), "edns_dropped", ResponsibleOperator, platform},
-		{"answers are cut off, and TCP is blocked", platform, func(_ *testing.T, w *world) {
+		{"answers are cut off, and TCP is blocked", platform, func(_ *testing.T, w *fakeInternet) {
 			w.servers["node2"].drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
 			w.servers["node2"].edit = func(_ string, m *dns.Msg) { m.Answer, m.Truncated = nil, true }
 		}, "truncated_without_tcp", ResponsibleOperator, platform},
-		{"a server is slow", platform, func(_ *testing.T, w *world) { w.servers["node2"].took = 1500 * time.Millisecond }, "server_slow", ResponsibleOperator, platform},
-		{"a name server does not exist", customers, change("send.customer.test. 300 IN NS ID.ns2.", "send.customer.test. 300 IN NS IDx.ns2.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customers},
-		{"no name server exists", customers, change("send.customer.test. 300 IN NS ID.", "send.customer.test. 300 IN NS IDx.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customers},
-		{"a name server has no address", customers, func(t *testing.T, w *world) {
-			w.replace(t, "ID.ns2.p-dns.test. 300 IN AAAA", "ID.ns2.p-dns.test. 300 IN HINFO x", "node1", "node2")
-			w.replace(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN TXT x", "node1", "node2")
+		{"a server is slow", platform, func(_ *testing.T, w *fakeInternet) { w.servers["node2"].delay = 1500 * time.Millisecond }, "server_slow", ResponsibleOperator, platform},
+		{"a name server does not exist", customerZone, change("send.customer.test. 300 IN NS ID.ns2.", "send.customer.test. 300 IN NS IDx.ns2.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customerZone},
+		{"no name server exists", customerZone, change("send.customer.test. 300 IN NS ID.", "send.customer.test. 300 IN NS IDx.", "host1", "host2"), "nameserver_missing", ResponsibleOwner, customerZone},
+		{"a name server has no address", customerZone, func(t *testing.T, w *fakeInternet) {
+			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN AAAA", "ID.ns2.p-dns.test. 300 IN HINFO x", "node1", "node2")
+			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN TXT x", "node1", "node2")
 		}, "nameserver_without_address", ResponsibleOperator, platform},
-		{"a name server is an alias", customers, func(t *testing.T, w *world) {
-			w.replace(t, "ID.ns2.p-dns.test. 300 IN AAAA", "x.p-dns.test. 300 IN AAAA", "node1", "node2")
-			w.replace(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN CNAME ns2.p-dns.test.", "node1", "node2")
+		{"a name server is an alias", customerZone, func(t *testing.T, w *fakeInternet) {
+			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN AAAA", "x.p-dns.test. 300 IN AAAA", "node1", "node2")
+			w.replaceRecords(t, "ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN CNAME ns2.p-dns.test.", "node1", "node2")
 		}, "nameserver_alias", ResponsibleOperator, platform},
-		{"a name server has a private address", customers, change("ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN A 10.0.0.1", "node1", "node2"), "nameserver_private", ResponsibleOperator, customers},
+		{"a name server has a private address", customerZone, change("ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN A 10.0.0.1", "node1", "node2"), "nameserver_private", ResponsibleOperator, customerZone},
 		{"a stale DS record", platform, change("p-dns.test. 300 IN NS ns1", ds+"p-dns.test. 300 IN NS ns1", "registry"), "ds_stale", ResponsibleOwner, platform},
-		{"nothing is delegated", customers, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host1", "host2"), "not_delegated", ResponsibleOwner, customers},
+		{"nothing is delegated", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host1", "host2"), "not_delegated", ResponsibleOwner, customerZone},
 		{"a domain that nobody has", "none.test", change("", "", "root"), "not_delegated", ResponsibleOwner, "none.test"},
 		{"a top-level domain that nobody has", "customer.tset", change("", "", "root"), "not_delegated", ResponsibleOwner, "customer.tset"},
-		{"one server above does not delegate", customers, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleOperator, "customer.test"},
-		{"a server of the zone above is lame", customers, edit("host2", rcode(dns.RcodeRefused)), "parent_server", ResponsibleOperator, "customer.test"},
-		{"a server of the zone above is off", customers, drops(all, "host2"), "parent_server", ResponsibleOperator, "customer.test"},
-		{"delegations in a circle", customers, func(t *testing.T, w *world) {
-			w.replace(t, "p-dns.test. 300 IN NS ns1.p-dns.test.\np-dns.test. 300 IN NS ns2.p-dns.test.", "p-dns.test. 300 IN NS ns.send.customer.test.", "registry")
-		}, "delegation_loop", ResponsibleOwner, customers},
+		{"one server above does not delegate", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleOperator, "customer.test"},
+		{"a server of the zone above is lame", customerZone, edit("host2", respondWithRcode(dns.RcodeRefused)), "parent_server", ResponsibleOperator, "customer.test"},
+		{"a server of the zone above is off", customerZone, drops(dropAll, "host2"), "parent_server", ResponsibleOperator, "customer.test"},
+		{"delegations in a circle", customerZone, func(t *testing.T, w *fakeInternet) {
+			w.replaceRecords(t, "p-dns.test. 300 IN NS ns1.p-dns.test.\np-dns.test. 300 IN NS ns2.p-dns.test.", "p-dns.test. 300 IN NS ns.send.customer.test.", "registry")
+		}, "delegation_loop", ResponsibleOwner, customerZone},
 		{"an alias leads nowhere", "mail1._domainkey.customer.test", change("CNAME k1.ID", "CNAME k9.ID", "host1", "host2"), "alias_nowhere", ResponsibleOwner, "mail1._domainkey.customer.test"},
 		{"aliases in a circle", "mail1._domainkey.customer.test", change("k1.ID.dkim.p-dns.test. 300 IN TXT KEY", "k1.ID.dkim.p-dns.test. 300 IN CNAME mail1._domainkey.customer.test.", "node1", "node2"), "alias_endless", ResponsibleOwner, "mail1._domainkey.customer.test"},
-		{"no SPF record", customers, change("v=spf1", "spf1", "node1", "node2"), "spf_missing", ResponsibleOperator, customers},
-		{"no MX record", customers, change("send.customer.test. 300 IN MX 10", "x.send.customer.test. 300 IN MX 10", "node1", "node2"), "mx_missing", ResponsibleOperator, customers},
-		{"no DKIM key", customers, change("._domainkey.", ".", "node1", "node2"), "key_missing", ResponsibleOperator, customers},
-		{"not this DKIM key", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleOperator, customers},
+		{"no SPF record", customerZone, change("v=spf1", "spf1", "node1", "node2"), "spf_missing", ResponsibleOperator, customerZone},
+		{"no MX record", customerZone, change("send.customer.test. 300 IN MX 10", "x.send.customer.test. 300 IN MX 10", "node1", "node2"), "mx_missing", ResponsibleOperator, customerZone},
+		{"no DKIM key", customerZone, change("._domainkey.", ".", "node1", "node2"), "key_missing", ResponsibleOperator, customerZone},
+		{"not this DKIM key", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleOperator, customerZone},
 		{"not this DKIM key of a customer with CNAMEs", "mail9._domainkey.customer.test", change("", "", "root"), "key_missing", ResponsibleOwner, "mail9._domainkey.customer.test"},
-		{"a revoked key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "p=", "node1", "node2"), "key_revoked", ResponsibleOperator, customers},
+		{"a revoked key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "p=", "node1", "node2"), "key_revoked", ResponsibleOperator, customerZone},
 		{"half a key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQ", "p=", "node1", "node2"), "key_damaged", ResponsibleOwner, "2611-abc._domainkey.send.customer.test"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
-				c.make(t, w)
-				began := time.Now()
+				w := newFakeInternet(t)
+				c.setup(t, w)
+				start := time.Now()
 				r := w.check(t, c.target)
-				if r.Result != ResultFailed || r.Problem == nil || r.Problem.Code != c.code || r.Problem.Responsible != c.who || r.Problem.Zone != c.zone {
-					t.Errorf("%+v\nwant %s %s %s\nfound %+v", r.Problem, c.code, c.who, c.zone, r)
+				if r.Result != ResultFailed || r.Problem == nil || r.Problem.Code != c.code || r.Problem.Responsible != c.responsible || r.Problem.Zone != c.zone {
+					t.Errorf("%+v\nwant %s %s %s\nfound %+v", r.Problem, c.code, c.responsible, c.zone, r)
 				}
-				if took := time.Since(began); took > maxTime {
-					t.Errorf("took %s", took)
+				if elapsed := time.Since(start); elapsed > checkTimeout {
+					t.Errorf("took %s", elapsed)
 				}
 				if testing.Verbose() && r.Problem != nil {
-					t.Logf("%.1f s: %s\n%s: %s", time.Since(began).Seconds(), r.Problem.Message, r.Problem.Responsible, r.Problem.Remedy)
+					t.Logf("%.1f s: %s\n%s: %s", time.Since(start).Seconds(), r.Problem.Message, r.Problem.Responsible, r.Problem.Remedy)
 				}
 			})
 		})
@@ -166,14 +166,14 @@ func TestEachFaultIsNamed(t *testing.T) {
 }
 
 // Whoever asks the servers that are listed gets an answer.
-func TestOtherNameServersAboveAreOnlyANote(t *testing.T) {
+func TestNSMismatchIsOnlyANote(t *testing.T) {
 	for _, c := range []struct{ target, old, server, want string }{
 		{"send.customer.test", "\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "host", "does not list all name servers of send.customer.test"},
 		{"p-dns.test", "p-dns.test. 300 IN NS ns2.p-dns.test.\n", "node", "lists name servers for p-dns.test that the zone itself does not: ns2.p-dns.test"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t)
-			w.replace(t, c.old, "", c.server+"1", c.server+"2")
+			w := newFakeInternet(t)
+			w.replaceRecords(t, c.old, "", c.server+"1", c.server+"2")
 			if r := w.check(t, c.target); r.Result != ResultOK || !strings.Contains(strings.Join(r.Notes, " "), c.want) {
 				t.Errorf("%s: %+v, want a note that %q", c.target, r, c.want)
 			}
@@ -181,7 +181,7 @@ func TestOtherNameServersAboveAreOnlyANote(t *testing.T) {
 	}
 }
 
-func TestRunbookHasAllCauses(t *testing.T) {
+func TestRunbookListsAllDiagnosisCodes(t *testing.T) {
 	runbook, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)

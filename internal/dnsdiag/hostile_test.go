@@ -17,18 +17,18 @@ import (
 )
 
 // Whoever has a domain decides what there is to ask, and anybody may ask for it.
-func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
+func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 	ns := func(owner string, count int, host func(i int) string) (text string) {
 		for i := range count {
 			text += fmt.Sprintf("\n%s 300 IN NS %s", owner, host(i))
 		}
 		return text
 	}
-	var made atomic.Int64
-	for name, change := range map[string]func(w *world){
-		"aliases without an end": func(w *world) {
+	var counter atomic.Int64
+	for name, change := range map[string]func(w *fakeInternet){
+		"aliases without an end": func(w *fakeInternet) {
 			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
-				alias, err := dns.NewRR(fmt.Sprintf("%s 300 IN CNAME x%d.customer.test.", m.Question[0].Name, made.Add(1)))
+				alias, err := dns.NewRR(fmt.Sprintf("%s 300 IN CNAME x%d.customer.test.", m.Question[0].Name, counter.Add(1)))
 				if err != nil {
 					t.Error(err)
 				}
@@ -36,20 +36,20 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 			}
 			w.servers["host2"].edit = w.servers["host1"].edit
 		},
-		"delegations without an end": func(w *world) {
+		"delegations without an end": func(w *fakeInternet) {
 			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
 				m.Authoritative, m.Rcode, m.Answer, m.Ns = false, 0, nil, nil
 				for i := range 13 {
-					one, err := dns.NewRR(fmt.Sprintf("%s 300 IN NS ns%d.x%d.customer.test.", m.Question[0].Name, i, made.Add(1)))
+					rr, err := dns.NewRR(fmt.Sprintf("%s 300 IN NS ns%d.x%d.customer.test.", m.Question[0].Name, i, counter.Add(1)))
 					if err != nil {
 						t.Error(err)
 					}
-					m.Ns = append(m.Ns, one)
+					m.Ns = append(m.Ns, rr)
 				}
 			}
 			w.servers["host2"].edit = w.servers["host1"].edit
 		},
-		"a hundred name servers that do not answer": func(w *world) {
+		"a hundred name servers that do not answer": func(w *fakeInternet) {
 			records := ns("send.customer.test.", 100, func(i int) string { return fmt.Sprintf("ns%d.customer.test.", i+10) })
 			for i := range 100 {
 				for j := range 10 {
@@ -59,7 +59,7 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 			w.servers["host1"].records += records
 			w.servers["host2"].records += records
 		},
-		"each name server in another zone": func(w *world) {
+		"each name server in another zone": func(w *fakeInternet) {
 			for _, name := range []string{"host1", "host2"} {
 				w.servers[name].records += ns("send.customer.test.", 13, func(i int) string { return fmt.Sprintf("ns.z%d.customer.test.", i) })
 				for i := range 13 {
@@ -70,9 +70,9 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t)
+				w := newFakeInternet(t)
 				change(w)
-				began, asked := time.Now(), new(atomic.Int64)
+				start, queries := time.Now(), new(atomic.Int64)
 				target, err := zone.ParseHost("send.customer.test")
 				if err != nil {
 					t.Fatal(err)
@@ -80,7 +80,7 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 				c := Config{Prober: dnsprobe.Config{
 					AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")},
 					Exchange: func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
-						asked.Add(1)
+						queries.Add(1)
 						return w.exchange(ctx, proto, q, to)
 					},
 				}}
@@ -88,10 +88,10 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 				if err != nil || r.Result == ResultOK {
 					t.Errorf("%+v, %v", r, err)
 				}
-				if took := time.Since(began); took > maxTime+time.Second || asked.Load() > 2*maxAsked {
-					t.Errorf("%d questions in %s", asked.Load(), took)
+				if elapsed := time.Since(start); elapsed > checkTimeout+time.Second || queries.Load() > 2*maxQueries {
+					t.Errorf("%d questions in %s", queries.Load(), elapsed)
 				}
-				t.Logf("%d questions in %s: %s", asked.Load(), time.Since(began), strings.TrimSpace(fmt.Sprintf("%+v", r.Problem)))
+				t.Logf("%d questions in %s: %s", queries.Load(), time.Since(start), strings.TrimSpace(fmt.Sprintf("%+v", r.Problem)))
 			})
 		})
 	}

@@ -10,26 +10,26 @@ import (
 )
 
 // keysLabel is below a domain, with its DKIM keys below it (RFC 6376 section 3.6.2.1).
-const keysLabel = "_domainkey"
+const domainKeyLabel = "_domainkey"
 
 // forKey says whether receivers look for a DKIM key at a name.
-func forKey(n zone.Name) bool { return strings.Contains(n.String(), "."+keysLabel+".") }
+func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.String(), "."+domainKeyLabel+".") }
 
 // answer is what the servers of a zone answer to one question, as most of them do.
-type answer struct {
+type majorityAnswer struct {
 	dnsprobe.Trace
-	most dnsprobe.ServerView
-	odd  string // a server that answers something else: "name/address"
+	majority dnsprobe.ServerView
+	outlier  string // a server that answers something else: "name/address"
 }
 
 // answers asks all servers of a zone. Aliases are not followed.
-func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []answer, differ bool) {
-	traces, err := w.ask.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, OwnZones: []zone.Name{zone.Root}})
+func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question) (all []majorityAnswer, differ bool) {
+	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, OwnZones: []zone.Name{zone.Root}})
 	if err != nil {
 		return nil, false // the questions have names and types
 	}
 	for _, t := range traces {
-		a := answer{Trace: t}
+		a := majorityAnswer{Trace: t}
 		best := 0
 		for _, v := range t.Views {
 			count := 0
@@ -39,13 +39,13 @@ func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []an
 				}
 			}
 			if count > best {
-				a.most, best = v, count
+				a.majority, best = v, count
 			}
 		}
 		// Addresses may depend on who asks, and there may be no name between a domain and its keys.
-		if t.Question.Type != zone.TypeA && t.Question.Name.FirstLabel() != keysLabel {
-			if odd := slices.IndexFunc(t.Views, func(v dnsprobe.ServerView) bool { return !v.Equivalent(a.most) }); odd >= 0 {
-				a.odd, differ = t.Views[odd].Server, true
+		if t.Question.Type != zone.TypeA && t.Question.Name.FirstLabel() != domainKeyLabel {
+			if i := slices.IndexFunc(t.Views, func(v dnsprobe.ServerView) bool { return !v.Equivalent(a.majority) }); i >= 0 {
+				a.outlier, differ = t.Views[i].Server, true
 			}
 		}
 		all = append(all, a)
@@ -54,17 +54,17 @@ func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []an
 }
 
 // lower finds a zone that only some servers delegate.
-func (w *walk) lower(ctx context.Context, at, name zone.Name, all []answer, differ bool) (zone.Name, bool) {
-	if name == at || len(all) == 0 {
+func (c *checker) findChildZone(ctx context.Context, apex, name zone.Name, all []majorityAnswer, differ bool) (zone.Name, bool) {
+	if name == apex || len(all) == 0 {
 		return "", false
 	}
-	if asked := all[0].Zone; asked != at && asked.In(at) {
-		return asked, true
+	if traced := all[0].Zone; traced != apex && traced.In(apex) {
+		return traced, true
 	}
 	if !differ {
 		return "", false
 	}
-	cuts, err := w.ask.ZoneCuts(ctx, dnsprobe.Requester{}, name, at)
+	cuts, err := c.prober.ZoneCuts(ctx, dnsprobe.Requester{}, name, apex)
 	if err != nil || len(cuts) == 0 {
 		return "", false
 	}
@@ -72,107 +72,107 @@ func (w *walk) lower(ctx context.Context, at, name zone.Name, all []answer, diff
 }
 
 // records judges what stands at a name. It gives the target of an alias.
-func (w *walk) records(ctx context.Context, at dnsprobe.Location, passed []zone.Name) (next zone.Name, more bool) {
-	name := passed[len(passed)-1]
+func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain []zone.Name) (next zone.Name, more bool) {
+	name := chain[len(chain)-1]
 	questions := []zone.Question{{Name: name, Type: zone.TypeTXT}, {Name: name, Type: zone.TypeMX}, {Name: name, Type: zone.TypeA}}
-	if keys, err := name.Child(keysLabel); err == nil {
-		questions = append(questions, zone.Question{Name: keys, Type: zone.TypeTXT})
+	if keysName, err := name.Child(domainKeyLabel); err == nil {
+		questions = append(questions, zone.Question{Name: keysName, Type: zone.TypeTXT})
 	}
-	all, differ := w.answers(ctx, questions)
-	if differ && wait(ctx) {
-		all, differ = w.answers(ctx, questions)
+	all, differ := c.queryAllServers(ctx, questions)
+	if differ && waitForPropagation(ctx) {
+		all, differ = c.queryAllServers(ctx, questions)
 	}
-	if lower, ok := w.lower(ctx, at.Zone, name, all, differ); ok {
-		if at.Zone = lower; !w.zone(ctx, at) {
+	if child, ok := c.findChildZone(ctx, loc.Zone, name, all, differ); ok {
+		if loc.Zone = child; !c.checkZone(ctx, loc) {
 			return "", false
 		}
-		all, _ = w.answers(ctx, questions)
+		all, _ = c.queryAllServers(ctx, questions)
 	}
 	if len(all) == 0 || len(all[0].Views) == 0 {
 		return "", false
 	}
 	for _, a := range all {
-		if a.odd != "" {
-			server, address, _ := strings.Cut(a.odd, "/")
-			w.add(some, "answers_differ", ResponsibleOperator, at.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
+		if a.outlier != "" {
+			server, address, _ := strings.Cut(a.outlier, "/")
+			c.addFinding(impactSomeReceivers, "answers_differ", ResponsibleOperator, loc.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
 				"The name server %s (%s) of %s answers something else for the %s records of %s than most others.",
-				strings.TrimSuffix(server, "."), address, at.Zone.Host(), a.Question.Type, a.Question.Name.Host())
+				strings.TrimSuffix(server, "."), address, loc.Zone.Host(), a.Question.Type, a.Question.Name.Host())
 			break
 		}
 	}
-	text := all[0].most
-	if len(text.Aliases) > 0 {
-		w.ok(at.Zone, "%s is an alias (CNAME) of %s.", name.Host(), text.Aliases[0].Host())
-		return text.Aliases[0], true
+	txt := all[0].majority
+	if len(txt.Aliases) > 0 {
+		c.addStep(loc.Zone, "%s is an alias (CNAME) of %s.", name.Host(), txt.Aliases[0].Host())
+		return txt.Aliases[0], true
 	}
-	keys := len(all) > 3 && all[3].most.Outcome != dnsprobe.OutcomeNXDomain // there are some below the name
-	nothing := !keys && !slices.ContainsFunc(all, func(a answer) bool { return a.most.Outcome == dnsprobe.OutcomeRecords })
+	hasKeys := len(all) > 3 && all[3].majority.Outcome != dnsprobe.OutcomeNXDomain // there are some below the name
+	isEmpty := !hasKeys && !slices.ContainsFunc(all, func(a majorityAnswer) bool { return a.majority.Outcome == dnsprobe.OutcomeRecords })
 	switch {
-	case forKey(passed[0]):
-		w.key(at, passed, text)
-	case text.Outcome == dnsprobe.OutcomeNXDomain, name != at.Zone && nothing:
-		w.missing(at, passed)
-	case name == at.Zone && w.zones[at.Zone]:
-		w.mail(name, all)
-	case keys:
-		w.notes = append(w.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --outside SELECTOR._domainkey."+name.Host())
+	case isDomainKeyName(chain[0]):
+		c.checkDKIMKey(loc, chain, txt)
+	case txt.Outcome == dnsprobe.OutcomeNXDomain, name != loc.Zone && isEmpty:
+		c.reportMissingName(loc, chain)
+	case name == loc.Zone && c.zones[loc.Zone]:
+		c.checkMailRecords(name, all)
+	case hasKeys:
+		c.notes = append(c.notes, "DKIM keys were not checked. The DKIM-Signature header of a message names its key: authd check --outside SELECTOR._domainkey."+name.Host())
 	}
 	return "", false
 }
 
 // missing says that there is nothing at the last name of a way.
-func (w *walk) missing(at dnsprobe.Location, passed []zone.Name) {
-	name := passed[len(passed)-1]
+func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
+	name := chain[len(chain)-1]
 	switch {
-	case len(passed) > 1:
-		from := passed[len(passed)-2]
-		w.add(everybody, "alias_nowhere", ResponsibleOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
+	case len(chain) > 1:
+		from := chain[len(chain)-2]
+		c.addFinding(impactAllReceivers, "alias_nowhere", ResponsibleOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
 			"%s is an alias of %s, which does not exist.", from.Host(), name.Host())
-	case at.Zone == zone.Root:
-		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
-	case at.Zone.NumLabels() == 1:
-		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
+	case loc.Zone == zone.Root:
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
+	case loc.Zone.NumLabels() == 1:
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
 	default:
-		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Add the NS records that the platform gave to the zone "+at.Zone.Host()+".",
-			"The zone %s has nothing at %s, so nobody finds it.", at.Zone.Host(), name.Host())
+		c.addFinding(impactAllReceivers, "not_delegated", ResponsibleOwner, name, "Add the NS records that the platform gave to the zone "+loc.Zone.Host()+".",
+			"The zone %s has nothing at %s, so nobody finds it.", loc.Zone.Host(), name.Host())
 	}
 }
 
 // key judges the TXT record in which receivers look for a DKIM key.
-func (w *walk) key(at dnsprobe.Location, passed []zone.Name, text dnsprobe.ServerView) {
-	name := passed[0].Host()
-	const ask = "Ask the platform for the right record. Its staff types: authd check "
-	const current = "Let the mail servers sign with a key that is there: authd check "
-	_, domain, _ := strings.Cut(name, "."+keysLabel+".")
+func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dnsprobe.ServerView) {
+	name := chain[0].Host()
+	const askPlatformRemedy = "Ask the platform for the right record. Its staff types: authd check "
+	const switchKeyRemedy = "Let the mail servers sign with a key that is there: authd check "
+	_, domain, _ := strings.Cut(name, "."+domainKeyLabel+".")
 	switch {
-	case text.Outcome == dnsprobe.OutcomeNXDomain && len(passed) > 1:
-		w.missing(at, passed)
-	case text.Outcome != dnsprobe.OutcomeRecords && w.zones[at.Zone]:
-		w.add(everybody, "key_missing", ResponsibleOperator, at.Zone, current+domain, "There is no DKIM key at %s.", name)
-	case text.Outcome != dnsprobe.OutcomeRecords:
-		w.add(everybody, "key_missing", ResponsibleOwner, passed[0], ask+domain, "There is no DKIM key at %s.", name)
-	case len(text.Records) > 1:
-		w.add(everybody, "key_doubled", ResponsibleOwner, passed[len(passed)-1], "Remove all but one of them.",
-			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(text.Records), name)
+	case txt.Outcome == dnsprobe.OutcomeNXDomain && len(chain) > 1:
+		c.reportMissingName(loc, chain)
+	case txt.Outcome != dnsprobe.OutcomeRecords && c.zones[loc.Zone]:
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOperator, loc.Zone, switchKeyRemedy+domain, "There is no DKIM key at %s.", name)
+	case txt.Outcome != dnsprobe.OutcomeRecords:
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOwner, chain[0], askPlatformRemedy+domain, "There is no DKIM key at %s.", name)
+	case len(txt.Records) > 1:
+		c.addFinding(impactAllReceivers, "key_doubled", ResponsibleOwner, chain[len(chain)-1], "Remove all but one of them.",
+			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(txt.Records), name)
 	default:
 		var data []byte
-		for _, s := range text.Records[0].Strings {
+		for _, s := range txt.Records[0].Strings {
 			data = append(append(data, byte(len(s))), s...)
 		}
-		public, there := publicKey(strings.Join(text.Records[0].Strings, ""))
+		public, ok := publicKey(strings.Join(txt.Records[0].Strings, ""))
 		switch {
-		case !there || zone.CheckRecord(passed[0], zone.TypeTXT, data) != nil:
-			w.add(everybody, "key_damaged", ResponsibleOwner, passed[len(passed)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
+		case !ok || zone.CheckRecord(chain[0], zone.TypeTXT, data) != nil:
+			c.addFinding(impactAllReceivers, "key_damaged", ResponsibleOwner, chain[len(chain)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
 		case public == "":
-			w.add(everybody, "key_revoked", ResponsibleOperator, at.Zone, current+domain, "The DKIM key at %s was revoked.", name)
+			c.addFinding(impactAllReceivers, "key_revoked", ResponsibleOperator, loc.Zone, switchKeyRemedy+domain, "The DKIM key at %s was revoked.", name)
 		default:
-			w.ok(at.Zone, "There is a DKIM key at %s.", name)
+			c.addStep(loc.Zone, "There is a DKIM key at %s.", name)
 		}
 	}
 }
 
 // publicKey is the p= of a DKIM record (RFC 6376 section 3.6.1).
-func publicKey(record string) (p string, there bool) {
+func publicKey(record string) (p string, ok bool) {
 	for tag := range strings.SplitSeq(record, ";") {
 		if name, value, ok := strings.Cut(tag, "="); ok && strings.TrimSpace(name) == "p" {
 			return strings.TrimSpace(value), true
@@ -182,19 +182,19 @@ func publicKey(record string) (p string, there bool) {
 }
 
 // mail judges what a customer's zone on authd has for mail. Its questions are those of records.
-func (w *walk) mail(name zone.Name, all []answer) {
-	spf := slices.ContainsFunc(all[0].most.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.Strings, ""), "v=spf1") })
-	before := len(w.found)
-	if len(all) > 3 && all[3].most.Outcome == dnsprobe.OutcomeNXDomain {
-		w.add(everybody, "key_missing", ResponsibleOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
+func (c *checker) checkMailRecords(name zone.Name, all []majorityAnswer) {
+	spf := slices.ContainsFunc(all[0].majority.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.Strings, ""), "v=spf1") })
+	before := len(c.findings)
+	if len(all) > 3 && all[3].majority.Outcome == dnsprobe.OutcomeNXDomain {
+		c.addFinding(impactAllReceivers, "key_missing", ResponsibleOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
 	}
 	if !spf {
-		w.add(everybody, "spf_missing", ResponsibleOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
+		c.addFinding(impactAllReceivers, "spf_missing", ResponsibleOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
 	}
-	if all[1].most.Outcome != dnsprobe.OutcomeRecords && all[2].most.Outcome != dnsprobe.OutcomeRecords {
-		w.add(some, "mx_missing", ResponsibleOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
+	if all[1].majority.Outcome != dnsprobe.OutcomeRecords && all[2].majority.Outcome != dnsprobe.OutcomeRecords {
+		c.addFinding(impactSomeReceivers, "mx_missing", ResponsibleOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
 	}
-	if len(w.found) == before {
-		w.ok(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())
+	if len(c.findings) == before {
+		c.addStep(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())
 	}
 }

@@ -20,37 +20,37 @@ import (
 
 // world is a small Internet in memory: the root, the registry of test, a customer's DNS host and a platform's nodes.
 // Each server has an IPv4 and an IPv6 address.
-type world struct {
-	servers map[string]*server
+type fakeInternet struct {
+	servers map[string]*fakeServer
 	noIPv6  bool // of the machine that asks
 
 	// mu serializes the servers' callbacks, and guards asked and the servers' records during a check.
-	mu    sync.Mutex
-	asked int
+	mu         sync.Mutex
+	numQueries int
 }
 
 // server is one of them. A test changes its records and what else it does.
-type server struct {
-	four, six string // addresses; of the root, there are more
-	records   string // one a line; a word that ends with a colon is a comment
-	took      time.Duration
+type fakeServer struct {
+	ipv4, ipv6 string // addresses; of the root, there are more
+	records    string // one a line; a word that ends with a colon is a comment
+	delay      time.Duration
 	// drops says which questions get no answer, and edit changes an answer.
 	drops func(proto string, to netip.Addr, question *dns.Msg) bool
 	edit  func(proto string, answer *dns.Msg)
 	// before may change the server when a question comes.
-	before func(s *server)
+	onQuery func(s *fakeServer)
 }
 
 // id is that of the two domains on the platform.
-const id = "abcdefghijklmnopqrstuvwxyz"
+const domainID = "abcdefghijklmnopqrstuvwxyz"
 
 // key is a DKIM record with a real Ed25519 key.
-const key = `"v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="`
+const ed25519Record = `"v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="`
 
 // long is one with an RSA key, in two strings.
-const long = `"v=DKIM1; k=rsa; p=MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEAtOuZHpVDzfLLNqxmO69x5ALCOsC1GcIrxKU9/Tmt7vjf7YRkmwWBuIkORQK4FZUGvWnVc+z1FbmZ2disYJMRYHZQCm5pl5vv4Us4aZ4Dexhx0Gi6LK4b909fzO4kfkOQ9N1bheZzoztwQ4" "OCvPeTAhZBEA8ESt14lCW9EXL/LoHWFNaXk8sISsDPeYWf//lPcTkhkLj4Ns46d5FTmlos65zLInB4lUfCyeLTp8qCpadzmXH0JXi2p74nI622asKwTVqrhqR6QyhPfj+y9zDsRt2Se+Ex8k000sgNfKt2fZXOelMInMnDwF4ZetD8gJ7KMt9Bhpq/iqGrO51Je5y05QIDAQAB"`
+const rsaRecord = `"v=DKIM1; k=rsa; p=MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEAtOuZHpVDzfLLNqxmO69x5ALCOsC1GcIrxKU9/Tmt7vjf7YRkmwWBuIkORQK4FZUGvWnVc+z1FbmZ2disYJMRYHZQCm5pl5vv4Us4aZ4Dexhx0Gi6LK4b909fzO4kfkOQ9N1bheZzoztwQ4" "OCvPeTAhZBEA8ESt14lCW9EXL/LoHWFNaXk8sISsDPeYWf//lPcTkhkLj4Ns46d5FTmlos65zLInB4lUfCyeLTp8qCpadzmXH0JXi2p74nI622asKwTVqrhqR6QyhPfj+y9zDsRt2Se+Ex8k000sgNfKt2fZXOelMInMnDwF4ZetD8gJ7KMt9Bhpq/iqGrO51Je5y05QIDAQAB"`
 
-func newWorld(t *testing.T) *world {
+func newFakeInternet(t *testing.T) *fakeInternet {
 	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions that nobody waits for any more end, too
 	platform := `
 p-dns.test. 300 IN SOA ns1.p-dns.test. hostmaster.p-dns.test. 7 1 1 1 60
@@ -90,14 +90,14 @@ send.customer.test. 300 IN NS ID.ns1.p-dns.test.
 send.customer.test. 300 IN NS ID.ns2.p-dns.test.
 mail1._domainkey.customer.test. 300 IN CNAME k1.ID.dkim.p-dns.test.
 mail1._domainkey.news.customer.test. 300 IN CNAME k1.ID.dkim.p-dns.test.`
-	w := &world{servers: map[string]*server{
-		"root": {four: "192.0.2.1", six: "2001:db8::1", records: `
+	w := &fakeInternet{servers: map[string]*fakeServer{
+		"root": {ipv4: "192.0.2.1", ipv6: "2001:db8::1", records: `
 . 300 IN SOA a.root.test. hostmaster.root.test. 1 1 1 1 60
 . 300 IN NS a.root.test.
 test. 300 IN NS a.nic.test.
 a.nic.test. 300 IN A 192.0.2.11
 a.nic.test. 300 IN AAAA 2001:db8::11`},
-		"registry": {four: "192.0.2.11", six: "2001:db8::11", records: `
+		"registry": {ipv4: "192.0.2.11", ipv6: "2001:db8::11", records: `
 test. 300 IN SOA a.nic.test. hostmaster.nic.test. 1 1 1 1 60
 test. 300 IN NS a.nic.test.
 a.nic.test. 300 IN A 192.0.2.11
@@ -114,75 +114,75 @@ ns1.customer.test. 300 IN A 192.0.2.21
 ns1.customer.test. 300 IN AAAA 2001:db8::21
 ns2.customer.test. 300 IN A 192.0.2.22
 ns2.customer.test. 300 IN AAAA 2001:db8::22`},
-		"host1": {four: "192.0.2.21", six: "2001:db8::21", records: host},
-		"host2": {four: "192.0.2.22", six: "2001:db8::22", records: host},
-		"node1": {four: "192.0.2.31", six: "2001:db8::31", records: platform},
-		"node2": {four: "192.0.2.32", six: "2001:db8::32", records: platform},
+		"host1": {ipv4: "192.0.2.21", ipv6: "2001:db8::21", records: host},
+		"host2": {ipv4: "192.0.2.22", ipv6: "2001:db8::22", records: host},
+		"node1": {ipv4: "192.0.2.31", ipv6: "2001:db8::31", records: platform},
+		"node2": {ipv4: "192.0.2.32", ipv6: "2001:db8::32", records: platform},
 	}}
 	for _, s := range w.servers {
-		s.records = strings.NewReplacer("ID", id, "KEY", key, "RSA", long).Replace(s.records)
+		s.records = strings.NewReplacer("ID", domainID, "KEY", ed25519Record, "RSA", rsaRecord).Replace(s.records)
 	}
 	return w
 }
 
 // each changes all servers.
-func (w *world) each(change func(*server)) {
+func (w *fakeInternet) forEachServer(change func(*fakeServer)) {
 	for _, s := range w.servers {
 		change(s)
 	}
 }
 
 // replace changes the records of some servers. The test fails if there is nothing to change.
-func (w *world) replace(t *testing.T, old, to string, names ...string) {
+func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, names ...string) {
 	t.Helper()
-	change := strings.NewReplacer("ID", id, "KEY", key, "RSA", long)
-	old, to = change.Replace(old), change.Replace(to)
+	change := strings.NewReplacer("ID", domainID, "KEY", ed25519Record, "RSA", rsaRecord)
+	old, replacement = change.Replace(old), change.Replace(replacement)
 	for _, name := range names {
 		s := w.servers[name]
 		if !strings.Contains(s.records, old) {
 			t.Fatalf("%s has no %q", name, old)
 		}
-		s.records = strings.ReplaceAll(s.records, old, to)
+		s.records = strings.ReplaceAll(s.records, old, replacement)
 	}
 }
 
 // exchange is how a prober asks this Internet.
-func (w *world) exchange(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
-	const patience = 2 * time.Second
+func (w *fakeInternet) exchange(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+	const timeout = 2 * time.Second
 	if w.noIPv6 && to.Addr().Is6() {
 		return nil, syscall.ENETUNREACH
 	}
 	for _, s := range w.servers {
-		at := to.Addr().String()
+		addr := to.Addr().String()
 		if slices.Contains(dnsprobe.RootServers(), to.Addr()) {
-			at = w.servers["root"].four
+			addr = w.servers["root"].ipv4
 		}
-		if at != s.four && at != s.six || s.took >= patience || w.drops(s, proto, to.Addr(), question) {
+		if addr != s.ipv4 && addr != s.ipv6 || s.delay >= timeout || w.dropsQuery(s, proto, to.Addr(), question) {
 			continue
 		}
-		time.Sleep(s.took + time.Millisecond)
-		return w.answer(s, proto, question), ctx.Err()
+		time.Sleep(s.delay + time.Millisecond)
+		return w.respond(s, proto, question), ctx.Err()
 	}
 	select {
 	case <-ctx.Done():
-	case <-time.After(patience):
+	case <-time.After(timeout):
 	}
 	return nil, os.ErrDeadlineExceeded
 }
 
 // drops reports whether s ignores question.
-func (w *world) drops(s *server, proto string, to netip.Addr, question *dns.Msg) bool {
+func (w *fakeInternet) dropsQuery(s *fakeServer, proto string, to netip.Addr, question *dns.Msg) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return s.drops != nil && s.drops(proto, to, question)
 }
 
 // answer returns the response of s to question.
-func (w *world) answer(s *server, proto string, question *dns.Msg) *dns.Msg {
+func (w *fakeInternet) respond(s *fakeServer, proto string, question *dns.Msg) *dns.Msg {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if s.before != nil {
-		s.before(s)
+	if s.onQuery != nil {
+		s.onQuery(s)
 	}
 	m := new(dns.Msg).SetReply(question)
 	zonetest.AuthoritativeHandler(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
@@ -192,7 +192,7 @@ func (w *world) answer(s *server, proto string, question *dns.Msg) *dns.Msg {
 	return m
 }
 
-func (w *world) check(t *testing.T, name string) Report {
+func (w *fakeInternet) check(t *testing.T, name string) Report {
 	t.Helper()
 	target, err := zone.ParseHost(name)
 	if err != nil {
