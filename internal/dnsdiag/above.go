@@ -11,33 +11,34 @@ import (
 	"authd/zone"
 )
 
-// judged is a zone that is looked at.
+// A zoneChecker holds the state for checking one zone.
 type zoneChecker struct {
 	*checker
 	apex         zone.Name
 	unresponsive bool // none of its servers answered
 	parent       zone.Name
-	delegatedNS  []zone.Name // to which the parent delegates
-	serverNames  []zone.Name // the same, or the zone's own NS records if its parent has the same servers
+	delegatedNS  []zone.Name // the NS records in the parent zone
+	serverNames  []zone.Name // delegatedNS, or the zone's own NS records if the parent's servers host it
 	glue         []zone.Glue
 	serverAddrs  []serverAddr
 	health       []dnsprobe.ServerHealth
 }
 
-// host is a name server at one address.
+// A serverAddr is one address of a name server.
 type serverAddr struct {
 	name    zone.Name
 	address netip.Addr
 }
 
-// maxServers is how many name servers of a zone are judged, and maxHosts at how many addresses.
+// maxServers and maxServerAddrs limit the name servers and addresses that are checked for one zone.
 const maxServers, maxServerAddrs = 13, 26
 
-// above judges what the parent's servers say, and finds the addresses of the name servers.
+// checkDelegation checks the parent zone's NS, glue and DS records for the zone, and finds the
+// addresses of its name servers.
 func (z *zoneChecker) checkDelegation(ctx context.Context) {
 	view, err := z.prober.LookupDelegation(ctx, z.apex)
 	if err != nil {
-		return // then the zone would not have been found
+		return // unexpected, because the zone was found through its parent
 	}
 	z.parent = view.Parent
 	before := len(z.findings)
@@ -83,7 +84,7 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 	}
 }
 
-// title is a zone at the begin of a sentence.
+// zoneTitle names a zone for use at the start of a sentence.
 func zoneTitle(n zone.Name) string {
 	if n == zone.Root {
 		return "The root zone"
@@ -106,8 +107,8 @@ func formatServer(name zone.Name, addr netip.Addr) string {
 	return fmt.Sprintf("%s (%s)", name.Host(), addr)
 }
 
-// parentServer judges a server of the parent that did not say what it delegates. A registry's server that is silent may be
-// silent to this machine alone.
+// checkParentServer diagnoses a parent server that did not return the delegation. An unresponsive
+// server of a top-level domain is ignored, because it may be unreachable only from this host.
 func (z *zoneChecker) checkParentServer(h dnsprobe.ServerHealth) {
 	if unexpected := unexpectedResponse(h); unexpected != "" {
 		z.addFinding(impactSomeReceivers, "parent_server", ResponsibleOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
@@ -118,7 +119,7 @@ func (z *zoneChecker) checkParentServer(h dnsprobe.ServerHealth) {
 	}
 }
 
-// childNS asks the servers of the zone above, which have this zone, too, for its name servers.
+// queryChildNS returns the zone's own NS records from a parent server that also hosts the zone.
 func (z *zoneChecker) queryChildNS(ctx context.Context, servers []zone.ParentServer) []zone.Name {
 	for _, s := range servers {
 		if h := z.prober.CheckServer(ctx, s.Name, s.Address, z.apex); len(h.NS) > 0 {
@@ -128,10 +129,11 @@ func (z *zoneChecker) queryChildNS(ctx context.Context, servers []zone.ParentSer
 	return nil
 }
 
-// nameServers finds the addresses of name servers, and says which have none.
+// checkServerNames looks up the addresses of the zone's name servers and reports any problem with
+// their names.
 func (z *zoneChecker) checkServerNames(ctx context.Context) {
 	found := dnsprobe.ParallelMap(z.serverNames, func(n zone.Name) dnsprobe.HostInfo {
-		if z.unresponsive && n.In(z.apex) && len(z.glueOf(n)) > 0 { // those who know its addresses are the dead ones
+		if z.unresponsive && n.In(z.apex) && len(z.glueOf(n)) > 0 { // only the unresponsive servers know these addresses
 			return dnsprobe.HostInfo{Name: n, Location: dnsprobe.Location{Zone: z.apex, Failure: "the zone does not answer"}}
 		}
 		return z.prober.LookupHost(ctx, n)
@@ -161,12 +163,14 @@ func (z *zoneChecker) glueOf(name zone.Name) (all []netip.Addr) {
 	return all
 }
 
-// old says whether only the parent gives an address of a name server.
+// isStaleGlue reports whether a is in the glue but not among the name server's authoritative
+// addresses.
 func (z *zoneChecker) isStaleGlue(glue []netip.Addr, h dnsprobe.HostInfo, a netip.Addr) bool {
 	return len(h.Addresses) > 0 && !h.Incomplete && slices.Contains(glue, a) && !slices.Contains(h.Addresses, a)
 }
 
-// nameServer judges the name of one name server. lost is how bad it is if that has no address.
+// checkServerName checks the host name and glue of one name server. The level is the impact to
+// report if the server cannot be resolved.
 func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, level impact) {
 	name, apex := h.Name.Host(), z.apex.Host()
 	removeRemedy := "Take " + name + " out of the NS records of " + apex + ", or correct its name."
@@ -189,7 +193,7 @@ func (z *zoneChecker) checkServerName(h dnsprobe.HostInfo, glue []netip.Addr, le
 	case h.Failure == "" && len(h.Addresses) == 0:
 		z.addFinding(level, "nameserver_without_address", ResponsibleOperator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
 	case stale >= 0:
-		ownerZone := h.Zone // whose registrar has the addresses
+		ownerZone := h.Zone // the zone whose registrar holds the glue
 		if h.Name.In(z.apex) {
 			ownerZone = z.apex
 		}

@@ -6,42 +6,44 @@ import (
 	"authd/zone"
 )
 
-// Who can end what is wrong.
+// These are the values of [Diagnosis.Responsible].
 const (
-	ResponsibleOwner    = "owner"    // of the zone's name: enters its delegation and aliases at a registrar or DNS provider
-	ResponsibleOperator = "operator" // of the zone's name servers
-	ResponsibleUser     = "you"      // who runs this command
+	ResponsibleOwner    = "owner"    // enters the zone's delegation and aliases at a registrar or DNS provider
+	ResponsibleOperator = "operator" // runs the zone's name servers
+	ResponsibleUser     = "you"      // runs the check
 	ResponsibleNone     = "nobody"
 )
 
-// Cause is what is wrong, and who can end it.
+// A Diagnosis describes a problem, who can fix it, and how.
 type Diagnosis struct {
-	Code        string `json:"code"` // for programs; docs/runbook.md lists them
+	Code        string `json:"code"` // machine-readable; listed in docs/runbook.md
 	Message     string `json:"message"`
 	Responsible string `json:"who"`
-	Zone        string `json:"zone,omitempty"` // whose owner or operator that is
+	Zone        string `json:"zone,omitempty"` // the zone whose owner or operator is responsible
 	Remedy      string `json:"do"`
-	// Everybody: it keeps all receivers from an answer, or all that check DNSSEC.
+	// AffectsAll is set if the problem breaks resolution for all receivers, or for all that
+	// validate DNSSEC.
 	AffectsAll bool `json:"everybody"`
 }
 
-// weight says whom a cause keeps from an answer.
+// An impact ranks a problem by the receivers that it affects. Lower values are more severe.
 type impact uint8
 
 const (
 	impactAllReceivers  impact = iota // all receivers, or all that validate
-	impactSomeReceivers               // those that ask one of the servers, or over one protocol
-	impactLatent                      // nobody yet, but it costs time, or the next change will break it
+	impactSomeReceivers               // those that use a particular server or protocol
+	impactLatent                      // none yet, but resolution is slow or the next change will break it
 )
 
-// finding is something wrong, and after how many steps it was found.
+// A finding is a problem together with its impact and the number of steps that succeeded before it
+// was found.
 type finding struct {
 	Diagnosis
 	impact   impact
 	numSteps int
 }
 
-// add notes something wrong. Of equal weight, the first counts.
+// addFinding records a problem. Among findings of equal impact, the first is reported.
 func (c *checker) addFinding(level impact, code, responsible string, z zone.Name, remedy, format string, args ...any) {
 	c.findings = append(c.findings, finding{Diagnosis{code, fmt.Sprintf(format, args...), responsible, z.Host(), remedy, level == impactAllReceivers}, level, len(c.steps)})
 }

@@ -1,14 +1,14 @@
-// Package dnsdiag says whether receivers of mail find a name in DNS, and who must fix what if they do not. It sees
-// what everybody sees: it knows no tenant and no cluster, and needs no token.
+// Package dnsdiag diagnoses from the outside whether mail receivers can resolve a name and, if not,
+// who must fix what. It uses only public DNS data: it knows nothing of tenants or the cluster, and
+// needs no token.
 //
-// It follows the name from the root servers. On the way it judges each zone: what the zone above delegates, with which
-// addresses, and how every name server answers over UDP and TCP, IPv4 and IPv6. If the name is an alias, it goes on at
-// the alias's target. Package internal/dnsprobe asks; this one only judges.
+// Start with [Check] and its [Report]. Check resolves the name from the root servers. For the zone
+// that contains it, it examines the parent's delegation and glue, and how each name server answers
+// over UDP and TCP on IPv4 and IPv6. If the name is an alias, it continues at the target. Package
+// internal/dnsprobe sends the queries; this package only interprets the results.
 //
-//   - delegation.go is the walk. causes.go puts what is wrong in order, the worst first.
-//   - above.go judges what the zone above has. servers.go judges the name servers. records.go judges the answers.
-//
-// What this machine cannot reach at all, such as IPv6, is never called somebody's fault.
+// A transport that does not work from this host at all, such as IPv6, is never reported as a
+// server's fault.
 package dnsdiag
 
 import (
@@ -23,41 +23,43 @@ import (
 	"authd/zone"
 )
 
-// Config is what Check needs.
+// A Config configures [Check].
 type Config struct {
-	// Roots are the root servers of a private network, whose servers may have any address; none: those of the Internet.
+	// Roots lists the root servers of a private network, whose name servers may have any address.
+	// If it is empty, the Internet's root servers are used.
 	Roots []netip.Addr
-	// Prober is how the network is asked. Check sets its Roots.
+	// Prober configures how queries are sent. Check overwrites its Roots.
 	Prober dnsprobe.Config
 }
 
-// Repeated is for many checks. Together they ask no server more often than one check would.
+// WithSharedRateLimiter returns a copy of cfg for repeated use. All checks that use the copy share
+// one per-server rate limit.
 func (cfg Config) WithSharedRateLimiter() Config {
 	cfg.Prober.RateLimiter = new(dnsprobe.RateLimiter)
 	return cfg
 }
 
-// Result is what a check came to.
+// A Result is the overall outcome of a check.
 type Result string
 
 const (
 	ResultOK      Result = "good"
 	ResultFailed  Result = "wrong"
-	ResultUnknown Result = "unknown" // this machine could not find out; the problem says why
+	ResultUnknown Result = "unknown" // this host could not find out; Report.Problem explains why
 )
 
-// Report is what a check found.
+// A Report holds the results of [Check].
 type Report struct {
 	Name   string `json:"name"`
 	Result Result `json:"result"`
-	// Steps are what was looked at, up to the problem.
+	// Steps lists what was checked, up to and including the problem.
 	Steps   []Step     `json:"steps"`
-	Problem *Diagnosis `json:"problem"` // nil: nothing is wrong
-	// Notes are what could not be looked at from this machine, and what keeps nobody from an answer.
+	Problem *Diagnosis `json:"problem"` // the most severe problem, or nil if there is none
+	// Notes describe harmless irregularities and what could not be checked from this host.
 	Notes []string `json:"notes"`
 }
 
-// Step is one part of the way.
+// A Step is the result of one stage of a check, such as a zone's delegation.
 type Step struct {
 	Zone    string `json:"zone"`
 	OK      bool   `json:"ok"`
@@ -65,32 +67,35 @@ type Step struct {
 }
 
 const (
-	// maxTime bounds one check. Prometheus has to wait for it.
+	// checkTimeout limits one check, which must finish within a Prometheus scrape.
 	checkTimeout = 25 * time.Second
-	// maxAliases is how many may follow each other. Resolvers take few more.
+	// maxAliases limits the length of an alias chain. Resolvers allow only a few more.
 	maxAliases = 6
-	// maxAsked is how many questions one check asks, or some hundred more: whoever has a zone decides what there is to ask.
+	// maxQueries limits the queries of one check, because a hostile zone could cause any number.
+	// The stage that crosses the limit may add a few hundred.
 	maxQueries = 1000
-	// settle is how long servers may differ: a change reaches them one after the other.
+	// settleDelay is how long servers may disagree while a change propagates.
 	settleDelay = 4 * time.Second
 )
 
-// walk is one check under way.
+// A checker holds the state of one running check.
 type checker struct {
-	ctx         context.Context // ends when the check must
+	ctx         context.Context // canceled after checkTimeout
 	prober      *dnsprobe.Prober
-	privateRoot bool                        // the root is not that of the Internet
-	transports  map[dnsprobe.Transport]bool // ways on which this machine gets answers
+	privateRoot bool                        // Config.Roots is set
+	transports  map[dnsprobe.Transport]bool // transports that work from this host
 	findings    []finding
 	steps       []Step
 	notes       []string
-	// zones are those that were judged. True: a customer's, which authd answers.
+	// zones has an entry for each zone that has been checked. The value reports whether it is a
+	// customer's zone that authd serves.
 	zones           map[zone.Name]bool
 	numQueries      int
-	budgetExhausted bool // something was not asked, because there was too much
+	budgetExhausted bool // queries were skipped because a limit was reached
 }
 
-// part does a part of the check, and counts what it costs.
+// runWithBudget calls f with a fresh query budget and adds its usage to the total. It skips f once
+// the total exceeds maxQueries.
 func (c *checker) runWithBudget(ctx context.Context, f func(context.Context)) {
 	if c.numQueries > maxQueries {
 		c.budgetExhausted = true
@@ -103,8 +108,9 @@ func (c *checker) runWithBudget(ctx context.Context, f func(context.Context)) {
 	c.budgetExhausted = c.budgetExhausted || budget.Exhausted()
 }
 
-// Check follows a name from the root. It asks at most a few hundred questions, and ends within half a minute. An error
-// says that the configuration is wrong.
+// Check resolves name from the root and reports the most severe problem on the way. It sends a
+// bounded number of queries and finishes within half a minute. It returns an error only if cfg is
+// invalid or ctx is done.
 func Check(ctx context.Context, cfg Config, name zone.Name) (Report, error) {
 	cfg.Prober.Roots = cfg.Roots
 	if len(cfg.Roots) == 0 {
@@ -132,7 +138,8 @@ func Check(ctx context.Context, cfg Config, name zone.Name) (Report, error) {
 	return c.buildReport(name), nil
 }
 
-// begin finds out what this machine can ask.
+// probeNetwork determines which transports work from this host. It returns a diagnosis if no check
+// is possible, and nil otherwise.
 func (c *checker) probeNetwork(ctx context.Context) *Diagnosis {
 	var intercepted string
 	c.runWithBudget(ctx, func(ctx context.Context) { c.transports, intercepted = c.prober.ProbeTransports(ctx) })
@@ -163,7 +170,7 @@ func (c *checker) probeNetwork(ctx context.Context) *Diagnosis {
 	return nil
 }
 
-// follow judges the zone of a name, and then that of its alias's target.
+// followAliases checks name and then each target in its alias chain.
 func (c *checker) followAliases(ctx context.Context, name zone.Name) {
 	chain := []zone.Name{name}
 	for {
@@ -180,20 +187,21 @@ func (c *checker) followAliases(ctx context.Context, name zone.Name) {
 	}
 }
 
-// at judges the last name of a way and its zone. It gives the target of an alias.
+// checkName checks the last name in chain and the zone that contains it. If the name is an alias,
+// it returns the target and true.
 func (c *checker) checkName(ctx context.Context, chain []zone.Name) (next zone.Name, more bool) {
 	name := chain[len(chain)-1]
 	var loc dnsprobe.Location
 	c.runWithBudget(ctx, func(ctx context.Context) { loc = c.prober.Locate(ctx, name) })
 	if loc.Zone == "" {
-		return "", false // there was too much to ask
+		return "", false // the query limit was reached
 	}
-	if loc.NXDomain && loc.Zone.NumLabels() < 2 { // the registry says so
+	if loc.NXDomain && loc.Zone.NumLabels() < 2 { // NXDOMAIN from the root or a top-level domain
 		c.reportMissingName(loc, chain)
 		return "", false
 	}
 	if !c.checkZone(ctx, loc) {
-		return "", false // nobody there says more
+		return "", false // none of the zone's servers answers
 	}
 	if loc.Failure != "" {
 		return "", false
@@ -202,7 +210,8 @@ func (c *checker) checkName(ctx context.Context, chain []zone.Name) (next zone.N
 	return next, more
 }
 
-// zone judges a zone, unless that was done, and says whether any of its servers answers.
+// checkZone checks the delegation and servers of a zone, and reports whether any server answers. It
+// returns true for a zone that was checked before.
 func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
 	if _, checked := c.zones[loc.Zone]; checked {
 		return true
@@ -215,12 +224,13 @@ func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
 		}
 	})
 	c.zones[loc.Zone] = slices.ContainsFunc(z.serverNames, isAuthdServerName)
-	// The name servers of a customer's zone are names in platform zones, so these must be found, too.
+	// The name servers of a customer's zone have names in platform zones, so those zones must work
+	// too.
 	for _, n := range z.serverNames {
 		if isAuthdServerName(n) {
 			var serverLoc dnsprobe.Location
 			c.runWithBudget(ctx, func(ctx context.Context) { serverLoc = c.prober.Locate(ctx, n) })
-			if serverLoc.Zone != "" { // there was room to ask
+			if serverLoc.Zone != "" { // empty if the query limit was reached
 				c.checkZone(ctx, serverLoc)
 			}
 		}
@@ -228,19 +238,20 @@ func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
 	return slices.ContainsFunc(z.health, servesZone)
 }
 
-// customers says whether a name server is one that authd gives to a customer: ID.ns1 in a platform zone.
+// isAuthdServerName reports whether n looks like a name server name that authd assigns to a
+// customer's domain, such as ID.ns1 in a platform zone.
 func isAuthdServerName(n zone.Name) bool {
 	return n.NumLabels() > 3 && len(n.FirstLabel()) == domainIDLen && strings.HasPrefix(n.Parent().FirstLabel(), "ns")
 }
 
 const domainIDLen = 26
 
-// ok notes a step without a fault.
+// addStep records a successful step.
 func (c *checker) addStep(z zone.Name, format string, args ...any) {
 	c.steps = append(c.steps, Step{z.Host(), true, fmt.Sprintf(format, args...)})
 }
 
-// report takes the worst of what was found.
+// buildReport returns the report, with the most severe finding as its problem.
 func (c *checker) buildReport(name zone.Name) Report {
 	r := Report{Name: name.Host(), Result: ResultOK, Steps: append([]Step{}, c.steps...), Notes: append([]string{}, c.notes...)}
 	if len(c.findings) == 0 {

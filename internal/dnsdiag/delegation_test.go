@@ -59,7 +59,8 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 	}
 }
 
-// rcode makes a server answer with a code alone.
+// respondWithRcode returns an edit function that replaces a response with an empty one that has the
+// given RCODE.
 func respondWithRcode(code int) func(string, *dns.Msg) {
 	return func(_ string, m *dns.Msg) {
 		m.Rcode, m.Answer, m.Ns, m.Extra, m.Authoritative = code, nil, nil, nil, false
@@ -165,7 +166,7 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 	}
 }
 
-// Whoever asks the servers that are listed gets an answer.
+// Resolution still works if the parent and the child list different name servers.
 func TestNSMismatchIsOnlyANote(t *testing.T) {
 	for _, c := range []struct{ target, old, server, want string }{
 		{"send.customer.test", "\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "host", "does not list all name servers of send.customer.test"},

@@ -16,7 +16,8 @@ import (
 	"authd/zone"
 )
 
-// Whoever has a domain decides what there is to ask, and anybody may ask for it.
+// The owner of a domain controls how much work its resolution causes, and anyone can request a
+// check.
 func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 	ns := func(owner string, count int, host func(i int) string) (text string) {
 		for i := range count {

@@ -9,24 +9,26 @@ import (
 	"authd/zone"
 )
 
-// keysLabel is below a domain, with its DKIM keys below it (RFC 6376 section 3.6.2.1).
+// domainKeyLabel is the label below which a domain publishes its DKIM keys (RFC 6376, section
+// 3.6.2.1).
 const domainKeyLabel = "_domainkey"
 
-// forKey says whether receivers look for a DKIM key at a name.
+// isDomainKeyName reports whether n is a name at which receivers look up a DKIM key.
 func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.String(), "."+domainKeyLabel+".") }
 
-// answer is what the servers of a zone answer to one question, as most of them do.
+// A majorityAnswer is a trace together with the view that most of the zone's servers agree on.
 type majorityAnswer struct {
 	dnsprobe.Trace
 	majority dnsprobe.ServerView
-	outlier  string // a server that answers something else: "name/address"
+	outlier  string // a server that disagrees, as "name/address"
 }
 
-// answers asks all servers of a zone. Aliases are not followed.
+// queryAllServers sends questions to all servers of their zone, without following aliases. It also
+// reports whether any servers disagree.
 func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question) (all []majorityAnswer, differ bool) {
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, OwnZones: []zone.Name{zone.Root}})
 	if err != nil {
-		return nil, false // the questions have names and types
+		return nil, false // unreachable: the questions are valid
 	}
 	for _, t := range traces {
 		a := majorityAnswer{Trace: t}
@@ -42,7 +44,8 @@ func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question
 				a.majority, best = v, count
 			}
 		}
-		// Addresses may depend on who asks, and there may be no name between a domain and its keys.
+		// Addresses may vary by client, and servers differ in how they answer for the empty
+		// non-terminal _domainkey.
 		if t.Question.Type != zone.TypeA && t.Question.Name.FirstLabel() != domainKeyLabel {
 			if i := slices.IndexFunc(t.Views, func(v dnsprobe.ServerView) bool { return !v.Equivalent(a.majority) }); i >= 0 {
 				a.outlier, differ = t.Views[i].Server, true
@@ -53,7 +56,8 @@ func (c *checker) queryAllServers(ctx context.Context, questions []zone.Question
 	return all, differ
 }
 
-// lower finds a zone that only some servers delegate.
+// findChildZone returns a zone between apex and name that only some of the parent's servers
+// delegate.
 func (c *checker) findChildZone(ctx context.Context, apex, name zone.Name, all []majorityAnswer, differ bool) (zone.Name, bool) {
 	if name == apex || len(all) == 0 {
 		return "", false
@@ -71,7 +75,8 @@ func (c *checker) findChildZone(ctx context.Context, apex, name zone.Name, all [
 	return cuts[len(cuts)-1], true
 }
 
-// records judges what stands at a name. It gives the target of an alias.
+// checkRecords checks the records at the last name in chain. If the name is an alias, it returns
+// the target and true.
 func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain []zone.Name) (next zone.Name, more bool) {
 	name := chain[len(chain)-1]
 	questions := []zone.Question{{Name: name, Type: zone.TypeTXT}, {Name: name, Type: zone.TypeMX}, {Name: name, Type: zone.TypeA}}
@@ -105,7 +110,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 		c.addStep(loc.Zone, "%s is an alias (CNAME) of %s.", name.Host(), txt.Aliases[0].Host())
 		return txt.Aliases[0], true
 	}
-	hasKeys := len(all) > 3 && all[3].majority.Outcome != dnsprobe.OutcomeNXDomain // there are some below the name
+	hasKeys := len(all) > 3 && all[3].majority.Outcome != dnsprobe.OutcomeNXDomain // names exist below _domainkey
 	isEmpty := !hasKeys && !slices.ContainsFunc(all, func(a majorityAnswer) bool { return a.majority.Outcome == dnsprobe.OutcomeRecords })
 	switch {
 	case isDomainKeyName(chain[0]):
@@ -120,7 +125,7 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 	return "", false
 }
 
-// missing says that there is nothing at the last name of a way.
+// reportMissingName records that the last name in chain does not exist.
 func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
 	name := chain[len(chain)-1]
 	switch {
@@ -138,7 +143,7 @@ func (c *checker) reportMissingName(loc dnsprobe.Location, chain []zone.Name) {
 	}
 }
 
-// key judges the TXT record in which receivers look for a DKIM key.
+// checkDKIMKey checks the TXT record that should hold a DKIM key.
 func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dnsprobe.ServerView) {
 	name := chain[0].Host()
 	const askPlatformRemedy = "Ask the platform for the right record. Its staff types: authd check "
@@ -171,7 +176,8 @@ func (c *checker) checkDKIMKey(loc dnsprobe.Location, chain []zone.Name, txt dns
 	}
 }
 
-// publicKey is the p= of a DKIM record (RFC 6376 section 3.6.1).
+// publicKey returns the p= tag of a DKIM key record (RFC 6376, section 3.6.1) and reports whether
+// it is present.
 func publicKey(record string) (p string, ok bool) {
 	for tag := range strings.SplitSeq(record, ";") {
 		if name, value, ok := strings.Cut(tag, "="); ok && strings.TrimSpace(name) == "p" {
@@ -181,7 +187,8 @@ func publicKey(record string) (p string, ok bool) {
 	return "", false
 }
 
-// mail judges what a customer's zone on authd has for mail. Its questions are those of records.
+// checkMailRecords checks that a customer's zone on authd has DKIM, SPF and MX records. The answers
+// must be in the order of the questions in [checker.checkRecords].
 func (c *checker) checkMailRecords(name zone.Name, all []majorityAnswer) {
 	spf := slices.ContainsFunc(all[0].majority.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.Strings, ""), "v=spf1") })
 	before := len(c.findings)

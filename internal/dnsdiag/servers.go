@@ -11,18 +11,20 @@ import (
 	"authd/zone"
 )
 
-// slowest is how long a name server may take. Many resolvers then ask another one.
+// maxResponseTime is how long a name server may take to answer before many resolvers try another.
 const maxResponseTime = time.Second
 
-// working says whether a server answers for its zone over any protocol.
+// servesZone reports whether a server answers for its zone over UDP or TCP.
 func servesZone(h dnsprobe.ServerHealth) bool { return h.UDP.OK() || h.TCP.OK() }
 
-// silent says whether no question got an answer that this machine could send.
+// isUnresponsive reports whether a public server answered over neither protocol, although UDP works
+// from this host.
 func (z *zoneChecker) isUnresponsive(h dnsprobe.ServerHealth) bool {
 	return z.isBlocked(h, false) && (z.isBlocked(h, true) || h.TCP.Failure != "") && !h.Private
 }
 
-// blocked says whether a server does not answer over a protocol, although this machine gets answers from others.
+// isBlocked reports whether a server did not answer over TCP (or UDP, if tcp is false), although
+// that transport works from this host.
 func (z *zoneChecker) isBlocked(h dnsprobe.ServerHealth, tcp bool) bool {
 	reply := h.UDP
 	if tcp {
@@ -31,17 +33,17 @@ func (z *zoneChecker) isBlocked(h dnsprobe.ServerHealth, tcp bool) bool {
 	return reply.Failure != "" && !reply.NotSent && z.transports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}]
 }
 
-// fault is something that may be wrong with a name server.
+// A serverFault is a kind of problem that a name server can have, with the test that detects it.
 type serverFault struct {
 	code, text, remedy string
 	matches            func(h dnsprobe.ServerHealth) bool
 }
 
-// servers asks every name server at each address, and judges them.
+// checkServers queries each address of each name server and reports any faults.
 func (z *zoneChecker) checkServers(ctx context.Context) {
 	z.health = dnsprobe.ParallelMap(z.serverAddrs, func(h serverAddr) dnsprobe.ServerHealth { return z.prober.CheckServer(ctx, h.name, h.address, z.apex) })
 	answering := 0
-	for _, h := range z.health { // what answers shows that the way is open
+	for _, h := range z.health { // any response proves that its transport works
 		for tcp, r := range map[bool]dnsprobe.SOAReply{false: h.UDP, true: h.TCP} {
 			if r.Failure == "" && !h.Private {
 				z.transports[dnsprobe.Transport{IPv6: h.Address.Is6(), TCP: tcp}] = true
@@ -62,7 +64,7 @@ func (z *zoneChecker) checkServers(ctx context.Context) {
 	}
 }
 
-// faults are what can be wrong with a server, the worst first.
+// serverFaults returns the faults to test for, most severe first.
 func (z *zoneChecker) serverFaults() []serverFault {
 	const startRemedy = "Start it, or let queries to port 53 through, over UDP and TCP."
 	return []serverFault{
@@ -90,7 +92,8 @@ func (z *zoneChecker) serverFaults() []serverFault {
 	}
 }
 
-// instead is what a server answers in place of the zone's SOA record.
+// unexpectedResponse describes what a server returned instead of the zone's SOA record, or returns
+// "" if it returned the record or nothing.
 func unexpectedResponse(h dnsprobe.ServerHealth) string {
 	if h.UDP.Failure == "" && !h.UDP.Truncated {
 		return h.UDP.Unexpected
@@ -98,7 +101,7 @@ func unexpectedResponse(h dnsprobe.ServerHealth) string {
 	return h.TCP.Unexpected
 }
 
-// judge looks which servers have a fault.
+// reportFault adds a finding if any of the zone's servers has the fault f.
 func (z *zoneChecker) reportFault(f serverFault) {
 	var affected []dnsprobe.ServerHealth
 	for _, h := range z.health {
@@ -127,8 +130,8 @@ func (z *zoneChecker) reportFault(f serverFault) {
 	z.addFinding(level, f.code, ResponsibleOperator, z.apex, remedy, "The name server %s (%s) of %s %s.", affected[0].Server.Host(), addr, z.apex.Host(), text)
 }
 
-// behind finds servers that have older data than others, and still have them after a while. Their serials compare only
-// if they have the zone from the same primary.
+// checkSerials reports a server whose SOA serial is still older than the others' after settleDelay.
+// Serials are compared only among servers with the same primary.
 func (z *zoneChecker) checkSerials(ctx context.Context) {
 	var newest dnsprobe.ServerHealth
 	for _, h := range z.health {
@@ -147,7 +150,7 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 			continue
 		}
 		if retry := z.prober.CheckServer(ctx, h.Server, h.Address, z.apex); older(retry) {
-			level := impactLatent // other software may copy a zone once an hour
+			level := impactLatent // other software may refresh a zone only hourly
 			if isAuthdServerName(h.Server) {
 				level = impactSomeReceivers
 			}
@@ -158,7 +161,8 @@ func (z *zoneChecker) checkSerials(ctx context.Context) {
 	}
 }
 
-// wait gives changes time to reach all servers.
+// waitForPropagation waits for settleDelay, so that a change can reach all servers. It returns
+// false if ctx is done first.
 func waitForPropagation(ctx context.Context) bool {
 	select {
 	case <-time.After(settleDelay):
@@ -168,8 +172,8 @@ func waitForPropagation(ctx context.Context) bool {
 	}
 }
 
-// differentNS compares the zone's own NS records with those of the parent. Many zones differ there, and every receiver
-// finds them, so this is only worth a note.
+// compareNSRecords compares the zone's own NS records with the parent's. A difference is common and
+// does not break resolution, so it is only a note.
 func (z *zoneChecker) compareNSRecords() {
 	i := slices.IndexFunc(z.health, func(h dnsprobe.ServerHealth) bool { return len(h.NS) > 0 })
 	if len(z.delegatedNS) == 0 || i < 0 {

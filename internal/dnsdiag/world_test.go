@@ -18,40 +18,41 @@ import (
 	"authd/zone/zonetest"
 )
 
-// world is a small Internet in memory: the root, the registry of test, a customer's DNS host and a platform's nodes.
-// Each server has an IPv4 and an IPv6 address.
+// A fakeInternet is an in-memory DNS hierarchy: the root, the registry of "test.", a customer's DNS
+// provider and the platform's nodes. Each server has an IPv4 and an IPv6 address.
 type fakeInternet struct {
 	servers map[string]*fakeServer
-	noIPv6  bool // of the machine that asks
+	noIPv6  bool // the querying host has no IPv6 route
 
-	// mu serializes the servers' callbacks, and guards asked and the servers' records during a check.
+	// mu serializes the servers' callbacks, and guards numQueries and the servers' records during a
+	// check.
 	mu         sync.Mutex
 	numQueries int
 }
 
-// server is one of them. A test changes its records and what else it does.
+// A fakeServer is a name server whose records and behavior a test can change.
 type fakeServer struct {
-	ipv4, ipv6 string // addresses; of the root, there are more
-	records    string // one a line; a word that ends with a colon is a comment
+	ipv4, ipv6 string // the root also answers at the real root addresses
+	records    string // one per line
 	delay      time.Duration
-	// drops says which questions get no answer, and edit changes an answer.
+	// drops selects the queries to ignore, and edit modifies a response.
 	drops func(proto string, to netip.Addr, question *dns.Msg) bool
 	edit  func(proto string, answer *dns.Msg)
-	// before may change the server when a question comes.
+	// onQuery, if not nil, may modify the server before it answers a query.
 	onQuery func(s *fakeServer)
 }
 
-// id is that of the two domains on the platform.
+// domainID is the ID of the test domains on the platform.
 const domainID = "abcdefghijklmnopqrstuvwxyz"
 
-// key is a DKIM record with a real Ed25519 key.
+// ed25519Record is a DKIM key record with a real Ed25519 key.
 const ed25519Record = `"v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="`
 
-// long is one with an RSA key, in two strings.
+// rsaRecord is a DKIM key record with an RSA key, split into two strings.
 const rsaRecord = `"v=DKIM1; k=rsa; p=MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEAtOuZHpVDzfLLNqxmO69x5ALCOsC1GcIrxKU9/Tmt7vjf7YRkmwWBuIkORQK4FZUGvWnVc+z1FbmZ2disYJMRYHZQCm5pl5vv4Us4aZ4Dexhx0Gi6LK4b909fzO4kfkOQ9N1bheZzoztwQ4" "OCvPeTAhZBEA8ESt14lCW9EXL/LoHWFNaXk8sISsDPeYWf//lPcTkhkLj4Ns46d5FTmlos65zLInB4lUfCyeLTp8qCpadzmXH0JXi2p74nI622asKwTVqrhqR6QyhPfj+y9zDsRt2Se+Ex8k000sgNfKt2fZXOelMInMnDwF4ZetD8gJ7KMt9Bhpq/iqGrO51Je5y05QIDAQAB"`
 
 func newFakeInternet(t *testing.T) *fakeInternet {
-	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions that nobody waits for any more end, too
+	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // let abandoned queries finish
 	platform := `
 p-dns.test. 300 IN SOA ns1.p-dns.test. hostmaster.p-dns.test. 7 1 1 1 60
 p-dns.test. 300 IN NS ns1.p-dns.test.
@@ -125,14 +126,14 @@ ns2.customer.test. 300 IN AAAA 2001:db8::22`},
 	return w
 }
 
-// each changes all servers.
 func (w *fakeInternet) forEachServer(change func(*fakeServer)) {
 	for _, s := range w.servers {
 		change(s)
 	}
 }
 
-// replace changes the records of some servers. The test fails if there is nothing to change.
+// replaceRecords replaces old in the records of the named servers. It fails the test if a server
+// lacks that text.
 func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, names ...string) {
 	t.Helper()
 	change := strings.NewReplacer("ID", domainID, "KEY", ed25519Record, "RSA", rsaRecord)
@@ -146,7 +147,7 @@ func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, nam
 	}
 }
 
-// exchange is how a prober asks this Internet.
+// exchange implements [dnsprobe.Config.Exchange].
 func (w *fakeInternet) exchange(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 	const timeout = 2 * time.Second
 	if w.noIPv6 && to.Addr().Is6() {
@@ -170,14 +171,14 @@ func (w *fakeInternet) exchange(ctx context.Context, proto string, question *dns
 	return nil, os.ErrDeadlineExceeded
 }
 
-// drops reports whether s ignores question.
+// dropsQuery reports whether s ignores question.
 func (w *fakeInternet) dropsQuery(s *fakeServer, proto string, to netip.Addr, question *dns.Msg) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return s.drops != nil && s.drops(proto, to, question)
 }
 
-// answer returns the response of s to question.
+// respond returns the response of s to question.
 func (w *fakeInternet) respond(s *fakeServer, proto string, question *dns.Msg) *dns.Msg {
 	w.mu.Lock()
 	defer w.mu.Unlock()
