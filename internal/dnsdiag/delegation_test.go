@@ -15,19 +15,19 @@ import (
 func TestCheckPassesHealthyZones(t *testing.T) {
 	for _, name := range []string{"p-dns.test", "customer.test", "send.customer.test", "news.customer.test", "below.send.customer.test", "2611-abc._domainkey.send.customer.test", "2611-rsa._domainkey.send.customer.test", "mail1._domainkey.customer.test"} {
 		for condition, change := range map[string]func(w *fakeInternet){
-			"as it should be":          func(*fakeInternet) {},
-			"this machine has no IPv6": func(w *fakeInternet) { w.noIPv6 = true },
-			"IPv6 leads nowhere from here": func(w *fakeInternet) {
+			"no faults":     func(*fakeInternet) {},
+			"no IPv6 route": func(w *fakeInternet) { w.noIPv6 = true },
+			"IPv6 dropped": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }
 				})
 			},
-			"no TCP from here": func(w *fakeInternet) {
+			"TCP dropped": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
 				})
 			},
-			"one lost packet in five": func(w *fakeInternet) {
+			"20 percent packet loss": func(w *fakeInternet) {
 				w.forEachServer(func(s *fakeServer) {
 					s.drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool {
 						w.numQueries++
@@ -35,7 +35,7 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 					}
 				})
 			},
-			"a change on its way": func(w *fakeInternet) {
+			"change still propagating": func(w *fakeInternet) {
 				old, start := w.servers["node2"].records, time.Now()
 				w.replaceRecords(t, "p-dns.test. 7 1", "p-dns.test. 8 1", "node1", "node2")
 				updated := w.servers["node2"].records
@@ -51,7 +51,7 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 					w := newFakeInternet(t)
 					change(w)
 					if r := w.check(t, name); r.Result != ResultOK || len(r.Steps) < 2 {
-						t.Errorf("%+v %+v", r, r.Problem)
+						t.Errorf("Check() = %+v with problem %+v, want ResultOK with at least 2 steps", r, r.Problem)
 					}
 				})
 			})
@@ -90,13 +90,13 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 		code              string
 		responsible, zone string
 	}{
-		{"the registry gives an old address", platform, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
-		{"the same, for a customer", customerZone, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
+		{"stale glue", platform, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
+		{"stale glue affects a customer zone", customerZone, change("ns1.p-dns.test. 300 IN A 192.0.2.31", "ns1.p-dns.test. 300 IN A 192.0.2.99", "registry"), "glue_old", ResponsibleOwner, platform},
 		{"the registry has no glue", platform, change("ns1.p-dns.test. 300 IN A", "x.p-dns.test. 300 IN A", "registry"), "glue_missing", ResponsibleOwner, platform},
 		{"a server does not have the zone", platform, change("p-dns.test. 300 IN SOA", "other.test. 300 IN SOA", "node2"), "server_lame", ResponsibleOperator, platform},
 		{"a server answers REFUSED", customerZone, edit("node2", respondWithRcode(dns.RcodeRefused)), "server_lame", ResponsibleOperator, customerZone},
 		{"a server answers SERVFAIL", customerZone, edit("node2", respondWithRcode(dns.RcodeServerFailure)), "server_fails", ResponsibleOperator, customerZone},
-		{"a server is no authority", customerZone, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleOperator, customerZone},
+		{"a server is not authoritative", customerZone, edit("node2", func(_ string, m *dns.Msg) { m.Authoritative = false }), "server_lame", ResponsibleOperator, customerZone},
 		{"no server has the zone", customerZone, change("send.customer.test. 300 IN SOA", "other.test. 300 IN SOA", "node1", "node2"), "server_lame", ResponsibleOperator, customerZone},
 		{"a node has an older serial", customerZone, change("p-dns.test. 9 1", "p-dns.test. 8 1", "node2"), "server_behind", ResponsibleOperator, customerZone},
 		{"a node has an older key", "2611-abc._domainkey.send.customer.test", change("_domainkey.send.customer.test. 300 IN TXT KEY", `_domainkey.send.customer.test. 300 IN TXT "v=DKIM1; p=old"`, "node2"), "answers_differ", ResponsibleOperator, customerZone},
@@ -104,13 +104,13 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 		{"TCP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1"), "tcp_blocked", ResponsibleOperator, platform},
 		{"TCP is blocked everywhere", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }, "node1", "node2"), "tcp_blocked", ResponsibleOperator, platform},
 		{"UDP is blocked", platform, drops(func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "udp" }, "node1"), "udp_blocked", ResponsibleOperator, platform},
-		{"IPv6 is dead", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }, "node1", "node2"), "ipv6_dead", ResponsibleOperator, platform},
-		{"IPv4 is dead", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is4() }, "node1"), "server_silent", ResponsibleOperator, platform},
-		{"a server is off", platform, drops(dropAll, "node2"), "server_silent", ResponsibleOperator, platform},
-		{"all servers are off", platform, drops(dropAll, "node1", "node2"), "server_silent", ResponsibleOperator, platform},
-		{"the customer's DNS host is off", customerZone, drops(dropAll, "host1", "host2"), "server_silent", ResponsibleOperator, "customer.test"},
-		{"a server drops questions with EDNS", platform, drops(func(proto string, _ netip.Addr, q *dns.Msg) bool { return proto == "udp" && q.IsEdns0() != nil }, "node2"), "edns_dropped", ResponsibleOperator, platform},
-		{"answers are cut off, and TCP is blocked", platform, func(_ *testing.T, w *fakeInternet) {
+		{"IPv6 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is6() }, "node1", "node2"), "ipv6_dead", ResponsibleOperator, platform},
+		{"IPv4 is unresponsive", platform, drops(func(_ string, to netip.Addr, _ *dns.Msg) bool { return to.Is4() }, "node1"), "server_silent", ResponsibleOperator, platform},
+		{"a server is down", platform, drops(dropAll, "node2"), "server_silent", ResponsibleOperator, platform},
+		{"all servers are down", platform, drops(dropAll, "node1", "node2"), "server_silent", ResponsibleOperator, platform},
+		{"the customer's DNS provider is down", customerZone, drops(dropAll, "host1", "host2"), "server_silent", ResponsibleOperator, "customer.test"},
+		{"a server drops EDNS queries", platform, drops(func(proto string, _ netip.Addr, q *dns.Msg) bool { return proto == "udp" && q.IsEdns0() != nil }, "node2"), "edns_dropped", ResponsibleOperator, platform},
+		{"responses are truncated and TCP is blocked", platform, func(_ *testing.T, w *fakeInternet) {
 			w.servers["node2"].drops = func(proto string, _ netip.Addr, _ *dns.Msg) bool { return proto == "tcp" }
 			w.servers["node2"].edit = func(_ string, m *dns.Msg) { m.Answer, m.Truncated = nil, true }
 		}, "truncated_without_tcp", ResponsibleOperator, platform},
@@ -128,23 +128,23 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 		{"a name server has a private address", customerZone, change("ID.ns2.p-dns.test. 300 IN A 192.0.2.32", "ID.ns2.p-dns.test. 300 IN A 10.0.0.1", "node1", "node2"), "nameserver_private", ResponsibleOperator, customerZone},
 		{"a stale DS record", platform, change("p-dns.test. 300 IN NS ns1", ds+"p-dns.test. 300 IN NS ns1", "registry"), "ds_stale", ResponsibleOwner, platform},
 		{"nothing is delegated", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host1", "host2"), "not_delegated", ResponsibleOwner, customerZone},
-		{"a domain that nobody has", "none.test", change("", "", "root"), "not_delegated", ResponsibleOwner, "none.test"},
-		{"a top-level domain that nobody has", "customer.tset", change("", "", "root"), "not_delegated", ResponsibleOwner, "customer.tset"},
-		{"one server above does not delegate", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleOperator, "customer.test"},
-		{"a server of the zone above is lame", customerZone, edit("host2", respondWithRcode(dns.RcodeRefused)), "parent_server", ResponsibleOperator, "customer.test"},
-		{"a server of the zone above is off", customerZone, drops(dropAll, "host2"), "parent_server", ResponsibleOperator, "customer.test"},
-		{"delegations in a circle", customerZone, func(t *testing.T, w *fakeInternet) {
+		{"unregistered domain", "none.test", change("", "", "root"), "not_delegated", ResponsibleOwner, "none.test"},
+		{"nonexistent top-level domain", "customer.tset", change("", "", "root"), "not_delegated", ResponsibleOwner, "customer.tset"},
+		{"one parent server lacks the delegation", customerZone, change("\nsend.customer.test. 300 IN NS ID.ns1.p-dns.test.\nsend.customer.test. 300 IN NS ID.ns2.p-dns.test.", "", "host2"), "delegation_partly", ResponsibleOperator, "customer.test"},
+		{"a parent server is lame", customerZone, edit("host2", respondWithRcode(dns.RcodeRefused)), "parent_server", ResponsibleOperator, "customer.test"},
+		{"a parent server is down", customerZone, drops(dropAll, "host2"), "parent_server", ResponsibleOperator, "customer.test"},
+		{"cyclic delegations", customerZone, func(t *testing.T, w *fakeInternet) {
 			w.replaceRecords(t, "p-dns.test. 300 IN NS ns1.p-dns.test.\np-dns.test. 300 IN NS ns2.p-dns.test.", "p-dns.test. 300 IN NS ns.send.customer.test.", "registry")
 		}, "delegation_loop", ResponsibleOwner, customerZone},
-		{"an alias leads nowhere", "mail1._domainkey.customer.test", change("CNAME k1.ID", "CNAME k9.ID", "host1", "host2"), "alias_nowhere", ResponsibleOwner, "mail1._domainkey.customer.test"},
-		{"aliases in a circle", "mail1._domainkey.customer.test", change("k1.ID.dkim.p-dns.test. 300 IN TXT KEY", "k1.ID.dkim.p-dns.test. 300 IN CNAME mail1._domainkey.customer.test.", "node1", "node2"), "alias_endless", ResponsibleOwner, "mail1._domainkey.customer.test"},
+		{"dangling alias", "mail1._domainkey.customer.test", change("CNAME k1.ID", "CNAME k9.ID", "host1", "host2"), "alias_nowhere", ResponsibleOwner, "mail1._domainkey.customer.test"},
+		{"alias loop", "mail1._domainkey.customer.test", change("k1.ID.dkim.p-dns.test. 300 IN TXT KEY", "k1.ID.dkim.p-dns.test. 300 IN CNAME mail1._domainkey.customer.test.", "node1", "node2"), "alias_endless", ResponsibleOwner, "mail1._domainkey.customer.test"},
 		{"no SPF record", customerZone, change("v=spf1", "spf1", "node1", "node2"), "spf_missing", ResponsibleOperator, customerZone},
 		{"no MX record", customerZone, change("send.customer.test. 300 IN MX 10", "x.send.customer.test. 300 IN MX 10", "node1", "node2"), "mx_missing", ResponsibleOperator, customerZone},
 		{"no DKIM key", customerZone, change("._domainkey.", ".", "node1", "node2"), "key_missing", ResponsibleOperator, customerZone},
-		{"not this DKIM key", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleOperator, customerZone},
-		{"not this DKIM key of a customer with CNAMEs", "mail9._domainkey.customer.test", change("", "", "root"), "key_missing", ResponsibleOwner, "mail9._domainkey.customer.test"},
+		{"unknown selector", "2612-abc._domainkey.send.customer.test", change("", "", "root"), "key_missing", ResponsibleOperator, customerZone},
+		{"unknown selector in CNAME mode", "mail9._domainkey.customer.test", change("", "", "root"), "key_missing", ResponsibleOwner, "mail9._domainkey.customer.test"},
 		{"a revoked key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=", "p=", "node1", "node2"), "key_revoked", ResponsibleOperator, customerZone},
-		{"half a key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQ", "p=", "node1", "node2"), "key_damaged", ResponsibleOwner, "2611-abc._domainkey.send.customer.test"},
+		{"truncated key", "2611-abc._domainkey.send.customer.test", change("p=11qYAYKxCrfVS/7TyWQ", "p=", "node1", "node2"), "key_damaged", ResponsibleOwner, "2611-abc._domainkey.send.customer.test"},
 	} {
 		t.Run(c.fault, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -153,10 +153,10 @@ func TestCheckDiagnosesEachFault(t *testing.T) {
 				start := time.Now()
 				r := w.check(t, c.target)
 				if r.Result != ResultFailed || r.Problem == nil || r.Problem.Code != c.code || r.Problem.Responsible != c.responsible || r.Problem.Zone != c.zone {
-					t.Errorf("%+v\nwant %s %s %s\nfound %+v", r.Problem, c.code, c.responsible, c.zone, r)
+					t.Errorf("problem = %+v, want code %s, responsible %s, zone %s; full report: %+v", r.Problem, c.code, c.responsible, c.zone, r)
 				}
 				if elapsed := time.Since(start); elapsed > checkTimeout {
-					t.Errorf("took %s", elapsed)
+					t.Errorf("Check() took %s, want at most %s", elapsed, checkTimeout)
 				}
 				if testing.Verbose() && r.Problem != nil {
 					t.Logf("%.1f s: %s\n%s: %s", time.Since(start).Seconds(), r.Problem.Message, r.Problem.Responsible, r.Problem.Remedy)
@@ -176,7 +176,7 @@ func TestNSMismatchIsOnlyANote(t *testing.T) {
 			w := newFakeInternet(t)
 			w.replaceRecords(t, c.old, "", c.server+"1", c.server+"2")
 			if r := w.check(t, c.target); r.Result != ResultOK || !strings.Contains(strings.Join(r.Notes, " "), c.want) {
-				t.Errorf("%s: %+v, want a note that %q", c.target, r, c.want)
+				t.Errorf("Check(%s) = %+v, want ResultOK with a note containing %q", c.target, r, c.want)
 			}
 		})
 	}
@@ -188,18 +188,18 @@ func TestRunbookListsAllDiagnosisCodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	found := map[string]bool{}
-	for _, name := range []string{"delegation.go", "above.go", "servers.go", "records.go"} {
+	for _, name := range []string{"check.go", "parent.go", "servers.go", "records.go"} {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`(?:add\(\w+, |Cause\{|\t\t\{)"([a-z_0-9]+)", `).FindAllStringSubmatch(string(text), -1) {
+		for _, m := range regexp.MustCompile(`(?:addFinding\(\w+, |Diagnosis\{|\t\t\{)"([a-z_0-9]+)", `).FindAllStringSubmatch(string(text), -1) {
 			if found[m[1]] = true; !strings.Contains(string(runbook), "`"+m[1]+"`") {
-				t.Errorf("docs/runbook.md does not say what %s means", m[1])
+				t.Errorf("docs/runbook.md does not document the code %s", m[1])
 			}
 		}
 	}
 	if len(found) < 35 {
-		t.Errorf("only %d causes were found", len(found))
+		t.Errorf("found %d diagnosis codes in the source, want at least 35", len(found))
 	}
 }

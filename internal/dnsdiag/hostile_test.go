@@ -27,7 +27,7 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 	}
 	var counter atomic.Int64
 	for name, change := range map[string]func(w *fakeInternet){
-		"aliases without an end": func(w *fakeInternet) {
+		"endless aliases": func(w *fakeInternet) {
 			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
 				alias, err := dns.NewRR(fmt.Sprintf("%s 300 IN CNAME x%d.customer.test.", m.Question[0].Name, counter.Add(1)))
 				if err != nil {
@@ -37,7 +37,7 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 			}
 			w.servers["host2"].edit = w.servers["host1"].edit
 		},
-		"delegations without an end": func(w *fakeInternet) {
+		"endless delegations": func(w *fakeInternet) {
 			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
 				m.Authoritative, m.Rcode, m.Answer, m.Ns = false, 0, nil, nil
 				for i := range 13 {
@@ -50,7 +50,7 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 			}
 			w.servers["host2"].edit = w.servers["host1"].edit
 		},
-		"a hundred name servers that do not answer": func(w *fakeInternet) {
+		"a hundred unresponsive name servers": func(w *fakeInternet) {
 			records := ns("send.customer.test.", 100, func(i int) string { return fmt.Sprintf("ns%d.customer.test.", i+10) })
 			for i := range 100 {
 				for j := range 10 {
@@ -87,12 +87,12 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 				}}
 				r, err := Check(t.Context(), c, target)
 				if err != nil || r.Result == ResultOK {
-					t.Errorf("%+v, %v", r, err)
+					t.Errorf("Check() = %+v, %v, want a result other than ResultOK and no error", r, err)
 				}
 				if elapsed := time.Since(start); elapsed > checkTimeout+time.Second || queries.Load() > 2*maxQueries {
-					t.Errorf("%d questions in %s", queries.Load(), elapsed)
+					t.Errorf("Check() sent %d queries in %s, want at most %d in %s", queries.Load(), elapsed, 2*maxQueries, checkTimeout+time.Second)
 				}
-				t.Logf("%d questions in %s: %s", queries.Load(), time.Since(start), strings.TrimSpace(fmt.Sprintf("%+v", r.Problem)))
+				t.Logf("%d queries in %s: %s", queries.Load(), time.Since(start), strings.TrimSpace(fmt.Sprintf("%+v", r.Problem)))
 			})
 		})
 	}

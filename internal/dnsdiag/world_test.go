@@ -141,7 +141,7 @@ func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, nam
 	for _, name := range names {
 		s := w.servers[name]
 		if !strings.Contains(s.records, old) {
-			t.Fatalf("%s has no %q", name, old)
+			t.Fatalf("records of %s do not contain %q", name, old)
 		}
 		s.records = strings.ReplaceAll(s.records, old, replacement)
 	}
