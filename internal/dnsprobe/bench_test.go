@@ -16,42 +16,42 @@ import (
 func BenchmarkDNSCheck(b *testing.B) {
 	const customers = 2000
 	names := []string{"TXT a1._domainkey", "TXT a2._domainkey", "TXT a3._domainkey", "MX a-bounce", "TXT a-bounce", "A links", "TXT _dmarc"}
-	l := enterLab(b, "0.0.0.0")
+	l := newLab(b, "0.0.0.0")
 	zones := map[string]string{}
 	for i := range customers {
 		zones[fmt.Sprintf("c%d.test.", i)] = fmt.Sprintf("@ NS ns\nns A 127.1.%d.%d\n_dmarc TXT \"v=DMARC1; p=none\"\n", i/250, i%250+1) +
 			"a1._domainkey CNAME a1.p-dns.test.\na2._domainkey CNAME a2.p-dns.test.\na3._domainkey CNAME a3.p-dns.test.\na-bounce CNAME b.p-dns.test.\nlinks CNAME c.p-dns.test.\n"
 	}
-	l.knot([]string{"0.0.0.0"}, "", zones)
+	l.startKnot([]string{"0.0.0.0"}, "", zones)
 	var p *Prober
-	at := 0
-	before := processorTime(b)
+	checks := 0
+	before := cpuTime(b)
 	for b.Loop() {
-		if at%customers == 0 { // all is new again
+		if checks%customers == 0 { // all is new again
 			var err error
-			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), AllowedNetworks: onLoopback})
+			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), AllowedNetworks: loopbackNetworks})
 			if err != nil {
 				b.Fatal(err)
 			}
 		}
 		r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}}
 		for _, n := range names {
-			r.Questions = append(r.Questions, question(fmt.Sprintf("%s.c%d.test", n, at%customers)))
+			r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("%s.c%d.test", n, checks%customers)))
 		}
-		at++
-		for _, t := range trace(b, p, r) {
+		checks++
+		for _, t := range mustTrace(b, p, r) {
 			if len(t.Views) != 1 || t.Views[0].Outcome != OutcomeOwnZone && t.Views[0].Outcome != OutcomeRecords {
 				b.Fatalf("%+v", t)
 			}
 		}
 	}
-	used := processorTime(b) - before
-	b.ReportMetric(float64(used.Microseconds())/float64(at), "cpu-µs/check")
-	b.ReportMetric(float64(used.Microseconds())/float64(at*len(names)), "cpu-µs/question")
+	used := cpuTime(b) - before
+	b.ReportMetric(float64(used.Microseconds())/float64(checks), "cpu-µs/check")
+	b.ReportMetric(float64(used.Microseconds())/float64(checks*len(names)), "cpu-µs/question")
 }
 
 // processorTime is what this process has used.
-func processorTime(b *testing.B) time.Duration {
+func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		b.Fatal(err)

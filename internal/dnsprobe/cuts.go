@@ -12,53 +12,53 @@ import (
 )
 
 // maxLabels bounds how far below a name Cuts looks.
-const maxLabels = 16
+const maxCutSearchLabels = 16
 
 // Cuts gives the zones that begin below a name and point to another: those apexes that are
 // above the name, or the name itself, from above. The servers of the zone above each label say
 // so, so that no zone can pretend to be a part of the one above. One server that shows a cut is
 // enough. It fails where nobody could be asked: then there may be one.
-func (p *Prober) ZoneCuts(ctx context.Context, by Requester, name, below zone.Name) ([]zone.Name, error) {
-	if below == "" || name == below || !name.In(below) || name.NumLabels()-below.NumLabels() > maxLabels {
-		return nil, fmt.Errorf("looking for zone cuts: %s is not 1 to %d labels below %s", name, maxLabels, below)
+func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
+	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
+		return nil, fmt.Errorf("looking for zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
 	}
-	if p.private(name) {
-		return nil, fmt.Errorf("looking for zone cuts: %w", errPrivate(name))
+	if p.isOffLimits(name) {
+		return nil, fmt.Errorf("looking for zone cuts: %w", privateNameError(name))
 	}
-	ctx, _, end := effortOf(ctx)
-	defer end()
-	z, err := p.zoneOf(ctx, below)
+	ctx, _, release := ensureBudget(ctx)
+	defer release()
+	z, err := p.enclosingZone(ctx, ancestor)
 	if err != nil {
-		return nil, fmt.Errorf("looking for zone cuts below %s: %w", below, err)
+		return nil, fmt.Errorf("looking for zone cuts below %s: %w", ancestor, err)
 	}
-	var labels []zone.Name // from name up
-	for at := name; at != below; at = at.Parent() {
-		labels = append(labels, at)
+	var pending []zone.Name // from name up
+	for at := name; at != ancestor; at = at.Parent() {
+		pending = append(pending, at)
 	}
 	var cuts []zone.Name
-	for referred := 0; len(labels) > 0; {
-		at := labels[len(labels)-1]
-		lower, err := p.cutAt(ctx, by, z, at)
+	for referrals := 0; len(pending) > 0; {
+		at := pending[len(pending)-1]
+		child, err := p.findCutAt(ctx, requester, z, at)
 		if err != nil {
 			return nil, fmt.Errorf("looking for a zone cut at %s: %w", at, err)
 		}
-		if lower == nil || lower.zone == at {
-			labels = labels[:len(labels)-1]
+		if child == nil || child.zone == at {
+			pending = pending[:len(pending)-1]
 		}
-		if lower == nil {
+		if child == nil {
 			continue
 		}
-		if lower.zone != below && lower.zone.In(below) {
-			cuts = append(cuts, lower.zone)
+		if child.zone != ancestor && child.zone.In(ancestor) {
+			cuts = append(cuts, child.zone)
 		}
-		if len(labels) == 0 {
+		if len(pending) == 0 {
 			break // who answers there does not matter
 		}
-		if referred++; referred > maxLabels+maxReferred {
+		if referrals++; referrals > maxCutSearchLabels+maxReferrals {
 			return nil, fmt.Errorf("looking for a zone cut at %s: too many referrals", at)
 		}
-		if z, err = p.referred(ctx, lower); err != nil {
-			return nil, fmt.Errorf("looking for a zone cut below %s: %w", lower.zone, err)
+		if z, err = p.resolveServers(ctx, child); err != nil {
+			return nil, fmt.Errorf("looking for a zone cut below %s: %w", child.zone, err)
 		}
 	}
 	return cuts, nil
@@ -66,59 +66,59 @@ func (p *Prober) ZoneCuts(ctx context.Context, by Requester, name, below zone.Na
 
 // cutAt asks all servers of a zone whether another one begins at a name, or above it; nil:
 // none does.
-func (p *Prober) cutAt(ctx context.Context, by Requester, z *cut, at zone.Name) (*hop, error) {
+func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
 	type reply struct {
-		lower *hop
+		child *nextHop
 		err   error
 	}
-	all := ParallelMap(z.servers, func(s server) reply {
-		lower, err := p.cutSeenBy(ctx, s, by, z, at)
-		return reply{lower, err}
+	replies := ParallelMap(z.servers, func(s server) reply {
+		child, err := p.queryCutAt(ctx, s, requester, z, at)
+		return reply{child, err}
 	})
-	var causes []error
+	var errs []error
 	answered := false
-	for _, s := range all {
-		if s.lower != nil {
-			return s.lower, nil
+	for _, s := range replies {
+		if s.child != nil {
+			return s.child, nil
 		}
-		causes, answered = append(causes, s.err), answered || s.err == nil
+		errs, answered = append(errs, s.err), answered || s.err == nil
 	}
 	if answered {
 		return nil, nil
 	}
-	return nil, join(causes)
+	return nil, joinFirstErrors(errs)
 }
 
 // cutSeenBy asks one server. Where it has both zones it answers for the lower one, whose NS or
 // SOA records show it: a zone may have been made without the one or the other.
-func (p *Prober) cutSeenBy(ctx context.Context, s server, by Requester, z *cut, at zone.Name) (*hop, error) {
+func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
 	for _, t := range []zone.Type{zone.TypeNS, zone.TypeSOA} {
 		q := zone.Question{Name: at, Type: t}
-		m, err := p.askFor(ctx, s, by, q)
+		m, err := p.queryServer(ctx, s, requester, q)
 		if errors.Is(err, errNotPublic) {
 			return nil, err
 		}
 		if err == nil && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-			err = fmt.Errorf("answers %s", rcodeText(m.Rcode))
+			err = fmt.Errorf("answers %s", rcodeName(m.Rcode))
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s, err)
 		}
 		q.Type = zone.TypeSOA // for which a referral to the name itself counts
-		if lower := (reading{Question: q, apex: z.apex}).lower(m); lower != nil {
-			return lower, nil
+		if child := (responseParser{Question: q, apex: z.apex}).childReferral(m); child != nil {
+			return child, nil
 		}
-		if begins(m, at) {
-			ns := targets(m.Answer, at)
+		if isZoneApex(m, at) {
+			ns := nsTargets(m.Answer, at)
 			if slices.Sort(ns); len(ns) == 0 {
-				ns = z.names()
+				ns = z.serverNames()
 			}
-			return &hop{name: at, zone: at, ns: slices.Compact(ns)}, nil
+			return &nextHop{name: at, zone: at, ns: slices.Compact(ns)}, nil
 		}
 		if !m.Authoritative {
 			return nil, fmt.Errorf("%s: is no authority for %s", s, z.apex)
 		}
-		if begins(m, z.apex) {
+		if isZoneApex(m, z.apex) {
 			return nil, nil // the SOA record names the zone in which the server looked (RFC 2308 section 3)
 		}
 	}
@@ -126,7 +126,7 @@ func (p *Prober) cutSeenBy(ctx context.Context, s server, by Requester, z *cut, 
 }
 
 // begins says whether a message has an NS or SOA record of a name.
-func begins(m *dns.Msg, at zone.Name) bool {
+func isZoneApex(m *dns.Msg, at zone.Name) bool {
 	return slices.ContainsFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
 		t := rr.Header().Rrtype
 		owner, err := zone.ParseName(rr.Header().Name)

@@ -10,9 +10,9 @@ import (
 
 // A server of another project signs the zones. Each has a made-up name's neighbours, so that an NSEC record between two real
 // names denies more than one name.
-func TestOnlyNSECRecordsBetweenRealNamesDenyNewOnes(t *testing.T) {
+func TestNSECDenialTTLBySigningMethod(t *testing.T) {
 	const address = "127.0.0.21"
-	l := enterLab(t, address)
+	l := newLab(t, address)
 	signed := `
   - domain: %s.lab.test
     storage: %s
@@ -40,8 +40,8 @@ mod-onlinesign:
 zone:
 `, l.dir+"/"+address, address, l.port)
 	zones := map[string]struct {
-		how  string
-		want time.Duration
+		signingConfig string
+		want          time.Duration
 	}{
 		"nsec":     {"dnssec-signing: on\n    dnssec-policy: nsec", 10 * time.Minute},
 		"nsec3":    {"dnssec-signing: on\n    dnssec-policy: nsec3", 0},
@@ -55,21 +55,21 @@ zone:
 		if name == "wild" {
 			text += "* 300 CNAME www\n*._domainkey 300 TXT \"v=DKIM1; p=\"\n"
 		}
-		l.write(address+"/"+name, "zone", text)
-		conf += fmt.Sprintf(signed, name, l.dir+"/"+address+"/"+name, z.how)
+		l.writeFile(address+"/"+name, "zone", text)
+		conf += fmt.Sprintf(signed, name, l.dir+"/"+address+"/"+name, z.signingConfig)
 		names = append(names, name+".lab.test.")
 	}
-	l.start(address, conf, "knotd", nil, names...)
+	l.startServer(address, conf, "knotd", nil, names...)
 	p, err := New(Config{Stub: Stub{Parent: mustName("lab.test"), Server: mustName("ns.lab.test"), Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port))}, Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, z := range zones {
 		apex := mustName(name + ".lab.test")
-		for _, beside := range []string{"send", "mailer1._domainkey", "www"} {
-			got, err := p.NSECDenialTTL(t.Context(), Requester{}, apex, mustName(beside+"."+name+".lab.test"))
+		for _, label := range []string{"send", "mailer1._domainkey", "www"} {
+			got, err := p.NSECDenialTTL(t.Context(), Requester{}, apex, mustName(label+"."+name+".lab.test"))
 			if err != nil || got != z.want {
-				t.Errorf("new names beside %s in a zone of kind %s may be denied for %s, %v; want %s", beside, name, got, err, z.want)
+				t.Errorf("new names beside %s in a zone of kind %s may be denied for %s, %v; want %s", label, name, got, err, z.want)
 			}
 		}
 	}

@@ -3,33 +3,33 @@ package dnsprobe
 import "testing"
 
 // A check is complete without what it asks aside. But somebody pays for those questions too.
-func TestQuestionsAsideCountForTheirCheck(t *testing.T) {
-	ctx, check := WithQueryBudget(t.Context(), PriorityUnproven)
-	defer check.Release()
-	check.left.Store(5)
-	in, end := WithOptionalQueries(ctx)
-	_, aside, _ := effortOf(in)
+func TestOptionalQueriesChargeParentBudget(t *testing.T) {
+	ctx, parent := WithQueryBudget(t.Context(), PriorityUnproven)
+	defer parent.Release()
+	parent.queriesLeft.Store(5)
+	optionalCtx, release := WithOptionalQueries(ctx)
+	_, optional, _ := ensureBudget(optionalCtx)
 	for range 3 {
-		done, err := aside.ask()
+		done, err := optional.startQuery()
 		if err != nil {
 			t.Fatal(err)
 		}
 		done()
 	}
-	MarkServerBusy(in)
-	end()
-	if check.left.Load() != 2 || check.ServerBusy() || !aside.ServerBusy() {
-		t.Errorf("%d questions are left, want 2; the check is busy: %t", check.left.Load(), check.ServerBusy())
+	MarkServerBusy(optionalCtx)
+	release()
+	if parent.queriesLeft.Load() != 2 || parent.ServerBusy() || !optional.ServerBusy() {
+		t.Errorf("%d questions are left, want 2; the check is busy: %t", parent.queriesLeft.Load(), parent.ServerBusy())
 	}
-	in, end = WithOptionalQueries(ctx)
-	_, aside, _ = effortOf(in)
+	optionalCtx, release = WithOptionalQueries(ctx)
+	_, optional, _ = ensureBudget(optionalCtx)
 	for range 4 {
-		if done, err := aside.ask(); err == nil {
+		if done, err := optional.startQuery(); err == nil {
 			done()
 		}
 	}
-	end()
-	if !aside.Exhausted() || check.Exhausted() || check.left.Load() != 0 {
-		t.Errorf("%d questions are left, want none", check.left.Load())
+	release()
+	if !optional.Exhausted() || parent.Exhausted() || parent.queriesLeft.Load() != 0 {
+		t.Errorf("%d questions are left, want none", parent.queriesLeft.Load())
 	}
 }

@@ -46,77 +46,77 @@ func (r SOAReply) OK() bool { return r.Failure == "" && r.Unexpected == "" && !r
 
 const (
 	// tries is how often a server is asked that does not answer: packets get lost.
-	tries = 2
+	maxAttempts = 2
 	// slow is when an answer took so long that the server is asked once more.
-	slow = 500 * time.Millisecond
+	slowResponseThreshold = 500 * time.Millisecond
 )
 
 // Health asks a server for a zone, over both protocols.
-func (p *Prober) CheckServer(ctx context.Context, name zone.Name, at netip.Addr, apex zone.Name) ServerHealth {
-	h := ServerHealth{Server: name, Address: at}
-	if p.refuses(at) {
+func (p *Prober) CheckServer(ctx context.Context, name zone.Name, addr netip.Addr, apex zone.Name) ServerHealth {
+	h := ServerHealth{Server: name, Address: addr}
+	if p.isForbiddenAddr(addr) {
 		h.Private = true
 		return h
 	}
-	c := call{to: netip.AddrPortFrom(at, p.config.ServerPort), name: apex, kind: dns.TypeSOA}
+	c := query{to: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA}
 	ParallelMap([]string{"udp", "tcp"}, func(proto string) bool {
 		if proto == "tcp" {
-			h.TCP = p.reply(ctx, proto, c, tries)
+			h.TCP = p.querySOA(ctx, proto, c, maxAttempts)
 			return true
 		}
-		h.UDP = p.reply(ctx, proto, c, tries)
-		without := c
-		without.plain = true
+		h.UDP = p.querySOA(ctx, proto, c, maxAttempts)
+		noEDNS := c
+		noEDNS.noEDNS = true
 		switch {
 		case h.UDP.NotSent:
-		case h.UDP.Unexpected == rcodeText(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
-			h.UDP = p.reply(ctx, proto, without, tries)
+		case h.UDP.Unexpected == rcodeName(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
+			h.UDP = p.querySOA(ctx, proto, noEDNS, maxAttempts)
 		case h.UDP.Failure != "":
 			// One lost packet more or less must not decide.
-			if plain := p.reply(ctx, proto, without, 1); plain.Failure == "" {
-				again := p.reply(ctx, proto, c, tries)
-				h.DropsEDNS = again.Failure != ""
-				h.UDP = either(h.DropsEDNS, plain, again)
+			if plain := p.querySOA(ctx, proto, noEDNS, 1); plain.Failure == "" {
+				retry := p.querySOA(ctx, proto, c, maxAttempts)
+				h.DropsEDNS = retry.Failure != ""
+				h.UDP = choose(h.DropsEDNS, plain, retry)
 			}
 		}
 		return true
 	})
 	if h.UDP.OK() || h.TCP.OK() {
-		c.kind = dns.TypeNS
+		c.qtype = dns.TypeNS
 		if m, err := p.exchange(ctx, c); err == nil && m.Authoritative {
-			h.NS = targets(m.Answer, apex)
+			h.NS = nsTargets(m.Answer, apex)
 			slices.Sort(h.NS)
 		}
 	}
 	return h
 }
 
-func either[T any](first bool, a, b T) T {
-	if first {
+func choose[T any](cond bool, a, b T) T {
+	if cond {
 		return a
 	}
 	return b
 }
 
 // reply asks over one protocol, again if nothing comes.
-func (p *Prober) reply(ctx context.Context, proto string, c call, times int) (r SOAReply) {
-	for range times {
-		m, took, err := p.send(ctx, proto, c)
+func (p *Prober) querySOA(ctx context.Context, proto string, c query, attempts int) (r SOAReply) {
+	for range attempts {
+		m, rtt, err := p.sendOnce(ctx, proto, c)
 		if err != nil {
 			if r.RTT == 0 { // otherwise an earlier answer counts
-				r = SOAReply{Failure: err.Error(), NotSent: ctx.Err() != nil || unsent(err)}
+				r = SOAReply{Failure: err.Error(), NotSent: ctx.Err() != nil || isNotSent(err)}
 			}
 			if r.NotSent {
 				return r
 			}
 			continue
 		}
-		took = min(took, cmp.Or(r.RTT, took))
-		r = SOAReply{Truncated: m.Truncated, RTT: took}
+		rtt = min(rtt, cmp.Or(r.RTT, rtt))
+		r = SOAReply{Truncated: m.Truncated, RTT: rtt}
 		if !m.Truncated {
-			r.Primary, r.Serial, r.Unexpected = startOf(m)
+			r.Primary, r.Serial, r.Unexpected = parseSOA(m)
 		}
-		if took < slow && r.Unexpected != rcodeText(dns.RcodeServerFailure) { // which may be of the moment
+		if rtt < slowResponseThreshold && r.Unexpected != rcodeName(dns.RcodeServerFailure) { // which may be of the moment
 			return r
 		}
 	}
@@ -128,19 +128,19 @@ type Transport struct{ IPv6, TCP bool }
 
 // Paths are those on which this machine gets answers at all: the root servers are asked. Instead is what somebody
 // answers in their place; empty: nobody does. Later calls leave out a family of addresses that leads nowhere.
-func (p *Prober) ProbeTransports(ctx context.Context) (open map[Transport]bool, instead string) {
-	all := []Transport{{false, false}, {false, true}, {true, false}, {true, true}}
-	replies := ParallelMap(all, func(way Transport) (best SOAReply) {
+func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]bool, intercepted string) {
+	transports := []Transport{{false, false}, {false, true}, {true, false}, {true, true}}
+	replies := ParallelMap(transports, func(transport Transport) (best SOAReply) {
 		var servers []netip.Addr
 		for _, a := range p.config.Roots {
-			if a.Is6() == way.IPv6 && len(servers) < maxPathServers {
+			if a.Is6() == transport.IPv6 && len(servers) < maxRootsPerTransport {
 				servers = append(servers, a)
 			}
 		}
 		best.Failure = "there is no such server"
 		for _, r := range ParallelMap(servers, func(a netip.Addr) SOAReply {
-			c := call{to: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, kind: dns.TypeSOA}
-			return p.reply(ctx, either(way.TCP, "tcp", "udp"), c, tries)
+			c := query{to: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, qtype: dns.TypeSOA}
+			return p.querySOA(ctx, choose(transport.TCP, "tcp", "udp"), c, maxAttempts)
 		}) {
 			if r.OK() || best.Failure != "" {
 				best = r
@@ -148,18 +148,18 @@ func (p *Prober) ProbeTransports(ctx context.Context) (open map[Transport]bool, 
 		}
 		return best
 	})
-	open = map[Transport]bool{}
+	working = map[Transport]bool{}
 	for i, r := range replies {
-		open[all[i]] = r.OK()
-		instead = cmp.Or(instead, r.Unexpected)
+		working[transports[i]] = r.OK()
+		intercepted = cmp.Or(intercepted, r.Unexpected)
 	}
-	p.noIPv4.Store(!open[Transport{}] && !open[Transport{TCP: true}])
-	p.noIPv6.Store(!open[Transport{IPv6: true}] && !open[Transport{IPv6: true, TCP: true}])
-	return open, instead
+	p.noIPv4.Store(!working[Transport{}] && !working[Transport{TCP: true}])
+	p.noIPv6.Store(!working[Transport{IPv6: true}] && !working[Transport{IPv6: true, TCP: true}])
+	return working, intercepted
 }
 
 // closed says whether this machine gets no answers from addresses of this family.
-func (p *Prober) closed(a netip.Addr) bool {
+func (p *Prober) isFamilyUnreachable(a netip.Addr) bool {
 	if a.Is6() {
 		return p.noIPv6.Load()
 	}
@@ -167,30 +167,30 @@ func (p *Prober) closed(a netip.Addr) bool {
 }
 
 // maxPathServers is how many root servers are asked on each way.
-const maxPathServers = 3
+const maxRootsPerTransport = 3
 
 // Keyed says whether a DS record of a zone fits one of its keys. Where none does, resolvers that validate refuse all
 // answers (RFC 4035 section 5.2). It fails where nobody has the records.
 func (p *Prober) DSMatchesDNSKEY(ctx context.Context, apex zone.Name) (bool, error) {
 	var found [2][]dns.RR
 	for i, t := range []uint16{dns.TypeDS, dns.TypeDNSKEY} {
-		_, a := p.descend(ctx, zone.Question{Name: apex, Type: zone.Type(t)})
+		_, a := p.resolveIteratively(ctx, zone.Question{Name: apex, Type: zone.Type(t)})
 		if a.err != nil {
 			return false, a.err
 		}
 		found[i] = a.message.Answer
 	}
-	for _, above := range found[0] {
-		ds, ok := above.(*dns.DS)
+	for _, dsRecord := range found[0] {
+		ds, ok := dsRecord.(*dns.DS)
 		if !ok {
 			continue
 		}
-		for _, below := range found[1] {
-			key, ok := below.(*dns.DNSKEY)
+		for _, keyRecord := range found[1] {
+			key, ok := keyRecord.(*dns.DNSKEY)
 			if !ok || key.KeyTag() != ds.KeyTag {
 				continue
 			}
-			if made := key.ToDS(ds.DigestType); made == nil || strings.EqualFold(made.Digest, ds.Digest) { // nil: nobody here knows this digest
+			if computed := key.ToDS(ds.DigestType); computed == nil || strings.EqualFold(computed.Digest, ds.Digest) { // nil: nobody here knows this digest
 				return true, nil
 			}
 		}

@@ -17,31 +17,31 @@ import (
 
 // world is a small Internet on loopback: a resolver and the servers of zones,
 // all on one port.
-type world struct {
+type fakeNetwork struct {
 	t        *testing.T
 	port     uint16
 	resolver string // its address
 }
 
 // onLoopback is what a prober must be told to ask there.
-var onLoopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+var loopbackNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
 // handler answers the one question of a message.
 type handler func(m *dns.Msg, q dns.Question, tcp bool)
 
 // start serves each address with its handler, on the same port over UDP and TCP.
-func start(t *testing.T, handlers map[string]handler) *world {
+func startServers(t *testing.T, handlers map[string]handler) *fakeNetwork {
 	t.Helper()
 	for range 20 {
-		if port, ok := tryStart(t, handlers); ok {
-			return &world{t: t, port: port, resolver: "127.0.0.1"}
+		if port, ok := tryStartServers(t, handlers); ok {
+			return &fakeNetwork{t: t, port: port, resolver: "127.0.0.1"}
 		}
 	}
 	t.Fatal("no port is free on all addresses")
 	return nil
 }
 
-func tryStart(t *testing.T, handlers map[string]handler) (uint16, bool) {
+func tryStartServers(t *testing.T, handlers map[string]handler) (uint16, bool) {
 	var port uint16
 	var servers []*dns.Server
 	for address, h := range handlers {
@@ -50,7 +50,7 @@ func tryStart(t *testing.T, handlers map[string]handler) (uint16, bool) {
 			m.SetReply(r)
 			_, tcp := w.RemoteAddr().(*net.TCPAddr)
 			h(m, r.Question[0], tcp)
-			if m.Rcode != mute {
+			if m.Rcode != rcodeNoResponse {
 				w.WriteMsg(m)
 			}
 		})
@@ -86,9 +86,9 @@ func tryStart(t *testing.T, handlers map[string]handler) (uint16, bool) {
 	return port, true
 }
 
-const mute = 4095 // a code that no handler sends: no answer at all
+const rcodeNoResponse = 4095 // a code that no handler sends: no answer at all
 
-func rr(text string) dns.RR {
+func mustRR(text string) dns.RR {
 	record, err := dns.NewRR(text)
 	if err != nil {
 		panic(err)
@@ -96,7 +96,7 @@ func rr(text string) dns.RR {
 	return record
 }
 
-const soa = " 300 IN SOA ns.customer.test. mail.customer.test. 1 2 3 4 5"
+const soaSuffix = " 300 IN SOA ns.customer.test. mail.customer.test. 1 2 3 4 5"
 
 func mustName(text string) zone.Name {
 	n, err := zone.ParseName(text)
@@ -106,25 +106,27 @@ func mustName(text string) zone.Name {
 	return n
 }
 
-func negative(rcode int) handler {
+func negativeHandler(rcode int) handler {
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		m.Rcode, m.Authoritative = rcode, true
-		m.Ns = append(m.Ns, rr("customer.test."+soa))
+		m.Ns = append(m.Ns, mustRR("customer.test."+soaSuffix))
 	}
 }
 
 // authority answers from the records of some zones.
-func authority(records ...string) handler { return zonetest.AuthoritativeHandler(records...) }
+func authoritativeHandler(records ...string) handler {
+	return zonetest.AuthoritativeHandler(records...)
+}
 
 // hosts is what a resolver knows: NS and address records, and of all else what is above it.
-func hosts(records ...string) handler {
-	know := authority(append(records, ". 60 IN SOA a.root.test. m.root.test. 1 2 3 4 5")...)
+func resolverHandler(records ...string) handler {
+	rootZone := authoritativeHandler(append(records, ". 60 IN SOA a.root.test. m.root.test. 1 2 3 4 5")...)
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		m.RecursionAvailable = true
 		name := strings.ToLower(q.Name)
 		var nearest dns.RR
 		for _, text := range records {
-			r := rr(text)
+			r := mustRR(text)
 			if r.Header().Rrtype == q.Qtype && strings.EqualFold(r.Header().Name, name) {
 				m.Answer = append(m.Answer, r)
 			}
@@ -134,23 +136,23 @@ func hosts(records ...string) handler {
 		}
 		if len(m.Answer) == 0 {
 			if nearest == nil {
-				know(m, q, tcp)
+				rootZone(m, q, tcp)
 				return
 			}
-			m.Ns = []dns.RR{rr(nearest.Header().Name + soa)}
+			m.Ns = []dns.RR{mustRR(nearest.Header().Name + soaSuffix)}
 		}
 	}
 }
 
-func (w *world) prober(change ...func(*Config)) *Prober {
+func (w *fakeNetwork) newProber(options ...func(*Config)) *Prober {
 	w.t.Helper()
 	c := Config{
 		Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolver), w.port)},
 		Timeout:         300 * time.Millisecond,
 		ServerPort:      w.port,
-		AllowedNetworks: onLoopback,
+		AllowedNetworks: loopbackNetworks,
 	}
-	for _, f := range change {
+	for _, f := range options {
 		f(&c)
 	}
 	p, err := New(c)
@@ -161,17 +163,17 @@ func (w *world) prober(change ...func(*Config)) *Prober {
 }
 
 // question reads "TXT k1._domainkey.customer.test".
-func question(text string) zone.Question {
+func mustQuestion(text string) zone.Question {
 	t, name, _ := strings.Cut(text, " ")
-	kind, err := zone.ParseType(t)
+	qtype, err := zone.ParseType(t)
 	if err != nil {
 		panic(err)
 	}
-	return zone.Question{Name: mustName(name), Type: kind}
+	return zone.Question{Name: mustName(name), Type: qtype}
 }
 
 // text is a view on one line: "k1.p-dns.test. → ours".
-func (v ServerView) text() string {
+func (v ServerView) summary() string {
 	var b strings.Builder
 	for _, a := range v.Aliases {
 		b.WriteString(a.String() + " → ")
@@ -187,15 +189,15 @@ func (v ServerView) text() string {
 }
 
 // views are those of a trace, sorted, each as often as it was seen.
-func (t Trace) texts() (all []string) {
+func (t Trace) viewSummaries() (all []string) {
 	for _, v := range t.Views {
-		all = append(all, v.text())
+		all = append(all, v.summary())
 	}
 	slices.Sort(all)
 	return all
 }
 
-func trace(t testing.TB, p *Prober, r TraceRequest) []Trace {
+func mustTrace(t testing.TB, p *Prober, r TraceRequest) []Trace {
 	t.Helper()
 	traces, err := p.Trace(t.Context(), r)
 	if err != nil {

@@ -30,7 +30,7 @@ type lab struct {
 }
 
 // enterLab finds a port that is free at all addresses.
-func enterLab(t testing.TB, addresses ...string) *lab {
+func newLab(t testing.TB, addresses ...string) *lab {
 	t.Helper()
 	zonetest.RequirePrograms(t, "knotd", "unbound")
 	l := &lab{TB: t, dir: t.TempDir()}
@@ -62,24 +62,24 @@ func freePort(addresses []string) (port int) {
 }
 
 // start runs a server until the test ends, and waits until it answers for the names.
-func (l *lab) start(address, conf, program string, arguments []string, names ...string) {
+func (l *lab) startServer(address, conf, program string, arguments []string, names ...string) {
 	l.Helper()
 	file, err := zonetest.FindProgram(program)
 	if err != nil {
 		l.Fatal(err)
 	}
-	home := filepath.Join(l.dir, address)
+	dir := filepath.Join(l.dir, address)
 	if program == "unbound" { // a copy is not confined to /etc/unbound by AppArmor
 		text, err := os.ReadFile(file)
 		if err != nil {
 			l.Fatal(err)
 		}
-		file = filepath.Join(home, program)
-		l.write(address, program, string(text))
+		file = filepath.Join(dir, program)
+		l.writeFile(address, program, string(text))
 	}
-	l.write(address, "conf", conf)
+	l.writeFile(address, "conf", conf)
 	var log bytes.Buffer
-	c := exec.Command(file, append(arguments, "-c", filepath.Join(home, "conf"))...)
+	c := exec.Command(file, append(arguments, "-c", filepath.Join(dir, "conf"))...)
 	c.Stdout, c.Stderr = &log, &log
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := c.Start(); err != nil {
@@ -93,15 +93,15 @@ func (l *lab) start(address, conf, program string, arguments []string, names ...
 		}
 	})
 	for _, name := range names {
-		for end := time.Now().Add(20 * time.Second); l.ask(address, name, dns.TypeSOA) == nil; time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(end) {
+		for deadline := time.Now().Add(20 * time.Second); l.lookup(address, name, dns.TypeSOA) == nil; time.Sleep(20 * time.Millisecond) {
+			if time.Now().After(deadline) {
 				l.Fatalf("%s at %s does not answer for %s", program, address, name)
 			}
 		}
 	}
 }
 
-func (l *lab) write(address, name, text string) {
+func (l *lab) writeFile(address, name, text string) {
 	l.Helper()
 	if err := os.MkdirAll(filepath.Join(l.dir, address), 0o755); err != nil {
 		l.Fatal(err)
@@ -111,14 +111,14 @@ func (l *lab) write(address, name, text string) {
 	}
 }
 
-func (l *lab) at(address string) string { return net.JoinHostPort(address, strconv.Itoa(l.port)) }
+func (l *lab) hostPort(address string) string { return net.JoinHostPort(address, strconv.Itoa(l.port)) }
 
 // ask gives the records of an answer; nil: none came.
-func (l *lab) ask(address, name string, kind uint16) []dns.RR {
+func (l *lab) lookup(address, name string, qtype uint16) []dns.RR {
 	m := new(dns.Msg)
-	m.SetQuestion(name, kind)
+	m.SetQuestion(name, qtype)
 	client := dns.Client{Timeout: time.Second}
-	r, _, err := client.Exchange(m, l.at(address))
+	r, _, err := client.Exchange(m, l.hostPort(address))
 	if err != nil || r.Rcode != dns.RcodeSuccess {
 		return nil
 	}
@@ -126,34 +126,34 @@ func (l *lab) ask(address, name string, kind uint16) []dns.RR {
 }
 
 // knot serves zones, apex to records, at addresses. Signed is one of them, or empty.
-func (l *lab) knot(addresses []string, signed string, zones map[string]string) {
+func (l *lab) startKnot(addresses []string, signed string, zones map[string]string) {
 	l.Helper()
-	home := filepath.Join(l.dir, addresses[0])
+	dir := filepath.Join(l.dir, addresses[0])
 	var conf strings.Builder
-	fmt.Fprintf(&conf, "server:\n  rundir: %q\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n  listen: [ ", home)
+	fmt.Fprintf(&conf, "server:\n  rundir: %q\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n  listen: [ ", dir)
 	for i, a := range addresses {
 		conf.WriteString(strings.Repeat(", ", min(i, 1)) + fmt.Sprintf("%s@%d", a, l.port))
 	}
-	fmt.Fprintf(&conf, " ]\ndatabase:\n  storage: %q\nlog:\n  - target: stderr\n    any: warning\n", home)
-	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %q\n    zonefile-sync: -1\nzone:\n", home)
+	fmt.Fprintf(&conf, " ]\ndatabase:\n  storage: %q\nlog:\n  - target: stderr\n    any: warning\n", dir)
+	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %q\n    zonefile-sync: -1\nzone:\n", dir)
 	var names []string
 	for apex, records := range zones {
-		l.write(addresses[0], apex+"zone", "$TTL 300\n$ORIGIN "+apex+"\n@ SOA ns.nic.test. mail.nic.test. 1 3600 600 86400 60\n"+records)
+		l.writeFile(addresses[0], apex+"zone", "$TTL 300\n$ORIGIN "+apex+"\n@ SOA ns.nic.test. mail.nic.test. 1 3600 600 86400 60\n"+records)
 		fmt.Fprintf(&conf, "  - domain: %q\n    file: %q\n", apex, apex+"zone")
 		if apex == signed {
 			conf.WriteString("    dnssec-signing: on\n")
 		}
 		names = append(names, apex)
 	}
-	l.start(addresses[0], conf.String(), "knotd", nil, names...)
+	l.startServer(addresses[0], conf.String(), "knotd", nil, names...)
 }
 
 // unbound resolves, and validates what is below a signed zone. Stubs are zones with the
 // address of a server.
-func (l *lab) unbound(address, signedAt, signed string, stubs map[string]string) {
+func (l *lab) startUnbound(address, signedAt, signed string, stubs map[string]string) {
 	l.Helper()
 	var anchors strings.Builder
-	for _, r := range l.ask(signedAt, signed, dns.TypeDNSKEY) {
+	for _, r := range l.lookup(signedAt, signed, dns.TypeDNSKEY) {
 		fmt.Fprintf(&anchors, "  trust-anchor: %q\n", strings.ReplaceAll(r.String(), "\t", " "))
 	}
 	if anchors.Len() == 0 {
@@ -161,16 +161,16 @@ func (l *lab) unbound(address, signedAt, signed string, stubs map[string]string)
 	}
 	conf := fmt.Sprintf("server:\n  interface: %s@%d\n  username: \"\"\n  chroot: \"\"\n  directory: %q\n  pidfile: \"\"\n  use-syslog: no\n  do-daemonize: no\n"+
 		"  do-not-query-localhost: no\n  local-zone: \"test.\" nodefault\n%sremote-control:\n  control-enable: no\n", address, l.port, filepath.Join(l.dir, address), anchors.String())
-	for apex, at := range stubs {
-		conf += fmt.Sprintf("stub-zone:\n  name: %q\n  stub-addr: %s@%d\n", apex, at, l.port)
+	for apex, addr := range stubs {
+		conf += fmt.Sprintf("stub-zone:\n  name: %q\n  stub-addr: %s@%d\n", apex, addr, l.port)
 	}
-	l.start(address, conf, "unbound", []string{"-d"}, signed)
+	l.startServer(address, conf, "unbound", []string{"-d"}, signed)
 }
 
 // onlyTCP passes streams on from one address to another.
-func (l *lab) onlyTCP(from, to string) {
+func (l *lab) startTCPProxy(from, to string) {
 	l.Helper()
-	listener, err := net.Listen("tcp", l.at(from))
+	listener, err := net.Listen("tcp", l.hostPort(from))
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func (l *lab) onlyTCP(from, to string) {
 			}
 			go func() {
 				defer client.Close()
-				server, err := net.Dial("tcp", l.at(to))
+				server, err := net.Dial("tcp", l.hostPort(to))
 				if err != nil {
 					return
 				}
@@ -197,35 +197,35 @@ func (l *lab) onlyTCP(from, to string) {
 
 // TestRealServers has a signed zone on four servers, of which one is outdated, one answers over
 // TCP alone, and a fifth is not there.
-func TestRealServers(t *testing.T) {
-	l := enterLab(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5", "127.0.0.6", "127.0.0.7")
+func TestProberAgainstKnotAndUnbound(t *testing.T) {
+	l := newLab(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5", "127.0.0.6", "127.0.0.7")
 	apex := "@ NS a.nic.test.\n@ NS b.nic.test.\n@ NS c.nic.test.\n@ NS old.nic.test.\n@ NS gone.nic.test.\n"
 	const delegations = "send NS x.nic.test.\nsend DS 4711 13 2 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\n" +
 		"plain NS x.nic.test.\ndept NS a.nic.test.\ndept NS b.nic.test.\n"
 	const names = "k2._domainkey CNAME k2.other.test.\n*.wild CNAME w.p-dns.test.\nmoved DNAME new.other.test.\n" +
 		`long TXT "v=DKIM1; k=rsa; p=MIIB" "IjAN\"\\\200"` + "\nlong TXT second\n"
-	l.knot([]string{"127.0.0.2", "127.0.0.3"}, "customer.test.", map[string]string{
+	l.startKnot([]string{"127.0.0.2", "127.0.0.3"}, "customer.test.", map[string]string{
 		"customer.test.":      apex + delegations + names + "k1._domainkey CNAME k1.p-dns.test.\n",
 		"dept.customer.test.": "@ NS a.nic.test.\nk1._domainkey CNAME k1.p-dns.test.\n",
 	})
-	l.knot([]string{"127.0.0.5"}, "", map[string]string{"customer.test.": apex + delegations + names + "k1._domainkey CNAME k1.old.test.\n"})
-	l.knot([]string{"127.0.0.6"}, "", map[string]string{
+	l.startKnot([]string{"127.0.0.5"}, "", map[string]string{"customer.test.": apex + delegations + names + "k1._domainkey CNAME k1.old.test.\n"})
+	l.startKnot([]string{"127.0.0.6"}, "", map[string]string{
 		"other.test.":          "@ NS x.nic.test.\nk2 CNAME k2.p-dns.test.\nk1.new TXT here\n",
 		"send.customer.test.":  "@ NS x.nic.test.\nk1._domainkey TXT there\n",
 		"plain.customer.test.": "@ NS x.nic.test.\nk1._domainkey TXT there\n",
 		"nic.test.":            "@ NS x.nic.test.\na A 127.0.0.2\nb A 127.0.0.3\nc A 127.0.0.4\nold A 127.0.0.5\nx A 127.0.0.6\ngone A 127.0.0.7\n",
 		"old.test.":            "@ NS x.nic.test.\nk1 TXT stranger\n",
 	})
-	l.onlyTCP("127.0.0.4", "127.0.0.2")
-	l.unbound("127.0.0.1", "127.0.0.2", "customer.test.", map[string]string{
+	l.startTCPProxy("127.0.0.4", "127.0.0.2")
+	l.startUnbound("127.0.0.1", "127.0.0.2", "customer.test.", map[string]string{
 		"customer.test.": "127.0.0.2", "send.customer.test.": "127.0.0.6", "plain.customer.test.": "127.0.0.6", "other.test.": "127.0.0.6", "nic.test.": "127.0.0.6", "old.test.": "127.0.0.6",
 	})
-	w := &world{t: t, port: uint16(l.port), resolver: "127.0.0.1"}
-	p := w.prober(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
-	l.traces(p)
-	l.cuts(p)
-	l.validation(p)
-	p = w.prober(func(c *Config) {
+	w := &fakeNetwork{t: t, port: uint16(l.port), resolver: "127.0.0.1"}
+	p := w.newProber(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
+	l.checkTraces(p)
+	l.checkZoneCuts(p)
+	l.checkValidation(p)
+	p = w.newProber(func(c *Config) {
 		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
 	})
 	if validates, err := p.HasValidatingResolver(t.Context()); validates || err != nil {
@@ -234,34 +234,34 @@ func TestRealServers(t *testing.T) {
 }
 
 // traces asks for names of the lab. Each of the four servers that answer has a view.
-func (l *lab) traces(p *Prober) {
-	const four = 4
-	same := func(view string) []string { return slices.Repeat([]string{view}, four) }
+func (l *lab) checkTraces(p *Prober) {
+	const numAnswering = 4
+	fromAll := func(view string) []string { return slices.Repeat([]string{view}, numAnswering) }
 	want := []struct {
 		question string
 		views    []string
 	}{
 		{"TXT k1._domainkey.customer.test", []string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
-		{"TXT k2._domainkey.customer.test", same("k2.other.test. → k2.p-dns.test. → ours")},
-		{"TXT k1.wild.customer.test", same("w.p-dns.test. → ours (synthesized)")},
-		{"TXT k1.moved.customer.test", same("k1.new.other.test. → records TXT \"here\" (synthesized)")},
-		{"TXT long.customer.test", same(`records TXT "second" TXT "v=DKIM1; k=rsa; p=MIIB" "IjAN\"\\\200"`)},
-		{"TXT no.customer.test", same("NXDOMAIN")},
-		{"MX long.customer.test", same("no data")},
-		{"NS send.customer.test", same("records NS x.nic.test.")},
-		{"DS send.customer.test", same("records DS 4711 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF")},
-		{"DS plain.customer.test", same("no data")},
+		{"TXT k2._domainkey.customer.test", fromAll("k2.other.test. → k2.p-dns.test. → ours")},
+		{"TXT k1.wild.customer.test", fromAll("w.p-dns.test. → ours (synthesized)")},
+		{"TXT k1.moved.customer.test", fromAll("k1.new.other.test. → records TXT \"here\" (synthesized)")},
+		{"TXT long.customer.test", fromAll(`records TXT "second" TXT "v=DKIM1; k=rsa; p=MIIB" "IjAN\"\\\200"`)},
+		{"TXT no.customer.test", fromAll("NXDOMAIN")},
+		{"MX long.customer.test", fromAll("no data")},
+		{"NS send.customer.test", fromAll("records NS x.nic.test.")},
+		{"DS send.customer.test", fromAll("records DS 4711 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF")},
+		{"DS plain.customer.test", fromAll("no data")},
 		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
 	}
 	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, w := range want {
-		r.Questions = append(r.Questions, question(w.question))
+		r.Questions = append(r.Questions, mustQuestion(w.question))
 	}
-	for i, got := range trace(l, p, r) {
-		if !slices.Equal(got.texts(), want[i].views) {
-			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.texts(), got.Failures, want[i].views)
+	for i, got := range mustTrace(l, p, r) {
+		if !slices.Equal(got.viewSummaries(), want[i].views) {
+			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.viewSummaries(), got.Failures, want[i].views)
 		}
-		if len(want[i].views) == four && (len(got.Failures) != 1 || !strings.HasPrefix(got.Failures[0], "gone.nic.test./127.0.0.7: ")) {
+		if len(want[i].views) == numAnswering && (len(got.Failures) != 1 || !strings.HasPrefix(got.Failures[0], "gone.nic.test./127.0.0.7: ")) {
 			l.Errorf("%s: silent %q", want[i].question, got.Failures)
 		}
 		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
@@ -270,7 +270,7 @@ func (l *lab) traces(p *Prober) {
 	}
 }
 
-func (l *lab) cuts(p *Prober) {
+func (l *lab) checkZoneCuts(p *Prober) {
 	for name, want := range map[string][]zone.Name{
 		"k1._domainkey.send.customer.test": {mustName("send.customer.test")},
 		"send.customer.test":               {mustName("send.customer.test")},
@@ -285,7 +285,7 @@ func (l *lab) cuts(p *Prober) {
 	}
 }
 
-func (l *lab) validation(p *Prober) {
+func (l *lab) checkValidation(p *Prober) {
 	if validates, err := p.HasValidatingResolver(l.Context()); !validates || err != nil {
 		l.Errorf("validates: %t, %v", validates, err)
 	}
@@ -297,7 +297,7 @@ func (l *lab) validation(p *Prober) {
 		"TXT long.customer.test":                false,
 		"TXT no.customer.test":                  false,
 	} {
-		if bogus, err := p.IsBogus(l.Context(), question(text)); bogus != want || err != nil {
+		if bogus, err := p.IsBogus(l.Context(), mustQuestion(text)); bogus != want || err != nil {
 			l.Errorf("%s is bogus: %t, %v; want %t", text, bogus, err, want)
 		}
 	}

@@ -12,12 +12,12 @@ import (
 // Lookup asks the resolvers, and gives what a receiver of mail gets. An error says that nothing is known: they did not answer, or they
 // found no answer.
 func (p *Prober) Lookup(ctx context.Context, q zone.Question) (ServerView, error) {
-	m, err := p.askResolvers(ctx, call{name: q.Name, kind: uint16(q.Type)})
+	m, err := p.queryResolvers(ctx, query{name: q.Name, qtype: uint16(q.Type)})
 	if err != nil {
 		return ServerView{}, err
 	}
 	m.Authoritative = true // a resolver answers for all names
-	a := reading{Question: q, apex: zone.Root, prober: p}.read(m)
+	a := responseParser{Question: q, apex: zone.Root, prober: p}.parse(m)
 	switch { // some resolvers leave out the SOA record that says where the way ends
 	case a.next == nil:
 	case m.Rcode == dns.RcodeNameError:

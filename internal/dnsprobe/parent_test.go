@@ -16,41 +16,41 @@ import (
 
 // delegation refers to ns1 and ns2 of send.customer.test, at 127.0.0.5 and .6; signed: with
 // a DS record.
-func delegation(signed bool) handler {
+func delegationHandler(signed bool) handler {
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		if q.Qtype == dns.TypeDS {
 			if m.Authoritative = true; signed {
-				m.Answer = append(m.Answer, rr("send.customer.test. 300 IN DS 1 13 2 "+strings.Repeat("ab", 32)))
+				m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN DS 1 13 2 "+strings.Repeat("ab", 32)))
 			}
 			return
 		}
 		for i, address := range []string{"127.0.0.5", "127.0.0.6"} {
 			name := fmt.Sprintf("NS%d.send.customer.test.", i+1)
-			m.Ns = append(m.Ns, rr("send.customer.test. 300 IN NS "+name))
-			m.Extra = append(m.Extra, rr(name+" 300 IN A "+address))
+			m.Ns = append(m.Ns, mustRR("send.customer.test. 300 IN NS "+name))
+			m.Extra = append(m.Extra, mustRR(name+" 300 IN A "+address))
 		}
-		m.Extra = append(m.Extra, rr("other.customer.test. 300 IN A 127.0.0.9"))
+		m.Extra = append(m.Extra, mustRR("other.customer.test. 300 IN A 127.0.0.9"))
 	}
 }
 
-func TestParentTellsDelegationGlueAndDS(t *testing.T) {
-	w := start(t, map[string]handler{
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
+func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
-		"127.0.0.2": delegation(true),
-		"127.0.0.3": negative(dns.RcodeServerFailure),
+		"127.0.0.2": delegationHandler(true),
+		"127.0.0.3": negativeHandler(dns.RcodeServerFailure),
 		"127.0.0.4": func(m *dns.Msg, q dns.Question, tcp bool) { // serves both zones
 			m.Authoritative = true
-			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN NS ns1.send.customer.test."))
+			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN NS ns1.send.customer.test."))
 		},
 		"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
-			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN RRSIG SOA 13 3 300 20260815000000 20260801000000 1 send.customer.test. YWJj"))
+			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
+			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN RRSIG SOA 13 3 300 20260815000000 20260801000000 1 send.customer.test. YWJj"))
 		},
-		"127.0.0.6": negative(dns.RcodeRefused),
+		"127.0.0.6": negativeHandler(dns.RcodeRefused),
 	})
-	v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test"))
+	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
 	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
 		t.Fatalf("%+v %v", v, err)
 	}
@@ -74,64 +74,64 @@ func TestParentTellsDelegationGlueAndDS(t *testing.T) {
 	}
 }
 
-func TestParentThatCannotBeFoundIsAnErrorAndOneThatIsSilentIsNot(t *testing.T) {
-	w := start(t, map[string]handler{"127.0.0.1": negative(dns.RcodeServerFailure)})
-	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
+func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
+	w := startServers(t, map[string]handler{"127.0.0.1": negativeHandler(dns.RcodeServerFailure)})
+	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 		t.Errorf("%+v", v)
 	}
-	if _, err := w.prober().CheckDelegation(t.Context(), zone.Root); err == nil {
+	if _, err := w.newProber().CheckDelegation(t.Context(), zone.Root); err == nil {
 		t.Error("the root has a parent")
 	}
-	w = start(t, map[string]handler{
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
-		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute },
+	w = startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	})
-	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
+	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
 		t.Errorf("%+v %v", v, err)
 	}
 }
 
 // While a zone has two keys, both of their DS records fit, and the server that signs says which one it wants.
-func TestServerThatSignsSaysWhichDSRecordItWants(t *testing.T) {
+func TestValidDSRecordsPrefersCDS(t *testing.T) {
 	key := func(public string) *dns.DNSKEY {
-		return rr("send.customer.test. 300 IN DNSKEY 257 3 13 " + strings.Repeat(public, 22)).(*dns.DNSKEY)
+		return mustRR("send.customer.test. 300 IN DNSKEY 257 3 13 " + strings.Repeat(public, 22)).(*dns.DNSKEY)
 	}
-	old, young := key("AAAA"), key("BBBB")
-	stranger := key("CCCC").ToDS(dns.SHA256).ToCDS()
+	oldKey, newKey := key("AAAA"), key("BBBB")
+	unrelated := key("CCCC").ToDS(dns.SHA256).ToCDS()
 	for _, c := range []struct {
 		cds  *dns.CDS
 		want string
-	}{{nil, ""}, {young.ToDS(dns.SHA256).ToCDS(), dataOf(young.ToDS(dns.SHA256))}, {stranger, ""}} {
-		w := start(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
+	}{{nil, ""}, {newKey.ToDS(dns.SHA256).ToCDS(), formatDS(newKey.ToDS(dns.SHA256))}, {unrelated, ""}} {
+		w := startServers(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
 			if q.Qtype == dns.TypeDNSKEY {
-				m.Answer = append(m.Answer, old, young)
+				m.Answer = append(m.Answer, oldKey, newKey)
 			} else if c.cds != nil {
 				m.Answer = append(m.Answer, c.cds)
 			}
 		}})
-		fitting, wanted, err := w.prober().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
-		if err != nil || wanted != c.want || len(fitting) != 6 || fitting[0] != dataOf(old.ToDS(dns.SHA256)) {
-			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, fitting, wanted, err)
+		valid, preferred, err := w.newProber().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
+		if err != nil || preferred != c.want || len(valid) != 6 || valid[0] != formatDS(oldKey.ToDS(dns.SHA256)) {
+			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, valid, preferred, err)
 		}
 	}
 }
 
-func TestHostileParentHasFewAddressesAsked(t *testing.T) {
-	var asked atomic.Int64
-	w := start(t, map[string]handler{
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
+func TestCheckDelegationLimitsGlueAddresses(t *testing.T) {
+	var queries atomic.Int64
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
 			if q.Qtype != dns.TypeNS {
-				asked.Add(1)
+				queries.Add(1)
 				m.Authoritative = true
 				return
 			}
 			for i := range 60 {
 				name := fmt.Sprintf("ns%d.send.customer.test.", i)
-				m.Ns = append(m.Ns, rr("send.customer.test. 300 IN NS "+name))
+				m.Ns = append(m.Ns, mustRR("send.customer.test. 300 IN NS "+name))
 				for j := range 3 {
-					m.Extra = append(m.Extra, rr(fmt.Sprintf("%s 300 IN A 127.1.%d.%d", name, i, j)))
+					m.Extra = append(m.Extra, mustRR(fmt.Sprintf("%s 300 IN A 127.1.%d.%d", name, i, j)))
 				}
 			}
 			if !tcp {
@@ -139,30 +139,30 @@ func TestHostileParentHasFewAddressesAsked(t *testing.T) {
 			}
 		},
 	})
-	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxHosts || len(v.Servers[0].NS) > maxNS {
+	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxGlueAddresses || len(v.Servers[0].NS) > maxNSRecords {
 		t.Errorf("%d addresses asked, %v", len(v.Hosts), err)
 	}
 }
 
 // The registry moved to other servers since the last check.
-func TestParentWhoseServersAllFailIsFoundAnew(t *testing.T) {
+func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 	var moved atomic.Bool
-	w := start(t, map[string]handler{
+	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
 			address := "127.0.0.2"
 			if moved.Load() {
 				address = "127.0.0.3"
 			}
-			hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A "+address)(m, q, tcp)
+			resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A "+address)(m, q, tcp)
 		},
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
-			if delegation(false)(m, q, tcp); moved.Load() {
+			if delegationHandler(false)(m, q, tcp); moved.Load() {
 				m.Rcode = dns.RcodeRefused
 			}
 		},
-		"127.0.0.3": delegation(false),
+		"127.0.0.3": delegationHandler(false),
 	})
-	p := w.prober()
+	p := w.newProber()
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
 		v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
 		if err != nil || len(v.Servers) != 1 || v.Servers[0].Server != want || len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {

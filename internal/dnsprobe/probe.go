@@ -65,7 +65,7 @@ type Stub struct {
 }
 
 // zone is the one that a name lies in; empty: none of these.
-func (s Stub) zone(n zone.Name) zone.Name {
+func (s Stub) zoneOf(n zone.Name) zone.Name {
 	if s.Parent == "" || n == s.Parent || !n.In(s.Parent) {
 		return ""
 	}
@@ -77,24 +77,24 @@ func (s Stub) zone(n zone.Name) zone.Name {
 
 // What the operator of a zone publishes decides how much we ask, and anybody may have a zone.
 const (
-	defaultTimeout = 2 * time.Second
-	maxTimeout     = 10 * time.Second
-	maxResolvers   = 3 // as resolv.conf(5)
-	maxServers     = 13
-	maxAddresses   = 4 // a server
-	maxNS          = 32
-	parallel       = 8
-	maxCauses      = 4 // told of in one error
-	dnsPort        = 53
-	resolvConf     = "/etc/resolv.conf"
+	defaultTimeout     = 2 * time.Second
+	maxTimeout         = 10 * time.Second
+	maxResolvers       = 3 // as resolv.conf(5)
+	maxServersPerZone  = 13
+	maxAddrsPerServer  = 4 // a server
+	maxNSRecords       = 32
+	maxParallelQueries = 8
+	maxJoinedErrors    = 4 // told of in one error
+	dnsPort            = 53
+	resolvConfPath     = "/etc/resolv.conf"
 )
 
 // Prober asks. It is safe for concurrent use.
 type Prober struct {
 	config Config
-	known  known
+	cache  serverCache
 	// resolver is the one that answered last: it is asked first.
-	resolver atomic.Int32
+	lastResolver atomic.Int32
 	// noIPv4 and noIPv6 are what Paths found out about this machine.
 	noIPv4, noIPv6 atomic.Bool
 }
@@ -146,7 +146,7 @@ func (p *Prober) Resolvers() ([]netip.AddrPort, error) {
 }
 
 func systemResolvers() ([]netip.AddrPort, error) {
-	file, err := dns.ClientConfigFromFile(resolvConf)
+	file, err := dns.ClientConfigFromFile(resolvConfPath)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func systemResolvers() ([]netip.AddrPort, error) {
 		}
 	}
 	if len(resolvers) == 0 {
-		return nil, fmt.Errorf("%s names no server", resolvConf)
+		return nil, fmt.Errorf("%s names no server", resolvConfPath)
 	}
 	return resolvers, nil
 }
@@ -173,54 +173,54 @@ func (s server) String() string { return s.name.String() + "/" + s.address.Strin
 
 // resolve finds servers and their addresses. An answer is NOERROR or NXDOMAIN.
 func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Msg, error) {
-	ctx, effort, end := effortOf(ctx)
-	defer end()
-	if effort.resolve.Add(-1) < 0 {
-		return nil, errEffort
+	ctx, budget, release := ensureBudget(ctx)
+	defer release()
+	if budget.resolverQueriesLeft.Add(-1) < 0 {
+		return nil, errBudgetExhausted
 	}
 	if len(p.config.Roots) > 0 {
-		_, a := p.descend(ctx, zone.Question{Name: name, Type: zone.Type(t)})
+		_, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.Type(t)})
 		return a.message, a.err
 	}
 	// Where the signatures are wrong, the servers are to be found all the same.
-	m, err := p.askResolvers(ctx, call{name: name, kind: t, unchecked: true})
+	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
 	if err != nil {
-		return nil, fmt.Errorf("%w: resolving %s %s: %w", errResolvers, name, dns.TypeToString[t], err)
+		return nil, fmt.Errorf("%w: resolving %s %s: %w", errResolversFailed, name, dns.TypeToString[t], err)
 	}
 	return m, nil
 }
 
 // askResolvers asks the resolvers in turn, beginning with the one that answered last.
-func (p *Prober) askResolvers(ctx context.Context, c call) (*dns.Msg, error) {
+func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) {
 	resolvers, err := p.Resolvers()
 	if err != nil {
 		return nil, err
 	}
-	c.recurse = true
-	var causes []error
-	last := int(p.resolver.Load())
+	c.recursionDesired = true
+	var errs []error
+	last := int(p.lastResolver.Load())
 	for i := range resolvers {
 		i = (i + last) % len(resolvers)
 		c.to = resolvers[i]
 		m, err := p.exchange(ctx, c)
 		if err == nil && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-			err = fmt.Errorf("answers %s", rcodeText(m.Rcode))
+			err = fmt.Errorf("answers %s", rcodeName(m.Rcode))
 		}
 		if err == nil {
-			p.resolver.Store(int32(i))
+			p.lastResolver.Store(int32(i))
 			return m, nil
 		}
-		causes = append(causes, fmt.Errorf("resolver %d: %w", i+1, err))
+		errs = append(errs, fmt.Errorf("resolver %d: %w", i+1, err))
 	}
-	return nil, join(causes)
+	return nil, joinFirstErrors(errs)
 }
 
 // targets are the targets of the NS records of one owner.
-func targets(records []dns.RR, owner zone.Name) []zone.Name {
+func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
 	var names []zone.Name
 	for _, rr := range records {
 		ns, ok := rr.(*dns.NS)
-		if !ok || len(names) == maxNS {
+		if !ok || len(names) == maxNSRecords {
 			continue
 		}
 		if at, err := zone.ParseName(ns.Hdr.Name); err != nil || at != owner {
@@ -234,88 +234,88 @@ func targets(records []dns.RR, owner zone.Name) []zone.Name {
 }
 
 // call is one question to one server.
-type call struct {
-	to    netip.AddrPort
-	name  zone.Name
-	kind  uint16
-	party Requester // whose turn it is, at a server that is not a resolver
+type query struct {
+	to        netip.AddrPort
+	name      zone.Name
+	qtype     uint16
+	requester Requester // whose turn it is, at a server that is not a resolver
 	// recurse is set for resolvers alone, and unchecked where they are to answer although
 	// the signatures are wrong (the CD bit, RFC 4035 section 3.2.2).
-	recurse, unchecked bool
-	plain              bool // without EDNS
-	signed             bool // with signatures (the DO bit, RFC 3225)
+	recursionDesired, checkingDisabled bool
+	noEDNS                             bool // without EDNS
+	dnssecOK                           bool // with signatures (the DO bit, RFC 3225)
 }
 
-func (c call) message() *dns.Msg {
+func (c query) message() *dns.Msg {
 	m := new(dns.Msg)
-	m.SetQuestion(c.name.String(), c.kind)
-	m.RecursionDesired, m.CheckingDisabled = c.recurse, c.unchecked
-	m.AuthenticatedData = c.recurse // tell us whether you validated (RFC 6840 section 5.7)
-	if !c.plain {
-		m.SetEdns0(zone.MaxUDPSize, c.signed)
+	m.SetQuestion(c.name.String(), c.qtype)
+	m.RecursionDesired, m.CheckingDisabled = c.recursionDesired, c.checkingDisabled
+	m.AuthenticatedData = c.recursionDesired // tell us whether you validated (RFC 6840 section 5.7)
+	if !c.noEDNS {
+		m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)
 	}
 	return m
 }
 
 // exchange asks one question: over UDP, and over TCP where the answer was cut
 // off or did not come.
-func (p *Prober) exchange(ctx context.Context, c call) (*dns.Msg, error) {
-	var causes [2]error
+func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
+	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
-		m, _, err := p.send(ctx, proto, c)
+		m, _, err := p.sendOnce(ctx, proto, c)
 		if err == nil && m.Truncated {
 			err = errors.New("answer cut off")
 		}
 		if err == nil {
 			return m, nil
 		}
-		if unsent(err) {
+		if isNotSent(err) {
 			return nil, err
 		}
-		causes[i] = err
+		errs[i] = err
 	}
-	return nil, fmt.Errorf("UDP: %w; TCP: %w", causes[0], causes[1])
+	return nil, fmt.Errorf("UDP: %w; TCP: %w", errs[0], errs[1])
 }
 
 // unsentError is why a question did not leave this machine.
-type unsentError struct{ error }
+type notSentError struct{ error }
 
-func (e unsentError) Unwrap() error { return e.error }
+func (e notSentError) Unwrap() error { return e.error }
 
 // unsent says whether the server has no part in an error.
-func unsent(err error) bool {
-	_, ok := errors.AsType[unsentError](err)
+func isNotSent(err error) bool {
+	_, ok := errors.AsType[notSentError](err)
 	return ok || errors.Is(err, errNoRoute)
 }
 
 // send asks one question over "udp" or "tcp", when it is this server's turn. It says how long the server took.
-func (p *Prober) send(ctx context.Context, proto string, c call) (*dns.Msg, time.Duration, error) {
-	if p.closed(c.to.Addr()) {
+func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, time.Duration, error) {
+	if p.isFamilyUnreachable(c.to.Addr()) {
 		return nil, 0, errNoRoute
 	}
-	ctx, effort, end := effortOf(ctx)
-	defer end()
-	if !c.recurse && c.to != p.config.Stub.Address {
-		if err := p.config.RateLimiter.wait(ctx, c.to.Addr(), c.party, effort); err != nil {
-			return nil, 0, unsentError{fmt.Errorf("waiting for a turn: %w", err)}
+	ctx, budget, release := ensureBudget(ctx)
+	defer release()
+	if !c.recursionDesired && c.to != p.config.Stub.Address {
+		if err := p.config.RateLimiter.wait(ctx, c.to.Addr(), c.requester, budget); err != nil {
+			return nil, 0, notSentError{fmt.Errorf("waiting for a turn: %w", err)}
 		}
 	}
-	done, err := effort.ask()
+	done, err := budget.startQuery()
 	if err != nil {
-		return nil, 0, unsentError{err}
+		return nil, 0, notSentError{err}
 	}
 	question := c.message()
 	sent := time.Now()
 	m, err := p.config.Exchange(ctx, proto, question, c.to)
-	took := time.Since(sent)
+	rtt := time.Since(sent)
 	done()
 	if err == nil {
-		err = matches(m, question)
+		err = validateResponse(m, question)
 	}
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return nil, 0, errNoRoute
 	}
-	return m, took, withoutAddress(err)
+	return m, rtt, redactLocalAddress(err)
 }
 
 // errNoRoute is what a node without IPv6 says of IPv6 addresses.
@@ -323,7 +323,7 @@ var errNoRoute = errors.New("this node has no route to the server")
 
 // withoutAddress leaves out what an error of the network says of this machine's own
 // addresses: customers read why their servers gave no answer.
-func withoutAddress(err error) error {
+func redactLocalAddress(err error) error {
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		return errors.New("no answer in time")
 	}
@@ -334,19 +334,19 @@ func withoutAddress(err error) error {
 }
 
 // join tells the first causes; the rest are like them.
-func join(causes []error) error {
-	var shown []error
-	for _, err := range causes {
-		if err != nil && len(shown) < maxCauses {
-			shown = append(shown, err)
+func joinFirstErrors(errs []error) error {
+	var kept []error
+	for _, err := range errs {
+		if err != nil && len(kept) < maxJoinedErrors {
+			kept = append(kept, err)
 		}
 	}
-	return errors.Join(shown...)
+	return errors.Join(kept...)
 }
 
 // matches checks that a message replies to the question; the client has checked
 // the id. An error may come without the question (RFC 1035 section 4.1.1).
-func matches(m, question *dns.Msg) error {
+func validateResponse(m, question *dns.Msg) error {
 	switch {
 	case !m.Response:
 		return errors.New("got a query for an answer")
@@ -355,15 +355,15 @@ func matches(m, question *dns.Msg) error {
 	case len(m.Question) != 1:
 		return fmt.Errorf("got an answer to %d questions", len(m.Question))
 	}
-	got, asked := m.Question[0], question.Question[0]
-	if got.Qtype != asked.Qtype || got.Qclass != asked.Qclass || !strings.EqualFold(got.Name, asked.Name) {
+	got, want := m.Question[0], question.Question[0]
+	if got.Qtype != want.Qtype || got.Qclass != want.Qclass || !strings.EqualFold(got.Name, want.Name) {
 		return errors.New("got an answer to another question")
 	}
 	return nil
 }
 
 // rcodeText names a response code.
-func rcodeText(rcode int) string {
+func rcodeName(rcode int) string {
 	if text, ok := dns.RcodeToString[rcode]; ok {
 		return text
 	}

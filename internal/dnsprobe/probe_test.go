@@ -13,16 +13,16 @@ import (
 	"authd/zone"
 )
 
-func TestAnswersThatUDPLosesComeOverTCP(t *testing.T) {
-	good := authority("customer.test."+soa, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
-	for name, lose := range map[string]func(m *dns.Msg){
+func TestQueryFallsBackToTCP(t *testing.T) {
+	good := authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
+	for name, breakUDP := range map[string]func(m *dns.Msg){
 		"cut off": func(m *dns.Msg) { m.Truncated = true },
-		"silent":  func(m *dns.Msg) { m.Rcode = mute },
+		"silent":  func(m *dns.Msg) { m.Rcode = rcodeNoResponse },
 	} {
 		t.Run(name, func(t *testing.T) {
 			var recursive atomic.Bool
-			w := start(t, map[string]handler{
-				"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
+			w := startServers(t, map[string]handler{
+				"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 				"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
 					if m.RecursionDesired {
 						recursive.Store(true)
@@ -30,13 +30,13 @@ func TestAnswersThatUDPLosesComeOverTCP(t *testing.T) {
 					if tcp {
 						good(m, q, tcp)
 					} else {
-						lose(m)
+						breakUDP(m)
 					}
 				},
 			})
-			got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
-			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
-				t.Errorf("%q, silent %q; want %q", got.texts(), got.Failures, want)
+			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
+				t.Errorf("%q, silent %q; want %q", got.viewSummaries(), got.Failures, want)
 			}
 			if recursive.Load() {
 				t.Error("a zone's server was asked with recursion")
@@ -45,18 +45,18 @@ func TestAnswersThatUDPLosesComeOverTCP(t *testing.T) {
 	}
 }
 
-func TestServersThatCannotBeFoundAreSilence(t *testing.T) {
+func TestTraceReportsUnresolvableServers(t *testing.T) {
 	for name, h := range map[string]handler{
-		"servfail":   negative(dns.RcodeServerFailure),
-		"silent":     func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute },
+		"servfail":   negativeHandler(dns.RcodeServerFailure),
+		"silent":     func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 		"empty":      func(m *dns.Msg, q dns.Question, tcp bool) {},
-		"no servers": negative(dns.RcodeSuccess),
-		"no address": hosts("customer.test. 60 IN NS a.dns.test."),
+		"no servers": negativeHandler(dns.RcodeSuccess),
+		"no address": resolverHandler("customer.test. 60 IN NS a.dns.test."),
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := start(t, map[string]handler{"127.0.0.1": h}).prober()
-			if got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Failures) != 1 {
-				t.Errorf("views %q, silent %q", got.texts(), got.Failures)
+			p := startServers(t, map[string]handler{"127.0.0.1": h}).newProber()
+			if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Failures) != 1 {
+				t.Errorf("views %q, silent %q", got.viewSummaries(), got.Failures)
 			}
 			if v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 				t.Errorf("the parent: %+v", v)
@@ -66,42 +66,42 @@ func TestServersThatCannotBeFoundAreSilence(t *testing.T) {
 }
 
 // A zone may name any number of servers, and all of them may be somebody who is to get our questions.
-func TestFewOfManyServersAreAskedAndEachOnce(t *testing.T) {
-	for name, addresses := range map[string]int{"many servers": 2 * maxServers, "many names of one server": 1} {
+func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
+	for name, addresses := range map[string]int{"many servers": 2 * maxServersPerZone, "many names of one server": 1} {
 		t.Run(name, func(t *testing.T) {
-			var found, asked atomic.Int64 // over UDP: over TCP a question is the same again
-			var know []string
+			var resolverQueries, serverQueries atomic.Int64 // over UDP: over TCP a question is the same again
+			var records []string
 			handlers := map[string]handler{}
-			good := authority("customer.test." + soa)
+			good := authoritativeHandler("customer.test." + soaSuffix)
 			for i := range 100 {
 				address := fmt.Sprintf("127.0.0.%d", 2+i%addresses)
-				know = append(know, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
+				records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
 				handlers[address] = func(m *dns.Msg, q dns.Question, tcp bool) {
 					if good(m, q, tcp); !tcp {
-						asked.Add(1)
+						serverQueries.Add(1)
 					}
 				}
 			}
-			resolver := hosts(know...)
+			resolver := resolverHandler(records...)
 			handlers["127.0.0.1"] = func(m *dns.Msg, q dns.Question, tcp bool) {
 				if resolver(m, q, tcp); !tcp {
-					found.Add(1)
+					resolverQueries.Add(1)
 					m.Truncate(dns.MinMsgSize)
 				}
 			}
-			w := start(t, handlers)
-			got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
-			if want := min(addresses, maxServers); len(got.Views) != want || asked.Load() != int64(want) {
-				t.Errorf("%d views of %d questions, want %d; silent %q", len(got.Views), asked.Load(), want, got.Failures)
+			w := startServers(t, handlers)
+			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
+			if want := min(addresses, maxServersPerZone); len(got.Views) != want || serverQueries.Load() != int64(want) {
+				t.Errorf("%d views of %d questions, want %d; silent %q", len(got.Views), serverQueries.Load(), want, got.Failures)
 			}
-			if most := int64(1 + 2*maxServers); found.Load() > most {
-				t.Errorf("%d questions to the resolver, want at most %d", found.Load(), most)
+			if limit := int64(1 + 2*maxServersPerZone); resolverQueries.Load() > limit {
+				t.Errorf("%d questions to the resolver, want at most %d", resolverQueries.Load(), limit)
 			}
 		})
 	}
 }
 
-func TestConfigurationIsChecked(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	for name, c := range map[string]Config{
 		"negative timeout": {Timeout: -1},
 		"endless timeout":  {Timeout: time.Hour},

@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-func TestOnlyAddressesThatTheWholeInternetReachesArePublic(t *testing.T) {
+func TestIsPublicAddr(t *testing.T) {
 	for text, want := range map[string]bool{
 		"1.1.1.1": true, "192.31.196.1": true, "100.63.255.255": true, "100.128.0.0": true, "172.32.0.1": true, "223.255.255.255": true,
 		"2606:4700::1": true, "2a00:1450::1": true, "2001:200::1": true, "::ffff:1.1.1.1": true, "64:ff9b::101:101": true, "2002:101:101::1": true,
@@ -39,15 +39,15 @@ func TestOnlyAddressesThatTheWholeInternetReachesArePublic(t *testing.T) {
 }
 
 // A zone's NS records may name any address, ours among them.
-func TestNobodyCanHaveUsAskOurOwnNetwork(t *testing.T) {
-	var asked atomic.Int64
-	w := start(t, map[string]handler{
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 10.0.0.1"),
-		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { asked.Add(1); m.Authoritative = true },
+func TestPrivateAddressesAreNeverQueried(t *testing.T) {
+	var queries atomic.Int64
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 10.0.0.1"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { queries.Add(1); m.Authoritative = true },
 	})
-	p := w.prober(func(c *Config) { c.AllowedNetworks = nil })
-	if got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Failures, []string{errNotPublic.Error()}) {
-		t.Errorf("views %q, silent %q", got.texts(), got.Failures)
+	p := w.newProber(func(c *Config) { c.AllowedNetworks = nil })
+	if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Failures, []string{errNotPublic.Error()}) {
+		t.Errorf("views %q, silent %q", got.viewSummaries(), got.Failures)
 	}
 	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
 		t.Errorf("zone cuts %q, %v", cuts, err)
@@ -56,27 +56,27 @@ func TestNobodyCanHaveUsAskOurOwnNetwork(t *testing.T) {
 	if err != nil || len(v.Servers) != 2 || v.Servers[0].QueryProblem != errNotPublic.Error() || v.Servers[1].QueryProblem != errNotPublic.Error() {
 		t.Errorf("the parent: %+v, %v", v, err)
 	}
-	if n := asked.Load(); n != 0 {
+	if n := queries.Load(); n != 0 {
 		t.Errorf("asked %d times", n)
 	}
 }
 
 // The nodes' resolvers may know names of a private network. Whoever has a zone can name them as its servers, and must not
 // learn which of them exist.
-func TestNobodyLearnsWhichNamesOnlyNodesSee(t *testing.T) {
-	w := start(t, map[string]handler{
-		"127.0.0.1": hosts("there.test. 60 IN NS db.corp.test.", "nowhere.test. 60 IN NS no.corp.test.", "db.corp.test. 60 IN A 10.0.0.1",
+func TestFailuresHidePrivateServerNames(t *testing.T) {
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("there.test. 60 IN NS db.corp.test.", "nowhere.test. 60 IN NS no.corp.test.", "db.corp.test. 60 IN A 10.0.0.1",
 			"beside.test. 60 IN NS ns.dns.test.", "beside.test. 60 IN NS db.corp.test.", "alone.test. 60 IN NS ns.dns.test.", "alone.test. 60 IN NS no.corp.test.", "ns.dns.test. 60 IN A 127.0.0.2"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = dns.RcodeRefused },
 	})
-	p := w.prober()
-	silent := func(name string) []string {
-		return trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT send." + name)}})[0].Failures
+	p := w.newProber()
+	failures := func(name string) []string {
+		return mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send." + name)}})[0].Failures
 	}
-	if there, nowhere := silent("there.test"), silent("nowhere.test"); !slices.Equal(there, nowhere) || !slices.Equal(there, []string{errNotPublic.Error()}) {
-		t.Errorf("a name of a private network: %q, a name that does not exist: %q", there, nowhere)
+	if private, nonexistent := failures("there.test"), failures("nowhere.test"); !slices.Equal(private, nonexistent) || !slices.Equal(private, []string{errNotPublic.Error()}) {
+		t.Errorf("a name of a private network: %q, a name that does not exist: %q", private, nonexistent)
 	}
-	if there, nowhere := silent("beside.test"), silent("alone.test"); !slices.Equal(there, nowhere) || len(there) != 1 {
-		t.Errorf("beside a public server, a name of a private network: %q, a name that does not exist: %q", there, nowhere)
+	if private, nonexistent := failures("beside.test"), failures("alone.test"); !slices.Equal(private, nonexistent) || len(private) != 1 {
+		t.Errorf("beside a public server, a name of a private network: %q, a name that does not exist: %q", private, nonexistent)
 	}
 }

@@ -29,48 +29,48 @@ func RootServers() []netip.Addr {
 
 const (
 	// maxDescent is how many zones may follow each other on the way from the root.
-	maxDescent = 16
+	maxDelegationDepth = 16
 	// maxFirst is how many servers of a zone are asked until one answers, and patience after what time the next one is.
-	maxFirst, patience = 8, 500 * time.Millisecond
+	maxServersTried, nextServerDelay = 8, 500 * time.Millisecond
 	// maxDepend is how many delegations may depend on each other: the name servers of one zone are in the next.
-	maxDepend = 6
+	maxDependencyDepth = 6
 )
 
 // errLoop is why the name servers of some zones are never found: to find those of the one, one must know those of
 // the other.
-var errLoop = errors.New("the delegations depend on each other in a circle")
+var errCyclicDependency = errors.New("the delegations depend on each other in a circle")
 
 // descend follows a question from the closest zone that is known, referral by referral, to the servers that answer
 // it. If nobody does, the answer says why. The zone may then have no servers.
-func (p *Prober) descend(ctx context.Context, q zone.Question) (*cut, answer) {
-	z := p.closest(q)
-	for range maxDescent {
-		a := p.first(ctx, z, q)
-		if !a.counts() || a.next == nil || a.next.zone == "" {
+func (p *Prober) resolveIteratively(ctx context.Context, q zone.Question) (*zoneServers, answer) {
+	z := p.closestCachedZone(q)
+	for range maxDelegationDepth {
+		a := p.queryAnyServer(ctx, z, q)
+		if !a.isUsable() || a.next == nil || a.next.zone == "" {
 			return z, a
 		}
-		lower, err := p.referred(ctx, a.next)
+		child, err := p.resolveServers(ctx, a.next)
 		if err != nil {
-			return &cut{apex: a.next.zone}, answer{err: err}
+			return &zoneServers{apex: a.next.zone}, answer{err: err}
 		}
-		p.known.zones.put(lower.apex, lower, shortest)
-		z = lower
+		p.cache.zones.put(child.apex, child, minCacheTTL)
+		z = child
 	}
 	return z, answer{err: errors.New("too many zones follow each other")}
 }
 
 // closest is the lowest known zone from which a question leads on.
-func (p *Prober) closest(q zone.Question) *cut {
+func (p *Prober) closestCachedZone(q zone.Question) *zoneServers {
 	at := q.Name
-	if delegates(q.Type) {
+	if isParentSideType(q.Type) {
 		at = at.Parent()
 	}
 	for ; at != zone.Root; at = at.Parent() {
-		if z, ok := p.known.zone(at); ok {
+		if z, ok := p.cache.getZone(at); ok {
 			return z
 		}
 	}
-	root := &cut{apex: zone.Root}
+	root := &zoneServers{apex: zone.Root}
 	for _, a := range p.config.Roots {
 		root.servers = append(root.servers, server{name: zone.Root, address: a})
 	}
@@ -78,64 +78,64 @@ func (p *Prober) closest(q zone.Question) *cut {
 }
 
 // first gives the first answer that counts, of any server of a zone.
-func (p *Prober) first(ctx context.Context, z *cut, q zone.Question) answer {
+func (p *Prober) queryAnyServer(ctx context.Context, z *zoneServers, q zone.Question) answer {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	servers := p.some(z.servers, maxFirst)
+	servers := p.pickServers(z.servers, maxServersTried)
 	answers := make(chan answer, len(servers))
-	var causes []error
-	for asked, waiting := 0, 0; ; {
-		if asked < len(servers) {
-			s := servers[asked]
-			go func() { answers <- p.answerOf(ctx, s, z.apex, q) }()
-			asked, waiting = asked+1, waiting+1
+	var errs []error
+	for started, pending := 0, 0; ; {
+		if started < len(servers) {
+			s := servers[started]
+			go func() { answers <- p.queryAndParse(ctx, s, z.apex, q) }()
+			started, pending = started+1, pending+1
 		}
-		if waiting == 0 {
-			return answer{err: join(causes)}
+		if pending == 0 {
+			return answer{err: joinFirstErrors(errs)}
 		}
 		select {
 		case a := <-answers:
-			if a.counts() {
+			if a.isUsable() {
 				return a
 			}
-			waiting--
-			causes = append(causes, a.err)
-		case <-time.After(patience):
+			pending--
+			errs = append(errs, a.err)
+		case <-time.After(nextServerDelay):
 		}
 	}
 }
 
 // some chooses servers by chance, those first that can be asked.
-func (p *Prober) some(of []server, most int) []server {
-	of = slices.Clone(of)
-	rand.Shuffle(len(of), func(i, j int) { of[i], of[j] = of[j], of[i] })
-	slices.SortStableFunc(of, p.order)
-	return of[:min(len(of), most)]
+func (p *Prober) pickServers(servers []server, limit int) []server {
+	servers = slices.Clone(servers)
+	rand.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
+	slices.SortStableFunc(servers, p.compareReachability)
+	return servers[:min(len(servers), limit)]
 }
 
 // answerOf asks one server, and keeps its message.
-func (p *Prober) answerOf(ctx context.Context, s server, apex zone.Name, q zone.Question) answer {
-	m, err := p.askFor(ctx, s, Requester{}, q)
+func (p *Prober) queryAndParse(ctx context.Context, s server, apex zone.Name, q zone.Question) answer {
+	m, err := p.queryServer(ctx, s, Requester{}, q)
 	if err != nil {
 		return answer{server: s, err: err}
 	}
-	a := reading{Question: q, apex: apex, prober: p}.read(m)
+	a := responseParser{Question: q, apex: apex, prober: p}.parse(m)
 	a.server, a.message = s, m
 	return a
 }
 
-type findingKey struct{}
+type pendingZonesKey struct{}
 
 // finding notes that the servers of a zone are looked for.
-func finding(ctx context.Context, apex zone.Name) (context.Context, error) {
-	on, _ := ctx.Value(findingKey{}).([]zone.Name)
+func withPendingZone(ctx context.Context, apex zone.Name) (context.Context, error) {
+	pending, _ := ctx.Value(pendingZonesKey{}).([]zone.Name)
 	switch {
-	case slices.Contains(on, apex):
-		return nil, errLoop
-	case len(on) == maxDepend:
+	case slices.Contains(pending, apex):
+		return nil, errCyclicDependency
+	case len(pending) == maxDependencyDepth:
 		return nil, errors.New("too many delegations depend on each other")
 	}
-	return context.WithValue(ctx, findingKey{}, append(slices.Clip(on), apex)), nil
+	return context.WithValue(ctx, pendingZonesKey{}, append(slices.Clip(pending), apex)), nil
 }
 
 // Place is where a name lies.
@@ -153,23 +153,23 @@ type Location struct {
 
 // Find follows the delegations to a name, from the root if there are Roots.
 func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
-	z, a := p.descend(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
-	at := Location{Zone: z.apex}
+	z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
+	loc := Location{Zone: z.apex}
 	if a.err != nil {
-		at.Failure, at.CyclicDependency = a.err.Error(), errors.Is(a.err, errLoop)
-		return at
+		loc.Failure, loc.CyclicDependency = a.err.Error(), errors.Is(a.err, errCyclicDependency)
+		return loc
 	}
-	at.NXDomain = a.view.Outcome == OutcomeNXDomain
+	loc.NXDomain = a.view.Outcome == OutcomeNXDomain
 	if len(a.view.Aliases) > 0 {
-		at.Alias = a.view.Aliases[0]
-		return at
+		loc.Alias = a.view.Aliases[0]
+		return loc
 	}
 	for _, rr := range slices.Concat(a.message.Answer, a.message.Ns) { // one server may have the zones above, too
-		if apex, err := zone.ParseName(rr.Header().Name); err == nil && rr.Header().Rrtype == dns.TypeSOA && name.In(apex) && apex.In(at.Zone) {
-			at.Zone = apex
+		if apex, err := zone.ParseName(rr.Header().Name); err == nil && rr.Header().Rrtype == dns.TypeSOA && name.In(apex) && apex.In(loc.Zone) {
+			loc.Zone = apex
 		}
 	}
-	return at
+	return loc
 }
 
 // Host is what DNS has at the name of a name server.
@@ -184,18 +184,18 @@ type HostInfo struct {
 // Host looks for the addresses of a name server, at the servers of its own zone: the glue may be another.
 func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 	h := HostInfo{Name: name}
-	type found struct {
-		*cut
+	type result struct {
+		*zoneServers
 		answer
 	}
-	for _, f := range ParallelMap([]zone.Type{zone.TypeA, zone.TypeAAAA}, func(t zone.Type) found {
-		z, a := p.descend(ctx, zone.Question{Name: name, Type: t})
-		return found{z, a}
+	for _, f := range ParallelMap([]zone.Type{zone.TypeA, zone.TypeAAAA}, func(t zone.Type) result {
+		z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: t})
+		return result{z, a}
 	}) {
 		a := f.answer
 		h.Zone = f.apex
 		if a.err != nil {
-			h.Incomplete, h.Failure, h.CyclicDependency = true, a.err.Error(), errors.Is(a.err, errLoop)
+			h.Incomplete, h.Failure, h.CyclicDependency = true, a.err.Error(), errors.Is(a.err, errCyclicDependency)
 			continue
 		}
 		h.NXDomain = a.view.Outcome == OutcomeNXDomain
@@ -204,7 +204,7 @@ func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 			return h
 		}
 		for _, rr := range a.message.Answer {
-			if address := addressOf(rr); address.IsValid() && len(h.Addresses) < 2*maxAddresses {
+			if address := addressOf(rr); address.IsValid() && len(h.Addresses) < 2*maxAddrsPerServer {
 				h.Addresses = append(h.Addresses, address)
 			}
 		}

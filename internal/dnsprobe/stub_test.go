@@ -10,10 +10,10 @@ import (
 )
 
 // Nobody is asked for the servers of a stub, and its one server answers as many questions as there are.
-func TestStubIsAskedAtItsServer(t *testing.T) {
-	w := start(t, map[string]handler{
+func TestStubZonesBypassResolvers(t *testing.T) {
+	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("a resolver was asked for %s", q.Name) },
-		"127.0.0.2": authority("customer.test."+soa, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
 	})
 	p, err := New(Config{
 		Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), w.port)},
@@ -24,11 +24,11 @@ func TestStubIsAskedAtItsServer(t *testing.T) {
 	}
 	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.example")}}
 	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
-		r.Questions = append(r.Questions, question(q))
+		r.Questions = append(r.Questions, mustQuestion(q))
 	}
 	want := []string{"k1.p-dns.example. → ours", "NXDOMAIN", "records MX 10 mx.customer.test."}
-	for i, got := range trace(t, p, r) {
-		if views := got.texts(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
+	for i, got := range mustTrace(t, p, r) {
+		if views := got.viewSummaries(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
 			t.Errorf("%s: %q, silent %q; want %q", got.Question, views, got.Failures, want[i])
 		}
 	}

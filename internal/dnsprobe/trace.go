@@ -67,24 +67,24 @@ type ServerView struct {
 }
 
 // Same says whether two servers send receivers to the same place. TTLs may differ.
-func (v ServerView) Equivalent(as ServerView) bool {
-	return v.Outcome == as.Outcome && slices.Equal(v.Aliases, as.Aliases) && slices.EqualFunc(v.Records, as.Records, RR.equal)
+func (v ServerView) Equivalent(other ServerView) bool {
+	return v.Outcome == other.Outcome && slices.Equal(v.Aliases, other.Aliases) && slices.EqualFunc(v.Records, other.Records, RR.equal)
 }
 
 // End is the name at the end of the way: the last alias, or the name that was asked for.
-func (v ServerView) FinalName(asked zone.Name) zone.Name {
+func (v ServerView) FinalName(qname zone.Name) zone.Name {
 	if len(v.Aliases) == 0 {
-		return asked
+		return qname
 	}
 	return v.Aliases[len(v.Aliases)-1]
 }
 
 // passed are the names before the end of the way.
-func (v ServerView) passed(asked zone.Name) []zone.Name {
+func (v ServerView) chainBeforeEnd(qname zone.Name) []zone.Name {
 	if len(v.Aliases) == 0 {
 		return nil
 	}
-	return slices.Concat([]zone.Name{asked}, v.Aliases[:len(v.Aliases)-1])
+	return slices.Concat([]zone.Name{qname}, v.Aliases[:len(v.Aliases)-1])
 }
 
 // Outcome is what is at the end of the way.
@@ -111,12 +111,12 @@ func (o Outcome) String() string {
 
 // Bounds of one Trace. Whoever has a zone decides how much we are sent to ask.
 const (
-	maxQuestions = 32
-	maxAliases   = 8
-	maxReferred  = 8 // zone cuts that servers point out on the way
-	maxViews     = 8 // to which one server leads; of more, nobody knows where that is
-	maxSilent    = 8
-	maxAsked     = 100 // questions to servers for one of the request's
+	maxQuestions          = 32
+	maxAliases            = 8
+	maxReferrals          = 8 // zone cuts that servers point out on the way
+	maxViewsPerServer     = 8 // to which one server leads; of more, nobody knows where that is
+	maxReportedFailures   = 8
+	maxQueriesPerQuestion = 100 // questions to servers for one of the request's
 )
 
 // Trace follows names as a resolver would, but at the zones' own servers and without
@@ -127,24 +127,24 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 		return nil, fmt.Errorf("tracing names: %d questions, at most %d", len(r.Questions), maxQuestions)
 	}
 	for _, q := range r.Questions {
-		if err := senseless(q); err != nil {
+		if err := validateQuestion(q); err != nil {
 			return nil, fmt.Errorf("tracing names: %w", err)
 		}
 	}
-	ctx, _, end := effortOf(ctx)
-	defer end()
-	w := &walk{p: p, TraceRequest: r, gone: map[netip.Addr]int{}, siblings: map[besideKey]*beside{}}
+	ctx, _, release := ensureBudget(ctx)
+	defer release()
+	w := &traceSession{p: p, TraceRequest: r, failureCounts: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
 	traces := make([]Trace, len(r.Questions))
 	if len(r.Questions) > 1 {
-		_, _ = w.find(ctx, r.Questions[0]) // most of the others are in the same zone: they find it remembered
+		_, _ = w.zoneToQuery(ctx, r.Questions[0]) // most of the others are in the same zone: they find it remembered
 	}
 	var group errgroup.Group
-	group.SetLimit(parallel)
+	group.SetLimit(maxParallelQueries)
 	for i, q := range r.Questions {
 		group.Go(func() error {
-			l := &tracer{walk: w}
-			l.left.Store(maxAsked)
-			traces[i] = l.trace(ctx, q)
+			tr := &tracer{traceSession: w}
+			tr.queriesLeft.Store(maxQueriesPerQuestion)
+			traces[i] = tr.trace(ctx, q)
 			return nil
 		})
 	}
@@ -153,91 +153,91 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 }
 
 // senseless is why a question has no answer anywhere.
-func senseless(q zone.Question) error {
-	if q.Name == "" || q.Type == 0 || q.Name == zone.Root && delegates(q.Type) {
+func validateQuestion(q zone.Question) error {
+	if q.Name == "" || q.Type == 0 || q.Name == zone.Root && isParentSideType(q.Type) {
 		return fmt.Errorf("nobody can be asked for %s", q)
 	}
 	return nil
 }
 
 // delegates says whether records of a type are the parent's to give.
-func delegates(t zone.Type) bool { return t == zone.TypeNS || t == zone.TypeDS }
+func isParentSideType(t zone.Type) bool { return t == zone.TypeNS || t == zone.TypeDS }
 
 // walk is one Trace under way.
-type walk struct {
+type traceSession struct {
 	p *Prober
 	TraceRequest
 
-	mu       sync.Mutex         // guards what follows
-	gone     map[netip.Addr]int // how many questions an address did not answer at all
-	siblings map[besideKey]*beside
+	mu             sync.Mutex         // guards what follows
+	failureCounts  map[netip.Addr]int // how many questions an address did not answer at all
+	wildcardProbes map[wildcardProbeKey]*wildcardProbe
 }
 
 // find gives the zone to ask.
-func (w *walk) find(ctx context.Context, q zone.Question) (*cut, error) {
-	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !delegates(q.Type) && !w.p.hidden(q) {
-		return w.p.zoneOf(ctx, w.ZoneHint) // its servers refer to the right one
+func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
+	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !w.p.isPrivateQuestion(q) {
+		return w.p.enclosingZone(ctx, w.ZoneHint) // its servers refer to the right one
 	}
-	return w.p.find(ctx, q)
+	return w.p.zoneToQuery(ctx, q)
 }
 
 // maxGone is after how many such questions a server is left alone: some do not answer for a
 // type that they do not know.
-const maxGone = 2
+const maxFailuresPerServer = 2
 
 // tracer follows one question of it.
 type tracer struct {
-	*walk
-	left atomic.Int32 // how much may still be asked
+	*traceSession
+	queriesLeft atomic.Int32 // how much may still be asked
 }
 
-func (l *tracer) trace(ctx context.Context, q zone.Question) Trace {
+func (tr *tracer) trace(ctx context.Context, q zone.Question) Trace {
 	t := Trace{Question: q}
-	z, err := l.find(ctx, q)
+	z, err := tr.zoneToQuery(ctx, q)
 	if err != nil {
-		t.Failures = []string{unfound(err)}
+		t.Failures = []string{redactLookupError(err)}
 		return t
 	}
-	return l.traceAt(ctx, z, q, nil, 0)
+	return tr.traceAt(ctx, z, q, nil, 0)
 }
 
 // traceAt asks a zone's servers. Passed are the names that the way had before.
-func (l *tracer) traceAt(ctx context.Context, z *cut, q zone.Question, passed []zone.Name, referred int) Trace {
+func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int) Trace {
 	t := Trace{Question: q, Zone: z.apex}
-	answers := l.askAll(ctx, z, q, passed)
-	if !slices.ContainsFunc(answers, answer.counts) && z.remembered {
+	answers := tr.queryServers(ctx, z, q, visited)
+	if !slices.ContainsFunc(answers, answer.isUsable) && z.fromCache {
 		// The servers may be others now.
-		l.p.forget(z)
-		if again, err := l.p.find(ctx, q); err == nil {
-			t.Zone, answers = again.apex, l.askAll(ctx, again, q, passed)
+		tr.p.evictZone(z)
+		if refreshed, err := tr.p.zoneToQuery(ctx, q); err == nil {
+			t.Zone, answers = refreshed.apex, tr.queryServers(ctx, refreshed, q, visited)
 		}
 	}
-	if lower := below(answers); lower != nil && referred < maxReferred {
-		if z, err := l.p.referred(ctx, lower); err == nil {
-			return l.traceAt(ctx, z, q, passed, referred+1)
+	if child := commonReferral(answers); child != nil && referrals < maxReferrals {
+		if z, err := tr.p.resolveServers(ctx, child); err == nil {
+			return tr.traceAt(ctx, z, q, visited, referrals+1)
 		}
 	}
-	answered, public := slices.ContainsFunc(answers, answer.counts), slices.ContainsFunc(answers, answer.public)
-	ends := map[string][]ServerView{} // where several servers lead, one is followed
+	answered, public := slices.ContainsFunc(answers, answer.isUsable), slices.ContainsFunc(answers, answer.hasPublicServer)
+	followedHops := map[string][]ServerView{} // where several servers lead, one is followed
 	for _, a := range answers {
-		if !a.counts() {
-			if why := a.silent(); !slices.Contains(t.Failures, why) && !(answered && errors.Is(a.err, errNoRoute)) && a.public() == public {
-				t.Failures = append(t.Failures, why)
+		if !a.isUsable() {
+			if reason := a.failureReason(); !slices.Contains(t.Failures, reason) && !(answered && errors.Is(a.err, errNoRoute)) && a.hasPublicServer() == public {
+				t.Failures = append(t.Failures, reason)
 			}
 			continue
 		}
-		if a.in != "" && a.in.In(t.Zone) {
-			t.Zone = a.in
+		if a.enclosingZone != "" && a.enclosingZone.In(t.Zone) {
+			t.Zone = a.enclosingZone
 		}
 		if a.next == nil {
 			t.Views = append(t.Views, a.view)
 			continue
 		}
 		key := a.next.key()
-		rest, followed := ends[key]
+		rest, followed := followedHops[key]
 		if !followed {
-			rest = l.follow(ctx, a.next, q.Type, slices.Concat(passed, a.view.passed(q.Name)), referred)
-			ends[key] = rest
+			rest = tr.followHop(ctx, a.next, q.Type, slices.Concat(visited, a.view.chainBeforeEnd(q.Name)), referrals)
+			followedHops[key] = rest
 		}
 		for _, r := range rest {
 			v := a.view
@@ -249,172 +249,172 @@ func (l *tracer) traceAt(ctx context.Context, z *cut, q zone.Question, passed []
 			t.Views = append(t.Views, v)
 		}
 	}
-	t.Failures = t.Failures[:min(len(t.Failures), maxSilent)]
+	t.Failures = t.Failures[:min(len(t.Failures), maxReportedFailures)]
 	return t
 }
 
 // follow looks where the rest of a way leads: views that differ, at least one. They are never cut short: whoever has
 // the zone there could otherwise choose what is seen.
-func (l *tracer) follow(ctx context.Context, h *hop, t zone.Type, passed []zone.Name, referred int) []ServerView {
-	var z *cut
+func (tr *tracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int) []ServerView {
+	var z *zoneServers
 	var err error
 	q := zone.Question{Name: h.name, Type: t}
 	switch {
-	case referred >= maxReferred:
+	case referrals >= maxReferrals:
 		err = errors.New("too many referrals")
 	case h.zone != "":
-		z, err = l.p.referred(ctx, h)
+		z, err = tr.p.resolveServers(ctx, h)
 	default:
-		z, err = l.p.find(ctx, q)
+		z, err = tr.p.zoneToQuery(ctx, q)
 	}
 	if err != nil {
 		return []ServerView{{Outcome: OutcomeUnknown}}
 	}
 	var distinct []ServerView
-	for _, v := range l.traceAt(ctx, z, q, passed, referred+1).Views {
+	for _, v := range tr.traceAt(ctx, z, q, visited, referrals+1).Views {
 		if !slices.ContainsFunc(distinct, v.Equivalent) {
 			distinct = append(distinct, v)
 		}
 	}
-	if len(distinct) == 0 || len(distinct) > maxViews {
+	if len(distinct) == 0 || len(distinct) > maxViewsPerServer {
 		return []ServerView{{Outcome: OutcomeUnknown}}
 	}
 	return distinct
 }
 
 // below gives the zone that all answering servers refer to, if they do.
-func below(answers []answer) (lower *hop) {
+func commonReferral(answers []answer) (child *nextHop) {
 	for _, a := range answers {
 		switch {
-		case !a.counts():
+		case !a.isUsable():
 		case a.next == nil || a.next.zone == "" || len(a.view.Aliases) > 0:
 			return nil
-		case lower == nil:
-			lower = a.next
-		case lower.key() != a.next.key():
+		case child == nil:
+			child = a.next
+		case child.key() != a.next.key():
 			return nil
 		}
 	}
-	return lower
+	return child
 }
 
 // askAll asks servers until enough have answered.
-func (l *tracer) askAll(ctx context.Context, z *cut, q zone.Question, passed []zone.Name) []answer {
+func (tr *tracer) queryServers(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name) []answer {
 	var answers []answer
-	servers, wanted := z.servers, l.ServersPerZone
+	servers, wanted := z.servers, tr.ServersPerZone
 	if wanted <= 0 {
 		wanted = len(servers)
 	}
 	if wanted < len(servers) {
-		servers = l.p.some(servers, len(servers))
+		servers = tr.p.pickServers(servers, len(servers))
 	}
 	for wanted > 0 && len(servers) > 0 {
-		now := servers[:min(wanted, len(servers))]
-		servers = servers[len(now):]
-		some := ParallelMap(now, func(s server) answer { return l.ask(ctx, s, z.apex, q, passed) })
-		for _, a := range some {
-			if a.counts() {
+		batch := servers[:min(wanted, len(servers))]
+		servers = servers[len(batch):]
+		results := ParallelMap(batch, func(s server) answer { return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited) })
+		for _, a := range results {
+			if a.isUsable() {
 				wanted--
 			}
 		}
-		answers = append(answers, some...)
+		answers = append(answers, results...)
 	}
 	return answers
 }
 
 // ask asks one server, and whether it says the same of a name that nobody has.
-func (l *tracer) ask(ctx context.Context, s server, apex zone.Name, q zone.Question, passed []zone.Name) answer {
-	m, err := l.exchange(ctx, s, q)
+func (tr *tracer) queryAndDetectWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name) answer {
+	m, err := tr.exchange(ctx, s, q)
 	if err != nil {
 		return answer{server: s, err: err}
 	}
-	a := reading{q, apex, passed, l.OwnZones, l.p}.read(m)
+	a := responseParser{q, apex, visited, tr.OwnZones, tr.p}.parse(m)
 	a.server, a.view.Server = s, s.String()
-	if l.DetectWildcards && a.counts() && len(passed) == 0 && a.shows() && !a.view.Synthesized && q.Name != apex {
-		b := l.beside(ctx, s, apex, q)
-		if b.silent != nil {
-			return answer{server: s, err: fmt.Errorf("asked for a wildcard: %w", b.silent)}
+	if tr.DetectWildcards && a.isUsable() && len(visited) == 0 && a.hasRecords() && !a.view.Synthesized && q.Name != apex {
+		b := tr.probeWildcard(ctx, s, apex, q)
+		if b.queryErr != nil {
+			return answer{server: s, err: fmt.Errorf("asked for a wildcard: %w", b.queryErr)}
 		}
-		a.view.Synthesized = b.counts() && b.view.Equivalent(a.view) && b.next.key() == a.next.key()
+		a.view.Synthesized = b.isUsable() && b.view.Equivalent(a.view) && b.next.key() == a.next.key()
 	}
 	return a
 }
 
 // besideKey is what a server is asked once for, to find wildcards.
-type besideKey struct {
+type wildcardProbeKey struct {
 	server netip.Addr
-	above  zone.Name
-	kind   zone.Type
+	parent zone.Name
+	qtype  zone.Type
 }
 
 // beside is what it says.
-type beside struct {
-	done   chan struct{} // closed once it did
-	silent error         // why it says nothing
+type wildcardProbe struct {
+	done     chan struct{} // closed once it did
+	queryErr error         // why it says nothing
 	answer
 }
 
 // beside asks a server for a name that nobody has, beside another.
-func (l *tracer) beside(ctx context.Context, s server, apex zone.Name, q zone.Question) *beside {
-	key := besideKey{s.address, q.Name.Parent(), q.Type}
-	l.mu.Lock()
-	b, asked := l.siblings[key]
-	if !asked {
-		b = &beside{done: make(chan struct{})}
-		l.siblings[key] = b
+func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question) *wildcardProbe {
+	key := wildcardProbeKey{s.address, q.Name.Parent(), q.Type}
+	tr.mu.Lock()
+	b, started := tr.wildcardProbes[key]
+	if !started {
+		b = &wildcardProbe{done: make(chan struct{})}
+		tr.wildcardProbes[key] = b
 	}
-	l.mu.Unlock()
-	if asked {
+	tr.mu.Unlock()
+	if started {
 		<-b.done
 		return b
 	}
 	defer close(b.done)
-	if q.Name, b.err = sibling(q.Name); b.err != nil {
+	if q.Name, b.err = randomSibling(q.Name); b.err != nil {
 		return b // there is no room for another name
 	}
 	var m *dns.Msg
-	if m, b.silent = l.exchange(ctx, s, q); b.silent == nil {
-		b.answer = reading{q, apex, nil, l.OwnZones, l.p}.read(m)
+	if m, b.queryErr = tr.exchange(ctx, s, q); b.queryErr == nil {
+		b.answer = responseParser{q, apex, nil, tr.OwnZones, tr.p}.parse(m)
 	}
 	return b
 }
 
-var errGone = errors.New("not asked: it did not answer other questions")
+var errUnresponsive = errors.New("not asked: it did not answer other questions")
 
 // exchange asks a server, unless it was silent before.
-func (l *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
+func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
 	// This comes first, because any other error is reported with the server's name and address.
-	if s.port == 0 && l.p.refuses(s.address) {
+	if s.port == 0 && tr.p.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
 	}
-	l.mu.Lock()
-	gone := l.gone[s.address] >= maxGone
-	l.mu.Unlock()
-	if gone {
-		return nil, errGone
+	tr.mu.Lock()
+	unresponsive := tr.failureCounts[s.address] >= maxFailuresPerServer
+	tr.mu.Unlock()
+	if unresponsive {
+		return nil, errUnresponsive
 	}
-	if l.left.Add(-1) < 0 {
+	if tr.queriesLeft.Add(-1) < 0 {
 		return nil, errors.New("not asked: there is too much to ask on the way")
 	}
-	m, err := l.p.askFor(ctx, s, l.Requester, q)
+	m, err := tr.p.queryServer(ctx, s, tr.Requester, q)
 	if err != nil && ctx.Err() == nil {
-		l.mu.Lock()
-		l.gone[s.address]++
-		l.mu.Unlock()
+		tr.mu.Lock()
+		tr.failureCounts[s.address]++
+		tr.mu.Unlock()
 	}
 	return m, err
 }
 
 // askFor asks one server, if everybody can reach it.
-func (p *Prober) askFor(ctx context.Context, s server, by Requester, q zone.Question) (*dns.Msg, error) {
-	if s.port == 0 && p.refuses(s.address) {
+func (p *Prober) queryServer(ctx context.Context, s server, requester Requester, q zone.Question) (*dns.Msg, error) {
+	if s.port == 0 && p.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
 	}
-	return p.exchange(ctx, call{to: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, kind: uint16(q.Type), party: by})
+	return p.exchange(ctx, query{to: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, qtype: uint16(q.Type), requester: requester})
 }
 
 // hop is where a server sends us on: to another name, or to the servers of a zone below.
-type hop struct {
+type nextHop struct {
 	name zone.Name
 	zone zone.Name   // empty: the name's own
 	ns   []zone.Name // its servers, as the zone above has them
@@ -422,7 +422,7 @@ type hop struct {
 }
 
 // key tells hops apart.
-func (h *hop) key() string {
+func (h *nextHop) key() string {
 	if h == nil {
 		return ""
 	}

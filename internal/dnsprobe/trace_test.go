@@ -15,19 +15,19 @@ import (
 )
 
 // customer is a zone on two servers, beside another on a third, and what the resolver knows.
-func customer(t *testing.T, first, second []string, other ...string) *world {
-	return start(t, map[string]handler{
-		"127.0.0.1": hosts("test. 60 IN NS a.nic.test.", "a.nic.test. 60 IN A 127.0.0.5",
+func startCustomerZone(t *testing.T, first, second []string, other ...string) *fakeNetwork {
+	return startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("test. 60 IN NS a.nic.test.", "a.nic.test. 60 IN A 127.0.0.5",
 			"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
-		"127.0.0.2": authority(append(first, "customer.test."+soa)...),
-		"127.0.0.3": authority(append(second, "customer.test."+soa)...),
-		"127.0.0.4": authority(append(other, "other.test."+soa)...),
-		"127.0.0.5": authority("test."+soa, "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
+		"127.0.0.2": authoritativeHandler(append(first, "customer.test."+soaSuffix)...),
+		"127.0.0.3": authoritativeHandler(append(second, "customer.test."+soaSuffix)...),
+		"127.0.0.4": authoritativeHandler(append(other, "other.test."+soaSuffix)...),
+		"127.0.0.5": authoritativeHandler("test."+soaSuffix, "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
 	})
 }
 
-func TestTraceFollowsAliasesToTheirEnd(t *testing.T) {
+func TestTraceFollowsAliasChains(t *testing.T) {
 	records := []string{
 		"k1._domainkey.customer.test. 300 IN CNAME k1.other.test.",
 		"k2._domainkey.customer.test. 300 IN CNAME near.customer.test.", "near.customer.test. 60 IN CNAME K2.T.p-dns.test.",
@@ -38,7 +38,7 @@ func TestTraceFollowsAliasesToTheirEnd(t *testing.T) {
 		"old.customer.test. 300 IN DNAME new.other.test.",
 		"secret.customer.test. 300 IN A 10.1.2.3", "customer.test. 300 IN MX 10 MX.customer.test.",
 	}
-	w := customer(t, records, records, "k1.other.test. 60 IN CNAME k1.t.p-dns.test.", "round.other.test. 60 IN CNAME round.customer.test.",
+	w := startCustomerZone(t, records, records, "k1.other.test. 60 IN CNAME k1.t.p-dns.test.", "round.other.test. 60 IN CNAME round.customer.test.",
 		`k1.new.other.test. 60 IN TXT "moved"`)
 	want := []struct{ question, view string }{
 		{"TXT k1._domainkey.customer.test", "k1.other.test. → k1.t.p-dns.test. → ours"},
@@ -60,124 +60,124 @@ func TestTraceFollowsAliasesToTheirEnd(t *testing.T) {
 	}
 	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, q := range want {
-		r.Questions = append(r.Questions, question(q.question))
+		r.Questions = append(r.Questions, mustQuestion(q.question))
 	}
-	for i, got := range trace(t, w.prober(), r) {
+	for i, got := range mustTrace(t, w.newProber(), r) {
 		views := 2
 		if q := got.Question.Type; q == zone.TypeNS || q == zone.TypeDS {
 			views = 1 // the zone above has one server
 		}
-		if !slices.Equal(got.texts(), slices.Repeat([]string{want[i].view}, views)) {
-			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.texts(), got.Failures, views, want[i].view)
+		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
+			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.viewSummaries(), got.Failures, views, want[i].view)
 		}
 	}
 }
 
 func TestTraceShowsWhichServersDisagree(t *testing.T) {
-	w := customer(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
-	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
-	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
-		t.Errorf("%q, want %q", got.texts(), want)
+	w := startCustomerZone(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
+		t.Errorf("%q, want %q", got.viewSummaries(), want)
 	}
 	if got.Views[0].Equivalent(got.Views[1]) || got.Zone != mustName("customer.test") {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestAnswersThatDoNotCountAreSilence(t *testing.T) {
+func TestTraceReportsUnusableAnswers(t *testing.T) {
 	alias := "k1.customer.test. 300 IN CNAME k1.p-dns.test."
-	good := authority("customer.test."+soa, alias)
+	good := authoritativeHandler("customer.test."+soaSuffix, alias)
 	for name, bad := range map[string]struct {
 		answer handler
-		why    string
+		reason string
 	}{
-		"refused":     {negative(dns.RcodeRefused), "answers REFUSED"},
-		"servfail":    {negative(dns.RcodeServerFailure), "answers SERVFAIL"},
-		"silent":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute }, "UDP: no answer in time; TCP: no answer in time"},
+		"refused":     {negativeHandler(dns.RcodeRefused), "answers REFUSED"},
+		"servfail":    {negativeHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
+		"silent":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: no answer in time; TCP: no answer in time"},
 		"always cut":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: answer cut off; TCP: answer cut off"},
 		"from memory": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is no authority for customer.test."},
 		"all is its own": {func(m *dns.Msg, q dns.Question, tcp bool) {
-			m.Authoritative, m.Ns = true, []dns.RR{rr("." + soa)}
+			m.Authoritative, m.Ns = true, []dns.RR{mustRR("." + soaSuffix)}
 		}, "answers for . instead of customer.test."},
 		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: got an answer to another question; TCP: got an answer to another question"},
-		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, rr(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
+		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := start(t, map[string]handler{
-				"127.0.0.1": hosts("customer.test. 60 IN NS nowhere.dns.test.", "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
+			w := startServers(t, map[string]handler{
+				"127.0.0.1": resolverHandler("customer.test. 60 IN NS nowhere.dns.test.", "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
 				"127.0.0.2": bad.answer, "127.0.0.3": good,
 			})
-			r := TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test"), question("TXT k2.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}
-			for i, got := range trace(t, w.prober(), r) {
+			r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test"), mustQuestion("TXT k2.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}
+			for i, got := range mustTrace(t, w.newProber(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
-				if silent := []string{"a.dns.test./127.0.0.2: " + bad.why}; !slices.Equal(got.texts(), want) || !slices.Equal(got.Failures, silent) {
-					t.Errorf("%s: %q, silent %q; want %q, silent %q", got.Question, got.texts(), got.Failures, want, silent)
+				if wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}; !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.Failures, wantFailures) {
+					t.Errorf("%s: %q, silent %q; want %q, silent %q", got.Question, got.viewSummaries(), got.Failures, want, wantFailures)
 				}
 			}
 		})
 	}
 }
 
-func TestNobodyLearnsOfAPrivateNetwork(t *testing.T) {
-	var asked atomic.Int64
+func TestTraceHidesPrivateNetworks(t *testing.T) {
+	var queries atomic.Int64
 	count := func(h handler) handler {
-		return func(m *dns.Msg, q dns.Question, tcp bool) { asked.Add(1); h(m, q, tcp) }
+		return func(m *dns.Msg, q dns.Question, tcp bool) { queries.Add(1); h(m, q, tcp) }
 	}
-	w := start(t, map[string]handler{
+	w := startServers(t, map[string]handler{
 		// The operator's resolver knows more than the Internet does.
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
 			"corp.internal. 60 IN NS a.dns.test.", "db.corp.internal. 60 IN A 10.0.0.1"),
-		"127.0.0.2": authority("customer.test."+soa, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soa, "db.corp.internal. 60 IN A 10.0.0.1"),
-		"127.0.1.3": count(authority("staff.test."+soa, "db.staff.test. 60 IN A 192.0.2.1")),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soaSuffix, "db.corp.internal. 60 IN A 10.0.0.1"),
+		"127.0.1.3": count(authoritativeHandler("staff.test."+soaSuffix, "db.staff.test. 60 IN A 192.0.2.1")),
 	})
-	p := w.prober(func(c *Config) { c.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
-	r := TraceRequest{Questions: []zone.Question{question("A a.customer.test"), question("A b.customer.test"), question("A c.customer.test"),
-		question("A db.corp.internal"), question("NS db.corp.internal"), question("A db"), question("A db.staff.test")}}
-	for i := range 4 * maxGone { // enough for the tracer to give up on a silent server
-		r.Questions = append(r.Questions, question(fmt.Sprintf("A db%d.staff.test", i)))
+	p := w.newProber(func(c *Config) { c.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
+	r := TraceRequest{Questions: []zone.Question{mustQuestion("A a.customer.test"), mustQuestion("A b.customer.test"), mustQuestion("A c.customer.test"),
+		mustQuestion("A db.corp.internal"), mustQuestion("NS db.corp.internal"), mustQuestion("A db"), mustQuestion("A db.staff.test")}}
+	for i := range 4 * maxFailuresPerServer { // enough for the tracer to give up on a silent server
+		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("A db%d.staff.test", i)))
 	}
-	for _, got := range trace(t, p, r) {
+	for _, got := range mustTrace(t, p, r) {
 		for _, v := range got.Views {
 			if v.Outcome != OutcomeUnknown || len(v.Records) > 0 {
-				t.Errorf("%s: %s", got.Question, v.text())
+				t.Errorf("%s: %s", got.Question, v.summary())
 			}
 		}
-		for _, why := range got.Failures {
-			if strings.Contains(why, "ns.staff") || strings.Contains(why, "127.0.1.3") || strings.Contains(why, "10.0.0.1") {
-				t.Errorf("%s: %s", got.Question, why)
+		for _, reason := range got.Failures {
+			if strings.Contains(reason, "ns.staff") || strings.Contains(reason, "127.0.1.3") || strings.Contains(reason, "10.0.0.1") {
+				t.Errorf("%s: %s", got.Question, reason)
 			}
 		}
 		if len(got.Views)+len(got.Failures) == 0 {
 			t.Errorf("%s: neither a view nor a reason", got.Question)
 		}
 	}
-	if asked.Load() != 0 {
-		t.Errorf("a private address was asked %d times", asked.Load())
+	if queries.Load() != 0 {
+		t.Errorf("a private address was asked %d times", queries.Load())
 	}
 }
 
-func TestAsManyServersAreAskedAsAnswersAreWanted(t *testing.T) {
-	refused := negative(dns.RcodeRefused)
-	good := authority("customer.test."+soa, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
-	w := start(t, map[string]handler{
-		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.", "customer.test. 60 IN NS d.dns.test.",
+func TestTraceHonorsAnswersWanted(t *testing.T) {
+	refused := negativeHandler(dns.RcodeRefused)
+	good := authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.", "customer.test. 60 IN NS d.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4", "d.dns.test. 60 IN A 127.0.0.5"),
 		"127.0.0.2": refused, "127.0.0.3": good, "127.0.0.4": good, "127.0.0.5": refused,
 	})
 	for wanted, want := range []int{2, 1, 2, 2} {
-		got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
+		got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
 		if len(got.Views) != want {
 			t.Errorf("%d answers wanted: %d views, want %d", wanted, len(got.Views), want)
 		}
 	}
 }
 
-func TestServersThatAllFailAreFoundAnew(t *testing.T) {
+func TestTraceRefreshesStaleServers(t *testing.T) {
 	var moved atomic.Bool
-	before := hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
-	after := hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.3")
-	good := authority("customer.test." + soa)
-	w := start(t, map[string]handler{
+	before := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
+	after := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.3")
+	good := authoritativeHandler("customer.test." + soaSuffix)
+	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
 			if moved.Load() {
 				after(m, q, tcp)
@@ -194,10 +194,10 @@ func TestServersThatAllFailAreFoundAnew(t *testing.T) {
 		},
 		"127.0.0.3": good,
 	})
-	p := w.prober()
-	r := TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}}
+	p := w.newProber()
+	r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}}
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
-		if got := trace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
+		if got := mustTrace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
 			t.Errorf("%+v, want an answer of %s", got, want)
 		}
 		moved.Store(true)
@@ -205,109 +205,109 @@ func TestServersThatAllFailAreFoundAnew(t *testing.T) {
 }
 
 // Whoever has a zone can send us round it for ever, and to whomever they like.
-func TestHostileZoneCostsABoundedNumberOfQuestions(t *testing.T) {
-	var asked atomic.Int64
-	var know []string
+func TestTraceBoundsQueriesToHostileZone(t *testing.T) {
+	var queries atomic.Int64
+	var records []string
 	handlers := map[string]handler{}
 	for i := range 10 {
 		address := fmt.Sprintf("127.0.0.%d", i+2)
-		know = append(know, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
+		records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
 		handlers[address] = func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, rr(fmt.Sprintf("%s 60 IN CNAME x%d.z.customer.test.", q.Name, asked.Add(1))))
+			m.Answer = append(m.Answer, mustRR(fmt.Sprintf("%s 60 IN CNAME x%d.z.customer.test.", q.Name, queries.Add(1))))
 		}
 	}
-	handlers["127.0.0.1"] = hosts(know...)
-	w := start(t, handlers)
-	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
-	if asked.Load() > maxAsked || len(got.Views) > 10*maxViews {
-		t.Errorf("%d questions and %d views", asked.Load(), len(got.Views))
+	handlers["127.0.0.1"] = resolverHandler(records...)
+	w := startServers(t, handlers)
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
+	if queries.Load() > maxQueriesPerQuestion || len(got.Views) > 10*maxViewsPerServer {
+		t.Errorf("%d questions and %d views", queries.Load(), len(got.Views))
 	}
 	for _, v := range got.Views {
 		if v.Outcome != OutcomeUnknown && v.Outcome != OutcomeAliasLoop {
-			t.Errorf("%s", v.text())
+			t.Errorf("%s", v.summary())
 		}
 	}
 }
 
 // The resolvers are everybody's. A zone whose aliases lead to ever other deep names must not keep them busy.
-func TestHostileZoneCostsTheResolversABoundedNumberOfQuestions(t *testing.T) {
+func TestTraceBoundsResolverQueries(t *testing.T) {
 	var aliases, resolved atomic.Int64
-	know := hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
-	w := start(t, map[string]handler{
+	resolver := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
+	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
 			if !tcp { // what a busy machine answers late is asked again over TCP
 				resolved.Add(1)
 			}
-			if know(m, q, tcp); strings.Contains(q.Name, "deep") {
+			if resolver(m, q, tcp); strings.Contains(q.Name, "deep") {
 				m.Ns = nil // so that the zone must be looked for at each label
 			}
 		},
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, rr(fmt.Sprintf("%s 60 IN CNAME %sx%d.deep.test.", q.Name, strings.Repeat("a.", 100), aliases.Add(1))))
+			m.Answer = append(m.Answer, mustRR(fmt.Sprintf("%s 60 IN CNAME %sx%d.deep.test.", q.Name, strings.Repeat("a.", 100), aliases.Add(1))))
 		},
 	})
 	r := TraceRequest{}
 	for n := range maxQuestions {
-		r.Questions = append(r.Questions, question(fmt.Sprintf("TXT k%d.customer.test", n)))
+		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", n)))
 	}
-	trace(t, w.prober(), r)
-	if n := resolved.Load(); n > maxResolved {
+	mustTrace(t, w.newProber(), r)
+	if n := resolved.Load(); n > maxResolverQueries {
 		t.Errorf("the resolver was asked %d times", n)
 	}
 }
 
-func TestRequestsThatNobodyCanAnswerAreRefused(t *testing.T) {
-	w := start(t, map[string]handler{"127.0.0.1": hosts()})
+func TestTraceRejectsInvalidRequests(t *testing.T) {
+	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler()})
 	for name, questions := range map[string][]zone.Question{
 		"no name": {{Type: zone.TypeA}}, "no type": {{Name: mustName("customer.test")}}, "above the root": {{Name: zone.Root, Type: zone.TypeNS}},
-		"too many": slices.Repeat([]zone.Question{question("A customer.test")}, maxQuestions+1),
+		"too many": slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestions+1),
 	} {
-		if got, err := w.prober().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
+		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 }
 
-func TestEndedContextIsSilenceAndNoAnswer(t *testing.T) {
-	w := customer(t, nil, nil)
+func TestTraceReportsCanceledContextAsFailure(t *testing.T) {
+	w := startCustomerZone(t, nil, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	got, err := w.prober().Trace(ctx, TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})
+	got, err := w.newProber().Trace(ctx, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})
 	if err != nil || len(got[0].Views) != 0 || len(got[0].Failures) == 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
 
-func TestAliasIsNoDelegation(t *testing.T) {
+func TestAliasIsNotADelegation(t *testing.T) {
 	records := []string{"send.customer.test. 60 IN CNAME ns1.p-dns.test."}
-	w := customer(t, records, records)
-	for _, got := range trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("NS send.customer.test"), question("DS send.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}) {
-		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.texts(), want) {
-			t.Errorf("%s: %q, want %q", got.Question, got.texts(), want)
+	w := startCustomerZone(t, records, records)
+	for _, got := range mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}) {
+		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.viewSummaries(), want) {
+			t.Errorf("%s: %q, want %q", got.Question, got.viewSummaries(), want)
 		}
 	}
 }
 
-func TestDelegationBelowNamesWithoutRecords(t *testing.T) {
+func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 	records := []string{"a.b.c.customer.test. 60 IN NS ns1.p-dns.test."}
-	w := customer(t, records, records)
-	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("NS a.b.c.customer.test")}})[0]
-	if want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2); got.Zone != mustName("customer.test") || !slices.Equal(got.texts(), want) {
-		t.Errorf("%s: %q, want %q", got.Zone, got.texts(), want)
+	w := startCustomerZone(t, records, records)
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS a.b.c.customer.test")}})[0]
+	if want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2); got.Zone != mustName("customer.test") || !slices.Equal(got.viewSummaries(), want) {
+		t.Errorf("%s: %q, want %q", got.Zone, got.viewSummaries(), want)
 	}
 }
 
 // A server that still delegates to a stranger speaks for itself alone, now and later.
-func TestOutdatedDelegationDoesNotDecideForOthers(t *testing.T) {
-	w := customer(t, []string{"dept.customer.test. 300 IN NS c.dns.test."}, []string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
-		"dept.customer.test."+soa, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
-	p := w.prober()
+func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
+	w := startCustomerZone(t, []string{"dept.customer.test. 300 IN NS c.dns.test."}, []string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
+		"dept.customer.test."+soaSuffix, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
+	p := w.newProber()
 	for range 2 {
-		got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT k1.dept.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
-		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
-			t.Errorf("%q, want %q", got.texts(), want)
+		got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.dept.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
+			t.Errorf("%q, want %q", got.viewSummaries(), want)
 		}
 	}
 	cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
@@ -318,25 +318,25 @@ func TestOutdatedDelegationDoesNotDecideForOthers(t *testing.T) {
 
 // One of a zone's servers is a stranger's. It leads into a zone of the stranger's, whose many servers all say
 // something else. What the zone's other servers say must still show.
-func TestServerThatLeadsToManyAnswersHidesNoOther(t *testing.T) {
-	know := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
+func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
+	records := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
 	handlers := map[string]handler{
-		"127.0.0.2": authority("customer.test."+soa, "k1.customer.test. 60 IN CNAME k1.other.test."),
-		"127.0.0.3": authority("customer.test." + soa),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.other.test."),
+		"127.0.0.3": authoritativeHandler("customer.test." + soaSuffix),
 	}
 	for i := range 40 {
 		address := fmt.Sprintf("127.0.1.%d", i+1)
-		know = append(know, fmt.Sprintf("s%d.other.test. 60 IN A %s", i/4, address))
+		records = append(records, fmt.Sprintf("s%d.other.test. 60 IN A %s", i/4, address))
 		if i%4 == 0 {
-			know = append(know, fmt.Sprintf("other.test. 60 IN NS s%d.other.test.", i/4))
+			records = append(records, fmt.Sprintf("other.test. 60 IN NS s%d.other.test.", i/4))
 		}
 		alias := fmt.Sprintf("x%d.other.test.", i)
-		handlers[address] = authority("other.test."+soa, "k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
+		handlers[address] = authoritativeHandler("other.test."+soaSuffix, "k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
 	}
-	handlers["127.0.0.1"] = hosts(know...)
-	w := start(t, handlers)
-	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
-	if texts := got.texts(); !slices.Contains(texts, "NXDOMAIN") {
+	handlers["127.0.0.1"] = resolverHandler(records...)
+	w := startServers(t, handlers)
+	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
+	if texts := got.viewSummaries(); !slices.Contains(texts, "NXDOMAIN") {
 		t.Errorf("the second server's answer is not among %d views: %q", len(texts), texts)
 	}
 }

@@ -16,16 +16,16 @@ import (
 // A server gets at most perSecond questions from this node within any second. More wait, and go one by one, so that
 // nobody waits for a second with each question. Each rank has some of the turns. In a rank, the shares take turns, and so do the parties of one share.
 const (
-	perSecond = 10
+	maxQueriesPerSecond = 10
 	// maxWaiting is how many questions of one rank wait for a server before it is busy. Then only a party that has
 	// none there may begin another check, until questions of as many parties wait.
-	maxWaiting = 300
+	maxWaitersPerPriority = 300
 	// maxPatience is how long a question waits if a person waits for the answer. A check has up to 25 at a time, and others may have half of the
 	// turns.
-	maxPatience = 5 * time.Second
+	interactiveWaitTimeout = 5 * time.Second
 )
 
-var errBusy = errors.New("too many other questions wait for this server")
+var errServerBusy = errors.New("too many other questions wait for this server")
 
 // Rank says whose questions a busy server gets first. Accounts are free, so a rule by tenant alone would be none:
 // a domain whose records were found once comes before those that never proved anything.
@@ -37,12 +37,12 @@ const (
 	PriorityUnprovenInteractive                 // a domain that never proved anything, while a person waits
 	PriorityUnproven                            // its first check
 	PriorityLow                                 // what has time: the rest after a first check, and checks of claims that were checked before
-	ranks
+	numPriorities
 )
 
 // shares says whose turn each of ten is. If nobody of that rank waits, somebody else gets the turn (line.spare). So each rank
 // has a part that no other can take, and this part binds only while others wait.
-var shares = [perSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
+var slotPriorities = [maxQueriesPerSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
 
 // Party is for whom a question is asked: a tenant, and the domain that somebody pays a registry for. Both take turns. A
 // tenant with a thousand domains gets no more turns than one with a single domain. And somebody with hundreds of
@@ -58,200 +58,202 @@ type Requester struct {
 // Turns has a line for each address. The zero value is ready. Several Probers may share one, so that together they ask no
 // server more often than one would.
 type RateLimiter struct {
-	mu    sync.Mutex // guards what follows, and the lines
-	lines map[netip.Addr]*line
+	mu     sync.Mutex // guards what follows, and the lines
+	queues map[netip.Addr]*serverQueue
 }
 
-type line struct {
-	asked  [perSecond]time.Time // when the last questions went, in a ring
-	next   int                  // the oldest of them
-	ranks  [ranks][]*waiting    // in the order in which they came
-	count  int
-	turned uint64      // how many of them had their turn
-	timer  *time.Timer // calls serve
+type serverQueue struct {
+	sentAt     [maxQueriesPerSecond]time.Time // when the last questions went, in a ring
+	next       int                            // the oldest of them
+	waiters    [numPriorities][]*waiter       // in the order in which they came
+	numWaiting int
+	numGranted uint64      // how many of them had their turn
+	timer      *time.Timer // calls serve
 }
 
 // waiting is a question.
-type waiting struct {
-	party Requester
-	turn  chan struct{}
+type waiter struct {
+	requester Requester
+	ready     chan struct{}
 	// share, tenant and paid are the numbers of the last turns that these had; at first, that of the last turn of all.
-	share, tenant, paid uint64
+	bucketSeq, tenantSeq, domainSeq uint64
 }
 
 // before says whether a question's turn is before another's: its party has waited longer since its last turn.
-func (w *waiting) before(o *waiting) bool {
-	return cmp.Or(cmp.Compare(max(w.tenant, w.paid), max(o.tenant, o.paid)), cmp.Compare(w.tenant, o.tenant)) < 0
+func (w *waiter) goesBefore(o *waiter) bool {
+	return cmp.Or(cmp.Compare(max(w.tenantSeq, w.domainSeq), max(o.tenantSeq, o.domainSeq)), cmp.Compare(w.tenantSeq, o.tenantSeq)) < 0
 }
 
 // wait returns when a question may go to an address. It fails with errBusy if that would take too long.
-func (t *RateLimiter) wait(ctx context.Context, to netip.Addr, p Requester, e *QueryBudget) error {
+func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, budget *QueryBudget) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	t.mu.Lock()
-	l := t.lines[to]
-	if l == nil {
-		if t.lines == nil {
-			t.lines = map[netip.Addr]*line{}
+	l.mu.Lock()
+	q := l.queues[to]
+	if q == nil {
+		if l.queues == nil {
+			l.queues = map[netip.Addr]*serverQueue{}
 		}
-		l = &line{timer: time.AfterFunc(time.Second, func() { t.serve(to) })}
-		t.lines[to] = l
+		q = &serverQueue{timer: time.AfterFunc(time.Second, func() { l.dispatch(to) })}
+		l.queues[to] = q
 	}
-	if l.count == 0 && l.take(time.Now()) {
-		e.joined.Store(true)
-		t.mu.Unlock()
+	if q.numWaiting == 0 && q.tryAcquire(time.Now()) {
+		budget.admitted.Store(true)
+		l.mu.Unlock()
 		return nil
 	}
-	turn := l.join(e.rank, p, e.joined.Load())
-	l.arm(time.Now())
-	t.mu.Unlock()
-	if turn == nil {
-		e.busy.Store(true)
-		return errBusy
+	ready := q.enqueue(budget.priority, req, budget.admitted.Load())
+	q.resetTimer(time.Now())
+	l.mu.Unlock()
+	if ready == nil {
+		budget.serverBusy.Store(true)
+		return errServerBusy
 	}
-	e.joined.Store(true)
-	if e.rank == PriorityProvenInteractive || e.rank == PriorityUnprovenInteractive {
+	budget.admitted.Store(true)
+	if budget.priority == PriorityProvenInteractive || budget.priority == PriorityUnprovenInteractive {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, maxPatience)
+		ctx, cancel = context.WithTimeout(ctx, interactiveWaitTimeout)
 		defer cancel()
 	}
 	select {
-	case <-turn:
+	case <-ready:
 		return nil
 	case <-ctx.Done():
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		l.leave(e.rank, turn)
-		if cause := context.Cause(ctx); cause == errEffort {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		q.remove(budget.priority, ready)
+		if cause := context.Cause(ctx); cause == errBudgetExhausted {
 			return cause
 		}
-		e.busy.Store(true)
-		return errBusy
+		budget.serverBusy.Store(true)
+		return errServerBusy
 	}
 }
 
 // serve gives turns away, and comes again until nobody asked for a second.
-func (t *RateLimiter) serve(to netip.Addr) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	l, now := t.lines[to], time.Now()
-	if l == nil {
+func (l *RateLimiter) dispatch(to netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	q, now := l.queues[to], time.Now()
+	if q == nil {
 		return // the timer was set anew while another call waited for the lock, and that one removed the line
 	}
-	if whose := shares[l.next]; l.count > 0 && now.Sub(l.last()) >= time.Second/perSecond && l.take(now) {
-		close(l.first(whose))
+	if priority := slotPriorities[q.next]; q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
+		close(q.dequeue(priority))
 	}
-	if l.count == 0 && now.Sub(l.last()) >= time.Second {
-		delete(t.lines, to)
+	if q.numWaiting == 0 && now.Sub(q.lastSentAt()) >= time.Second {
+		delete(l.queues, to)
 		return
 	}
-	l.arm(now)
+	q.resetTimer(now)
 }
 
 // last is when the last question went.
-func (l *line) last() time.Time { return l.asked[(l.next+perSecond-1)%perSecond] }
+func (q *serverQueue) lastSentAt() time.Time {
+	return q.sentAt[(q.next+maxQueriesPerSecond-1)%maxQueriesPerSecond]
+}
 
 // arm makes serve come when the next turn is due, or the line may go.
-func (l *line) arm(now time.Time) {
-	due := l.last().Add(time.Second)
-	if l.count > 0 {
-		due = l.last().Add(time.Second / perSecond)
-		if free := l.asked[l.next].Add(time.Second); free.After(due) {
+func (q *serverQueue) resetTimer(now time.Time) {
+	due := q.lastSentAt().Add(time.Second)
+	if q.numWaiting > 0 {
+		due = q.lastSentAt().Add(time.Second / maxQueriesPerSecond)
+		if free := q.sentAt[q.next].Add(time.Second); free.After(due) {
 			due = free
 		}
 	}
-	l.timer.Reset(due.Sub(now))
+	q.timer.Reset(due.Sub(now))
 }
 
 // take notes a question, if one may go now.
-func (l *line) take(now time.Time) bool {
-	if now.Sub(l.asked[l.next]) < time.Second {
+func (q *serverQueue) tryAcquire(now time.Time) bool {
+	if now.Sub(q.sentAt[q.next]) < time.Second {
 		return false
 	}
-	l.asked[l.next] = now
-	l.next = (l.next + 1) % perSecond
+	q.sentAt[q.next] = now
+	q.next = (q.next + 1) % maxQueriesPerSecond
 	return true
 }
 
 // join queues a question; nil: too many are there. A check that has begun always goes on.
-func (l *line) join(r Priority, p Requester, begun bool) chan struct{} {
-	if !begun && l.full(r, p) {
+func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) chan struct{} {
+	if !admitted && q.isFullFor(priority, req) {
 		return nil
 	}
-	w := &waiting{party: p, turn: make(chan struct{}), tenant: l.turned, paid: l.turned}
-	if l.turned > 0 { // whoever comes now goes before the share that had the last turn
-		w.share = l.turned - 1
+	w := &waiter{requester: req, ready: make(chan struct{}), tenantSeq: q.numGranted, domainSeq: q.numGranted}
+	if q.numGranted > 0 { // whoever comes now goes before the share that had the last turn
+		w.bucketSeq = q.numGranted - 1
 	}
-	for _, q := range l.ranks { // a tenant's share changes when it proves a domain
-		for _, o := range q {
-			if o.party.Tenant == p.Tenant {
-				o.party.Bucket = p.Bucket
+	for _, waiters := range q.waiters { // a tenant's share changes when it proves a domain
+		for _, o := range waiters {
+			if o.requester.Tenant == req.Tenant {
+				o.requester.Bucket = req.Bucket
 			}
 		}
 	}
-	l.ranks[r] = append(l.ranks[r], w)
-	l.count++
-	return w.turn
+	q.waiters[priority] = append(q.waiters[priority], w)
+	q.numWaiting++
+	return w.ready
 }
 
 // full says whether a party may begin no check here. If many questions wait, it needs to be a new one.
-func (l *line) full(r Priority, p Requester) bool {
-	if len(l.ranks[r]) < maxWaiting {
+func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
+	if len(q.waiters[priority]) < maxWaitersPerPriority {
 		return false
 	}
-	shares, tenants, paid := map[string]bool{}, map[string]bool{}, map[zone.Name]bool{}
-	for _, w := range l.ranks[r] {
-		shares[w.party.Bucket], tenants[w.party.Tenant], paid[w.party.RegisteredDomain] = true, true, true
+	buckets, tenants, domains := map[string]bool{}, map[string]bool{}, map[zone.Name]bool{}
+	for _, w := range q.waiters[priority] {
+		buckets[w.requester.Bucket], tenants[w.requester.Tenant], domains[w.requester.RegisteredDomain] = true, true, true
 	}
-	if !shares[p.Bucket] {
-		return len(shares) >= maxWaiting
+	if !buckets[req.Bucket] {
+		return len(buckets) >= maxWaitersPerPriority
 	}
-	if p.RegisteredDomain != "" && !paid[p.RegisteredDomain] {
-		return tenants[p.Tenant] || len(paid) >= maxWaiting
+	if req.RegisteredDomain != "" && !domains[req.RegisteredDomain] {
+		return tenants[req.Tenant] || len(domains) >= maxWaitersPerPriority
 	}
-	return tenants[p.Tenant] || len(tenants) >= maxWaiting
+	return tenants[req.Tenant] || len(tenants) >= maxWaitersPerPriority
 }
 
 // first takes the question whose turn it is: one of a rank, or another one if nobody of that rank waits. Shares take turns in both.
-func (l *line) first(r Priority) chan struct{} {
-	if len(l.ranks[r]) == 0 {
-		r = l.spare()
+func (q *serverQueue) dequeue(priority Priority) chan struct{} {
+	if len(q.waiters[priority]) == 0 {
+		priority = q.priorityForSpareSlot()
 	}
-	first := l.ranks[r][0]
-	for _, w := range l.ranks[r] {
-		if w.share < first.share || w.share == first.share && w.before(first) {
-			first = w
+	best := q.waiters[priority][0]
+	for _, w := range q.waiters[priority] {
+		if w.bucketSeq < best.bucketSeq || w.bucketSeq == best.bucketSeq && w.goesBefore(best) {
+			best = w
 		}
 	}
-	l.leave(r, first.turn)
-	l.turned++
-	for _, q := range l.ranks {
-		for _, w := range q {
-			if w.party.Bucket == first.party.Bucket {
-				w.share = l.turned
+	q.remove(priority, best.ready)
+	q.numGranted++
+	for _, waiters := range q.waiters {
+		for _, w := range waiters {
+			if w.requester.Bucket == best.requester.Bucket {
+				w.bucketSeq = q.numGranted
 			}
 		}
 	}
-	for _, w := range l.ranks[r] {
-		if w.party.Tenant == first.party.Tenant {
-			w.tenant = l.turned
+	for _, w := range q.waiters[priority] {
+		if w.requester.Tenant == best.requester.Tenant {
+			w.tenantSeq = q.numGranted
 		}
-		if w.party.RegisteredDomain == first.party.RegisteredDomain {
-			w.paid = l.turned
+		if w.requester.RegisteredDomain == best.requester.RegisteredDomain {
+			w.domainSeq = q.numGranted
 		}
 	}
-	return first.turn
+	return best.ready
 }
 
 // spare is the rank of the question that gets a turn which its own rank does not need: the highest rank of the share that has waited longest. What
 // has time comes last. Otherwise, those whose domains were just found would keep back all who are still new.
-func (l *line) spare() Priority {
-	next, since := PriorityLow, uint64(math.MaxUint64)
-	for r := range PriorityLow {
-		for _, w := range l.ranks[r] {
-			if w.share < since {
-				next, since = r, w.share
+func (q *serverQueue) priorityForSpareSlot() Priority {
+	next, oldestSeq := PriorityLow, uint64(math.MaxUint64)
+	for priority := range PriorityLow {
+		for _, w := range q.waiters[priority] {
+			if w.bucketSeq < oldestSeq {
+				next, oldestSeq = priority, w.bucketSeq
 			}
 		}
 	}
@@ -259,9 +261,9 @@ func (l *line) spare() Priority {
 }
 
 // leave takes a question out of its line.
-func (l *line) leave(r Priority, turn chan struct{}) {
-	if i := slices.IndexFunc(l.ranks[r], func(w *waiting) bool { return w.turn == turn }); i >= 0 {
-		l.ranks[r] = slices.Delete(l.ranks[r], i, i+1)
-		l.count--
+func (q *serverQueue) remove(priority Priority, ready chan struct{}) {
+	if i := slices.IndexFunc(q.waiters[priority], func(w *waiter) bool { return w.ready == ready }); i >= 0 {
+		q.waiters[priority] = slices.Delete(q.waiters[priority], i, i+1)
+		q.numWaiting--
 	}
 }

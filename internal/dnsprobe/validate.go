@@ -17,18 +17,18 @@ import (
 // question for DS records they are what makes it so: authd signs no zone. It fails where no
 // resolver answers.
 func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
-	err := senseless(q)
-	if err == nil && p.hidden(q) {
-		err = errPrivate(q.Name)
+	err := validateQuestion(q)
+	if err == nil && p.isPrivateQuestion(q) {
+		err = privateNameError(q.Name)
 	}
 	if err != nil {
 		return false, fmt.Errorf("validating: %w", err)
 	}
-	if p.config.Stub.zone(q.Name) != "" {
+	if p.config.Stub.zoneOf(q.Name) != "" {
 		return false, nil // resolvers do not know it
 	}
 	bogus, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		return p.bogusAt(ctx, call{to: to, name: q.Name, kind: uint16(q.Type), recurse: true})
+		return p.isBogusAt(ctx, query{to: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
 	})
 	if err != nil {
 		return false, fmt.Errorf("validating %s: %w", q, err)
@@ -38,19 +38,19 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 
 // bogusAt asks one resolver: checking, without checking, and once more, because a failure may
 // have been of the moment.
-func (p *Prober) bogusAt(ctx context.Context, c call) (bool, error) {
-	for _, c.unchecked = range []bool{false, true, false} {
+func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
+	for _, c.checkingDisabled = range []bool{false, true, false} {
 		m, err := p.exchange(ctx, c)
 		if err != nil {
 			return false, err
 		}
 		switch failed := m.Rcode == dns.RcodeServerFailure; {
 		case !failed && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError:
-			return false, fmt.Errorf("answers %s", rcodeText(m.Rcode))
-		case failed && c.unchecked:
+			return false, fmt.Errorf("answers %s", rcodeName(m.Rcode))
+		case failed && c.checkingDisabled:
 			return false, errors.New("answers SERVFAIL, also without checking signatures")
-		case !failed && !c.unchecked:
-			return c.kind == dns.TypeDS && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS }), nil
+		case !failed && !c.checkingDisabled:
+			return c.qtype == dns.TypeDS && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS }), nil
 		}
 	}
 	return true, nil
@@ -60,7 +60,7 @@ func (p *Prober) bogusAt(ctx context.Context, c call) (bool, error) {
 // where no resolver answers.
 func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, err := p.exchange(ctx, call{to: to, name: p.config.DNSSECTestName, kind: dns.TypeSOA, recurse: true})
+		m, err := p.exchange(ctx, query{to: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true})
 		return err == nil && m.AuthenticatedData, err
 	})
 	if err != nil {
@@ -70,7 +70,7 @@ func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 }
 
 // anyResolver asks one resolver after the other, until one says yes. It fails if none answers.
-func (p *Prober) anyResolver(ask func(to netip.AddrPort) (bool, error)) (bool, error) {
+func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, error) {
 	resolvers, err := p.Resolvers()
 	if err != nil {
 		return false, err
@@ -78,18 +78,18 @@ func (p *Prober) anyResolver(ask func(to netip.AddrPort) (bool, error)) (bool, e
 	if len(resolvers) == 0 {
 		return false, errors.New("no resolver is set")
 	}
-	var causes []error
+	var errs []error
 	for i, to := range resolvers {
-		yes, err := ask(to)
-		if yes {
+		ok, err := test(to)
+		if ok {
 			return true, nil
 		}
 		if err != nil {
-			causes = append(causes, fmt.Errorf("resolver %d: %w", i+1, err))
+			errs = append(errs, fmt.Errorf("resolver %d: %w", i+1, err))
 		}
 	}
-	if len(causes) < len(resolvers) {
+	if len(errs) < len(resolvers) {
 		return false, nil
 	}
-	return false, join(causes)
+	return false, joinFirstErrors(errs)
 }
