@@ -14,25 +14,25 @@ import (
 	"authd/zone"
 )
 
-// RR is a record's data.
+// An RR holds the type and data of a resource record.
 type RR struct {
 	Type zone.Type
-	// Value is as a zone file has it, names in lower case, at most 300 octets. It is empty for
-	// an address that is not public: nobody is told which one it is.
+	// Value is the RDATA in presentation format, with names in lower case, truncated to 300 bytes.
+	// It is empty for a non-public address, which must not be disclosed.
 	Value string
-	// Strings are those of a TXT record, each as it came: a key's cut shows there. What is
-	// beyond the first 32 is left out: no key or policy is so long.
+	// Strings holds the character-strings of a TXT record as received, which shows where a key was
+	// split. Only the first 32 are kept; no key or policy needs more.
 	Strings []string
-	// Name is where NS, CNAME and MX records lead.
+	// Name is the target of an NS, CNAME or MX record.
 	Name zone.Name
-	// Address is the public one of an A or AAAA record.
+	// Address is the address of an A or AAAA record, if that address is public.
 	Address netip.Addr
 }
 
 const (
-	maxRecordsPerAnswer = 16 // records of one answer
+	maxRecordsPerAnswer = 16
 	maxValueSize        = 300
-	maxTXTStrings       = 32 // of 255 octets
+	maxTXTStrings       = 32 // each has up to 255 bytes
 )
 
 func (r RR) equal(other RR) bool {
@@ -46,24 +46,25 @@ func (r RR) String() string {
 	return r.Type.String() + " " + r.Value
 }
 
-// answer is what one server says, or why that does not count.
+// An answer is the parsed response of one server, or the reason why the response is unusable.
 type answer struct {
 	server        server
 	err           error
 	view          ServerView
-	enclosingZone zone.Name // the zone of the name itself, if the server says which; or else empty
-	next          *nextHop  // where to go on; nil: view is whole
-	// message is the whole answer; nil: nobody needs it.
+	enclosingZone zone.Name // zone that contains the query name, if the response identifies it
+	next          *nextHop  // where resolution continues, or nil if view is complete
+	// message is the full response. Only [Prober.queryAndParse] sets it.
 	message *dns.Msg
 }
 
 func (a answer) isUsable() bool { return a.err == nil }
 
-// public says whether the server can be asked. Where another one can, nobody is told of one that cannot: only the
-// nodes' own resolvers may know its name.
+// hasPublicServer reports whether the server has an address that may be queried. A non-public
+// server must not be reported next to a public one, because its name may be known only to the
+// nodes' own resolvers.
 func (a answer) hasPublicServer() bool { return !errors.Is(a.err, errNotPublic) }
 
-// silent is why an answer does not count.
+// failureReason describes why the answer is unusable.
 func (a answer) failureReason() string {
 	if !a.hasPublicServer() {
 		return errNotPublic.Error()
@@ -71,21 +72,21 @@ func (a answer) failureReason() string {
 	return a.server.String() + ": " + a.err.Error()
 }
 
-// shows says whether something stands at the name.
+// hasRecords reports whether the query name has an alias or records of the requested type.
 func (a answer) hasRecords() bool {
 	return len(a.view.Aliases) > 0 || a.view.Outcome == OutcomeRecords
 }
 
-// reading is what a message is read for.
+// A responseParser interprets the responses to one question from the servers of the zone at apex.
 type responseParser struct {
 	zone.Question
 	apex     zone.Name
-	visited  []zone.Name // names that led here
+	visited  []zone.Name // earlier names in the alias chain
 	ownZones []zone.Name
 	prober   *Prober
 }
 
-// read follows the records of a message as far as its server is an authority for them.
+// parse follows the alias chain in m as far as the responding server is authoritative for it.
 func (p responseParser) parse(m *dns.Msg) (a answer) {
 	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
 		return answer{err: fmt.Errorf("answers %s", rcodeName(m.Rcode))}
@@ -108,7 +109,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 		if len(a.view.Aliases) == 0 {
 			a.view.TTL, a.view.Synthesized = ttl, synthesized
 		}
-		if isParentSideType(p.Type) { // what stands there is no delegation, wherever it leads
+		if isParentSideType(p.Type) { // an alias is not a delegation, whatever its target
 			a.view.Aliases, a.view.Outcome = []zone.Name{target}, OutcomeNoData
 			return a
 		}
@@ -123,7 +124,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Outcome = OutcomeOwnZone
 			return a
 		}
-		if !target.In(p.apex) { // what this server says of other zones does not count
+		if !target.In(p.apex) { // ignore this server's data for other zones
 			a.next = &nextHop{name: target}
 			return a
 		}
@@ -134,14 +135,14 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 	return p.parseNegative(m, name, a)
 }
 
-// settle notes how long what stands at the name itself is kept.
+// setNameTTL sets the TTL of the view, unless an alias at the query name has already determined it.
 func (a *answer) setNameTTL(ttl uint32) {
 	if len(a.view.Aliases) == 0 {
 		a.view.TTL = ttl
 	}
 }
 
-// negative reads an answer without a record at the end of the aliases that are in it.
+// parseNegative completes a for a response that has no records at name, the end of its alias chain.
 func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answer {
 	for _, rr := range m.Ns {
 		soa, ok := rr.(*dns.SOA)
@@ -164,28 +165,29 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 		}
 	}
 	if name != p.Name {
-		a.next = &nextHop{name: name} // the server leaves it to us
+		a.next = &nextHop{name: name} // the server did not follow the alias
 		return a
 	}
 	if h := p.childReferral(m); h != nil {
 		a.next = h
 		return a
 	}
-	a.view.Outcome = OutcomeNoData // without a SOA record nobody keeps it (RFC 2308 section 5)
+	a.view.Outcome = OutcomeNoData // not cached without an SOA record (RFC 2308, section 5)
 	if m.Rcode == dns.RcodeNameError {
 		a.view.Outcome = OutcomeNXDomain
 	}
 	return a
 }
 
-// referral reads what a server says that is no authority for the name.
+// parseReferral interprets a response that is not authoritative for the query name.
 func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 	if h := p.childReferral(m); h != nil {
 		a.next = h
 		return a
 	}
 	if isParentSideType(p.Type) && len(nsTargets(m.Ns, p.Name)) > 0 {
-		// The delegation itself. It comes with the DS records, if any, in an answer of its own.
+		// This is the delegation that was queried. Its DS records, if any, come in a separate
+		// response.
 		found, ttl := p.matchingRecords(m.Ns, p.Name)
 		if a.view.Outcome, a.view.Records, a.view.TTL = OutcomeRecords, found, ttl; len(found) == 0 {
 			a.view.Outcome = OutcomeNoData
@@ -200,7 +202,8 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 	return answer{err: fmt.Errorf("is no authority for %s", p.apex)}
 }
 
-// lower gives the zone below that a server refers to for the name.
+// childReferral returns the referral in m to a child zone that contains the query name, or nil if
+// there is none.
 func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 	for _, rr := range m.Ns {
 		owner, err := zone.ParseName(rr.Header().Name)
@@ -218,7 +221,8 @@ func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 	return nil
 }
 
-// records are those of the type at a name, sorted.
+// matchingRecords returns the records of the query type that name owns, sorted, and their lowest
+// TTL.
 func (p responseParser) matchingRecords(section []dns.RR, name zone.Name) (found []RR, ttl uint32) {
 	for _, rr := range section {
 		h := rr.Header()
@@ -237,7 +241,7 @@ func (p responseParser) matchingRecords(section []dns.RR, name zone.Name) (found
 		return cmp.Or(strings.Compare(a.Value, b.Value), slices.Compare(a.Strings, b.Strings))
 	})
 	found = slices.CompactFunc(found, RR.equal)
-	return found[:min(len(found), maxRecordsPerAnswer)], ttl // the same ones, in whatever order they came
+	return found[:min(len(found), maxRecordsPerAnswer)], ttl // sorted first, so the subset is deterministic
 }
 
 func (p responseParser) convertRR(rr dns.RR) RR {
@@ -262,14 +266,15 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		target = rr.Mx
 	}
 	if target != "" {
-		d.Name, _ = zone.ParseName(target) // the message had it in wire form
+		d.Name, _ = zone.ParseName(target) // cannot fail: the name came from wire format
 		d.Value = strings.ToLower(d.Value)
 	}
 	d.Value = d.Value[:min(len(d.Value), maxValueSize)]
 	return d
 }
 
-// alias gives where a CNAME record at a name, or a DNAME record above it, leads.
+// aliasTarget returns the target of the CNAME record at name, or "" if there is none. The
+// synthesized result reports whether a DNAME record above name produced it.
 func aliasTarget(records []dns.RR, name zone.Name) (target zone.Name, ttl uint32, synthesized bool) {
 	for _, rr := range records {
 		owner, err := zone.ParseName(rr.Header().Name)
@@ -284,7 +289,7 @@ func aliasTarget(records []dns.RR, name zone.Name) (target zone.Name, ttl uint32
 				}
 			}
 		case *dns.DNAME:
-			// The CNAME record beside it may have a TTL of 0 (RFC 6672 section 3.1).
+			// The synthesized CNAME record may have a TTL of 0 (RFC 6672, section 3.1).
 			if owner != name && name.In(owner) {
 				ttl, synthesized = max(ttl, rr.Hdr.Ttl), true
 			}
@@ -293,7 +298,7 @@ func aliasTarget(records []dns.RR, name zone.Name) (target zone.Name, ttl uint32
 	return target, ttl, synthesized && target != ""
 }
 
-// covered says whether a DNAME record above a name is among the records.
+// hasCoveringDNAME reports whether records contains a DNAME record at an ancestor of name.
 func hasCoveringDNAME(records []dns.RR, name zone.Name) bool {
 	return slices.ContainsFunc(records, func(rr dns.RR) bool {
 		owner, err := zone.ParseName(rr.Header().Name)
@@ -301,12 +306,12 @@ func hasCoveringDNAME(records []dns.RR, name zone.Name) bool {
 	})
 }
 
-// sibling gives a name that nobody has, beside another.
+// randomSibling returns a random, nonexistent name with the same parent as name.
 func randomSibling(name zone.Name) (zone.Name, error) {
 	return name.Parent().Child("x" + strings.ToLower(rand.Text()[:16]))
 }
 
-// unescape gives the octets of a TXT string as miekg/dns shows it: \" and \\ and \DDD.
+// unescapeTXT decodes the escapes \", \\ and \DDD that miekg/dns uses in TXT strings.
 func unescapeTXT(text string) string {
 	if !strings.Contains(text, `\`) {
 		return text

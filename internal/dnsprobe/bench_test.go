@@ -10,9 +10,9 @@ import (
 	"authd/zone"
 )
 
-// BenchmarkLook traces the seven names of a customer's domain whose zone nobody asked for
-// before. Another process plays the resolver and the zones' servers, so the processor time is
-// that of the prober alone.
+// BenchmarkDNSCheck traces the seven names of a customer's domain with a cold cache. A separate
+// process acts as the resolver and the authoritative servers, so the CPU time is the prober's
+// alone.
 func BenchmarkDNSCheck(b *testing.B) {
 	const customers = 2000
 	names := []string{"TXT a1._domainkey", "TXT a2._domainkey", "TXT a3._domainkey", "MX a-bounce", "TXT a-bounce", "A links", "TXT _dmarc"}
@@ -27,7 +27,7 @@ func BenchmarkDNSCheck(b *testing.B) {
 	checks := 0
 	before := cpuTime(b)
 	for b.Loop() {
-		if checks%customers == 0 { // all is new again
+		if checks%customers == 0 { // start again with an empty cache
 			var err error
 			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), AllowedNetworks: loopbackNetworks})
 			if err != nil {
@@ -50,7 +50,7 @@ func BenchmarkDNSCheck(b *testing.B) {
 	b.ReportMetric(float64(used.Microseconds())/float64(checks*len(names)), "cpu-µs/question")
 }
 
-// processorTime is what this process has used.
+// cpuTime returns the user and system CPU time that this process has used.
 func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -11,13 +11,14 @@ import (
 	"authd/zone"
 )
 
-// maxLabels bounds how far below a name Cuts looks.
+// maxCutSearchLabels limits the number of labels between the two names passed to [Prober.ZoneCuts].
 const maxCutSearchLabels = 16
 
-// Cuts gives the zones that begin below a name and point to another: those apexes that are
-// above the name, or the name itself, from above. The servers of the zone above each label say
-// so, so that no zone can pretend to be a part of the one above. One server that shows a cut is
-// enough. It fails where nobody could be asked: then there may be one.
+// ZoneCuts returns the apexes of the zones that begin below ancestor and at or above name, from the
+// top down. For each label it queries the servers of the enclosing zone, so a child zone cannot
+// pose as part of its parent. A cut counts if any one server shows it.
+//
+// ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
 func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
 	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("looking for zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
@@ -31,7 +32,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 	if err != nil {
 		return nil, fmt.Errorf("looking for zone cuts below %s: %w", ancestor, err)
 	}
-	var pending []zone.Name // from name up
+	var pending []zone.Name // from name upward
 	for at := name; at != ancestor; at = at.Parent() {
 		pending = append(pending, at)
 	}
@@ -52,7 +53,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 			cuts = append(cuts, child.zone)
 		}
 		if len(pending) == 0 {
-			break // who answers there does not matter
+			break // the last zone's servers are not needed
 		}
 		if referrals++; referrals > maxCutSearchLabels+maxReferrals {
 			return nil, fmt.Errorf("looking for a zone cut at %s: too many referrals", at)
@@ -64,8 +65,8 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 	return cuts, nil
 }
 
-// cutAt asks all servers of a zone whether another one begins at a name, or above it; nil:
-// none does.
+// findCutAt queries all servers of z for a child zone that begins at or above the given name. It
+// returns nil if there is none.
 func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
 	type reply struct {
 		child *nextHop
@@ -89,8 +90,9 @@ func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServ
 	return nil, joinFirstErrors(errs)
 }
 
-// cutSeenBy asks one server. Where it has both zones it answers for the lower one, whose NS or
-// SOA records show it: a zone may have been made without the one or the other.
+// queryCutAt is like [Prober.findCutAt] for a single server. A server that hosts both parent and
+// child answers from the child zone, which its NS or SOA records reveal. Both types are tried,
+// because a zone may lack either.
 func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
 	for _, t := range []zone.Type{zone.TypeNS, zone.TypeSOA} {
 		q := zone.Question{Name: at, Type: t}
@@ -104,7 +106,7 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s, err)
 		}
-		q.Type = zone.TypeSOA // for which a referral to the name itself counts
+		q.Type = zone.TypeSOA // so that a referral to the name itself counts
 		if child := (responseParser{Question: q, apex: z.apex}).childReferral(m); child != nil {
 			return child, nil
 		}
@@ -119,13 +121,13 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 			return nil, fmt.Errorf("%s: is no authority for %s", s, z.apex)
 		}
 		if isZoneApex(m, z.apex) {
-			return nil, nil // the SOA record names the zone in which the server looked (RFC 2308 section 3)
+			return nil, nil // the SOA record names the enclosing zone (RFC 2308, section 3)
 		}
 	}
 	return nil, nil
 }
 
-// begins says whether a message has an NS or SOA record of a name.
+// isZoneApex reports whether m contains an NS or SOA record for the given name.
 func isZoneApex(m *dns.Msg, at zone.Name) bool {
 	return slices.ContainsFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
 		t := rr.Header().Rrtype

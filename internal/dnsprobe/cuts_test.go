@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// A department runs its own zone, and pretends that it is a part of the one above.
+// A department runs its own child zone, whose server poses as part of the parent zone.
 func TestChildCannotHideItsZoneCut(t *testing.T) {
 	childServers := map[string]handler{
 		"no SOA record": func(m *dns.Msg, q dns.Question, tcp bool) { m.Authoritative = true },

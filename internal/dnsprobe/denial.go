@@ -13,23 +13,25 @@ import (
 	"authd/zone"
 )
 
-// denialServers is how many servers of a zone are asked at most until one answers.
+// maxNSECProbeServers limits the servers that [Prober.NSECDenialTTL] tries until one answers.
 const maxNSECProbeServers = 3
 
-// Denial says for how long resolvers may deny a name that is new in a zone, although nobody asked them for it before; 0: they
-// ask the zone's servers. A resolver that validates keeps the NSEC records of a signed zone. Each of them says that there is
-// no name between two others, so the resolver doesn't ask for such a name (RFC 8198).
+// NSECDenialTTL returns how long resolvers may deny the existence of a name that was just added to
+// the zone at apex, even if they were never queried for it. Validating resolvers cache the NSEC
+// records of a signed zone and synthesize negative answers for all names in their ranges
+// (aggressive negative caching, RFC 8198).
 //
-// beside is any name in the zone. Denial asks for a made-up name next to it. Some servers make an NSEC record for each answer,
-// which denies only that very name (RFC 4470): those records do no harm. Resolvers seldom use NSEC3 records in this way, so
-// these don't count.
+// NSECDenialTTL queries a random sibling of name, which may be any name below apex. It ignores
+// minimally covering NSEC records (RFC 4470), which deny only the queried name, and NSEC3 records,
+// which resolvers seldom use in this way.
 //
-// If no server answers a question for signatures, no resolver has signatures of the zone. If the zone above has no DS record for
-// it, no resolver trusts them. So that is 0, too. An error says that the question was not asked.
+// It also returns 0 if no server answers a query with the DO bit, because then no resolver has the
+// zone's signatures, and if the parent has no DS record, because then no resolver trusts them. An
+// error means that the query could not be sent.
 func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name zone.Name) (time.Duration, error) {
 	randomName, err := randomSibling(name)
 	if err != nil || apex == "" || !randomName.In(apex) || p.isOffLimits(apex) {
-		return 0, nil // there is no room for another name
+		return 0, nil // name has no valid sibling that may be queried
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
@@ -42,7 +44,7 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 			continue
 		}
 		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
-		// No wildcard has NS records, so the answer says that there are none.
+		// Wildcards have no NS records, so this query always gets a negative answer.
 		m, err := p.exchange(ctx, query{to: to, name: randomName, qtype: dns.TypeNS, requester: requester, dnssecOK: true})
 		if err == nil {
 			ttl := nsecRangeTTL(m, randomName)
@@ -58,7 +60,8 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 	return 0, nil
 }
 
-// trusted says whether the zone above one has a DS record for it. If nobody says, it may have.
+// mayHaveDS reports whether the parent zone has a DS record for apex. It also returns true if the
+// lookup fails.
 func (p *Prober) mayHaveDS(ctx context.Context, apex zone.Name) bool {
 	if p.config.Stub.zoneOf(apex) != "" {
 		return true
@@ -67,11 +70,13 @@ func (p *Prober) mayHaveDS(ctx context.Context, apex zone.Name) bool {
 	return err != nil || slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS })
 }
 
-// madeUpStart is how much of a made-up label an NSEC record has that was made for it. Servers change the label's end.
+// randomLabelPrefixLen is the number of leading characters of a random label that identify an NSEC
+// record generated for that label. Online signers alter the end of the label.
 const randomLabelPrefixLen = 12
 
-// denies is for how long the NSEC records in an answer deny other names than the made-up one: the least of their TTL, the SOA
-// record's TTL and its last number (RFC 2308 section 5).
+// nsecRangeTTL returns how long the NSEC records in m deny names other than randomName: the lowest
+// of their TTLs, the SOA record's TTL and its MINIMUM field (RFC 2308, section 5). It returns 0 if
+// they deny no other names.
 func nsecRangeTTL(m *dns.Msg, randomName zone.Name) time.Duration {
 	prefix := randomName.String()[:randomLabelPrefixLen]
 	ttl, found := ^uint32(0), false

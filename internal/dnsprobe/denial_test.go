@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A server of another project signs the zones. Each has a made-up name's neighbours, so that an NSEC record between two real
-// names denies more than one name.
+// Knot signs the zones. Each has several real names, so that an NSEC record between two of them
+// denies a whole range.
 func TestNSECDenialTTLBySigningMethod(t *testing.T) {
 	const address = "127.0.0.21"
 	l := newLab(t, address)
@@ -45,7 +45,7 @@ zone:
 	}{
 		"nsec":     {"dnssec-signing: on\n    dnssec-policy: nsec", 10 * time.Minute},
 		"nsec3":    {"dnssec-signing: on\n    dnssec-policy: nsec3", 0},
-		"each":     {"module: mod-onlinesign/made-up", 0}, // an NSEC record for each answer
+		"each":     {"module: mod-onlinesign/made-up", 0}, // minimally covering NSEC records
 		"unsigned": {"", 0},
 		"wild":     {"dnssec-signing: on\n    dnssec-policy: nsec", 10 * time.Minute},
 	}

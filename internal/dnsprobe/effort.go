@@ -8,39 +8,44 @@ import (
 	"time"
 )
 
-// Effort is what one check of somebody's DNS costs, over all calls that are made in its context. Whoever has a zone decides how much
-// we are sent to ask. So questions and time are bounded.
+// A QueryBudget limits the queries and the time that one DNS check may use, across all calls made
+// with its context. The limits are needed because the owner of a zone controls how much work its
+// resolution causes.
 type QueryBudget struct {
 	priority Priority
 	cancel   context.CancelCauseFunc
-	// left is how many questions may still be asked, and resolve how many of them may go to resolvers.
+	// queriesLeft is the number of queries that may still be sent, and resolverQueriesLeft is how
+	// many of them may go to resolvers.
 	queriesLeft, resolverQueriesLeft atomic.Int32
-	admitted                         atomic.Bool // it has a place in a line
+	admitted                         atomic.Bool // the rate limiter has admitted a query of this check
 	serverBusy                       atomic.Bool
 
-	mu          sync.Mutex // guards what follows
-	inFlight    int        // questions without an answer yet
-	activeSince time.Time  // when there was none before
+	mu          sync.Mutex // guards the fields below
+	inFlight    int        // queries that await a response
+	activeSince time.Time  // when inFlight last rose from zero
 	timeLeft    time.Duration
 	timer       *time.Timer
 }
 
-// Bounds of one check.
+// These are the limits of one check.
 const (
 	maxQueriesPerCheck = 300
-	// maxResolved is how many questions go to resolvers. They are everybody's, and do not make tenants take turns.
+	// maxResolverQueries limits the queries to resolvers, which all tenants share without fair
+	// queuing.
 	maxResolverQueries = 100
-	// maxTime is how long questions may be under way. Waiting for a turn does not count: a busy DNS host must not
-	// end a check without a result.
+	// maxQueryDuration limits the total time during which queries are in flight. Time spent in the
+	// rate limiter is excluded, so that a busy DNS provider does not make a check time out.
 	maxQueryDuration = time.Minute
 )
 
-// errEffort is why the rest of a check is not asked.
+// errBudgetExhausted is returned for the remaining queries of a check that has used up its
+// [QueryBudget].
 var errBudgetExhausted = errors.New("not asked: there is too much to ask on the way")
 
 type budgetKey struct{}
 
-// Begin gives a context for the calls of one check. Call End after the last one.
+// WithQueryBudget returns a context that carries a new [QueryBudget] for the calls of one check.
+// The caller must call [QueryBudget.Release] after the last call.
 func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *QueryBudget) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	b := &QueryBudget{priority: priority, cancel: cancel, timeLeft: maxQueryDuration}
@@ -49,8 +54,9 @@ func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *
 	return context.WithValue(ctx, budgetKey{}, b), b
 }
 
-// Aside gives a context for questions that a check can do without. They count for the check. But they come after all others, and
-// if a server is too busy for them, the check is complete all the same. Call end after the last one.
+// WithOptionalQueries returns a context for queries that a check can do without. They are charged
+// to the check's budget but have the lowest priority, and a server that is too busy for them does
+// not make the check incomplete. The caller must call release after the last query.
 func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, release func()) {
 	parent, ok := ctx.Value(budgetKey{}).(*QueryBudget)
 	if !ok {
@@ -67,31 +73,33 @@ func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, rele
 	}
 }
 
-// End frees what the check holds.
+// Release cancels the budget's context and frees its resources.
 func (b *QueryBudget) Release() { b.cancel(nil) }
 
-// Asked is how many questions were asked, of servers and resolvers.
+// QueriesUsed returns the number of queries sent to name servers and resolvers.
 func (b *QueryBudget) QueriesUsed() int {
 	return maxQueriesPerCheck - max(0, int(b.queriesLeft.Load()))
 }
 
-// Spent says whether something was not asked because the check had cost too much.
+// Exhausted reports whether a query was dropped because the check had reached a query limit.
 func (b *QueryBudget) Exhausted() bool {
 	return b.queriesLeft.Load() < 0 || b.resolverQueriesLeft.Load() < 0
 }
 
-// Busy says whether a question was not asked because too many others wait for the same server. Then the check is
-// incomplete, and nobody is to blame.
+// ServerBusy reports whether a query was dropped because too many others were waiting for the same
+// server. The check is then incomplete, through no fault of the customer.
 func (b *QueryBudget) ServerBusy() bool { return b.serverBusy.Load() }
 
-// NoteBusy says of the check to which a context belongs that a server was too busy. Whoever plays a Prober calls it.
+// MarkServerBusy records in the budget of ctx that a server was too busy. It is for fake
+// implementations of [Prober].
 func MarkServerBusy(ctx context.Context) {
 	if b, ok := ctx.Value(budgetKey{}).(*QueryBudget); ok {
 		b.serverBusy.Store(true)
 	}
 }
 
-// effortOf is the check to which a call belongs. One that belongs to none is a check of its own; end it.
+// ensureBudget returns the budget of ctx, or creates one if ctx has none. The caller must call the
+// returned function when it is done.
 func ensureBudget(ctx context.Context) (context.Context, *QueryBudget, func()) {
 	if b, ok := ctx.Value(budgetKey{}).(*QueryBudget); ok {
 		return ctx, b, func() {}
@@ -100,7 +108,7 @@ func ensureBudget(ctx context.Context) (context.Context, *QueryBudget, func()) {
 	return ctx, b, b.Release
 }
 
-// ask counts a question, and the time until done is called.
+// startQuery charges one query to the budget, and charges the elapsed time until done is called.
 func (b *QueryBudget) startQuery() (done func(), err error) {
 	if b.queriesLeft.Add(-1) < 0 {
 		return nil, errBudgetExhausted

@@ -2,7 +2,7 @@ package dnsprobe
 
 import "testing"
 
-// A check is complete without what it asks aside. But somebody pays for those questions too.
+// Optional queries use up the check's budget, but their failure does not make the check incomplete.
 func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 	ctx, parent := WithQueryBudget(t.Context(), PriorityUnproven)
 	defer parent.Release()

@@ -14,15 +14,16 @@ import (
 	"authd/zone"
 )
 
-// cut is a zone with its servers' addresses. It does not change once made.
+// A zoneServers is a zone with the addresses of its name servers. It is immutable.
 type zoneServers struct {
 	apex      zone.Name
 	servers   []server
-	fromCache bool // not asked for just now
+	fromCache bool
 }
 
-// find gives the zone to ask: the one that a name lies in, or that delegates it.
-// The resolvers may find one above it: its servers refer to the right one.
+// zoneToQuery returns the zone that contains the name of q or, for NS and DS questions, the zone
+// that delegates it. The result may be an ancestor of that zone, whose servers then return a
+// referral.
 func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
 	if p.isPrivateQuestion(q) {
 		return nil, privateNameError(q.Name)
@@ -38,7 +39,8 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 	return p.enclosingZone(ctx, q.Name.Parent())
 }
 
-// zoneOf gives the zone that a name lies in, as the resolvers know it.
+// enclosingZone returns the zone that contains name. It uses the resolvers unless a stub or root
+// servers are configured.
 func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServers, error) {
 	if s := p.config.Stub; s.zoneOf(name) != "" {
 		return &zoneServers{apex: s.zoneOf(name), servers: []server{{s.Server, s.Address.Addr(), s.Address.Port()}}}, nil
@@ -61,8 +63,8 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 		if names := nsTargets(m.Answer, at); len(names) > 0 {
 			return p.cacheZone(ctx, at, m.Answer)
 		}
-		// Beside a negative answer the SOA record names the zone (RFC 2308 section 3).
-		// After an alias it is that of somebody else's zone.
+		// The SOA record in a negative answer names the zone (RFC 2308, section 3), unless the
+		// answer followed an alias into another zone.
 		for _, rr := range m.Ns {
 			apex, err := zone.ParseName(rr.Header().Name)
 			if rr.Header().Rrtype != dns.TypeSOA || err != nil || apex == at || !at.In(apex) {
@@ -86,7 +88,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 	}
 }
 
-// remember notes a zone whose servers the resolvers know.
+// cacheZone resolves the name servers in a resolver's NS records for apex and caches the result.
 func (p *Prober) cacheZone(ctx context.Context, apex zone.Name, records []dns.RR) (*zoneServers, error) {
 	z, err := p.resolveServers(ctx, &nextHop{zone: apex, ns: nsTargets(records, apex)})
 	if err == nil {
@@ -95,7 +97,7 @@ func (p *Prober) cacheZone(ctx context.Context, apex zone.Name, records []dns.RR
 	return z, err
 }
 
-// names are those of the servers, sorted.
+// serverNames returns the distinct names of the zone's servers, sorted.
 func (z *zoneServers) serverNames() []zone.Name {
 	var names []zone.Name
 	for _, s := range z.servers {
@@ -105,8 +107,8 @@ func (z *zoneServers) serverNames() []zone.Name {
 	return slices.Compact(names)
 }
 
-// referred finds the addresses of a zone's servers. It does not remember the zone: one outdated
-// server above it would decide for all who ask later.
+// resolveServers looks up the addresses of the name servers in a referral. It does not cache the
+// zone, because one outdated parent server would then affect all later queries.
 func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, error) {
 	if len(h.ns) == 0 {
 		return nil, fmt.Errorf("nobody knows name servers of %s", h.zone)
@@ -127,7 +129,8 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		if !fromRoot {
 			found.addresses, found.err = p.lookupServerAddrs(ctx, n)
 		}
-		if len(found.addresses) == 0 { // glue is the only way to servers below their own zone, if that is broken
+		if len(found.addresses) == 0 {
+			// Only glue can locate the in-domain servers of a broken zone.
 			for _, g := range h.glue {
 				if g.Name == n {
 					found = hostResult{append(found.addresses, g.Address), nil}
@@ -145,7 +148,7 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 	for i, h := range hosts {
 		errs = append(errs, h.err)
 		for _, a := range h.addresses {
-			// Each address once: many names may have that of somebody who is to get our questions.
+			// Use each address once. An attacker could point many names at one victim.
 			if !seen[a] {
 				seen[a] = true
 				z.servers = append(z.servers, server{name: names[i], address: a})
@@ -161,8 +164,8 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 	return z, nil
 }
 
-// order puts servers that cannot be asked last, so that they take nobody's place, and before
-// them those of IPv6, which not every node has.
+// compareReachability orders IPv4 servers first, then IPv6 servers, which not every node can reach,
+// and finally servers that cannot be queried, so that these do not displace usable ones.
 func (p *Prober) compareReachability(a, b server) int {
 	rank := func(s server) int {
 		switch {
@@ -176,7 +179,7 @@ func (p *Prober) compareReachability(a, b server) int {
 	return rank(a) - rank(b)
 }
 
-// host gives the addresses of a name server.
+// lookupServerAddrs returns the addresses of a name server, from the cache if possible.
 func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip.Addr, error) {
 	if a, ok := p.cache.hosts.get(name); ok {
 		return a, nil
@@ -207,7 +210,7 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip
 	return nil, joinFirstErrors(errs)
 }
 
-// forget makes the next question find a zone's servers anew.
+// evictZone removes z and the addresses of its servers from the cache.
 func (p *Prober) evictZone(z *zoneServers) {
 	p.cache.zones.remove(z.apex)
 	for _, s := range z.servers {
@@ -215,14 +218,14 @@ func (p *Prober) evictZone(z *zoneServers) {
 	}
 }
 
-// Zones and their servers are remembered for their TTL, within these bounds: a check has many
-// questions for one zone, and many customers have the same DNS host.
+// Zones and server addresses are cached for their TTL, within these limits. A check sends many
+// queries to one zone, and many customers share a DNS provider.
 const (
 	minCacheTTL, maxCacheTTL = 5 * time.Minute, time.Hour
-	maxCacheEntries          = 16384 // zones, and hosts, of each of two generations
+	maxCacheEntries          = 16384 // per generation of each ttlCache
 )
 
-// lifetime is how long records are remembered.
+// cacheTTL returns the lowest TTL of records, clamped to the limits of the cache.
 func cacheTTL(records []dns.RR) time.Duration {
 	ttl := maxCacheTTL
 	for _, rr := range records {
@@ -231,13 +234,13 @@ func cacheTTL(records []dns.RR) time.Duration {
 	return max(ttl, minCacheTTL)
 }
 
-// known is what was found of zones and servers.
+// A serverCache caches the name servers of zones and the addresses of those servers.
 type serverCache struct {
 	zones ttlCache[*zoneServers]
 	hosts ttlCache[[]netip.Addr]
 }
 
-// zone gives a copy that says that it is remembered.
+// getZone returns a copy of the zone cached for name, with fromCache set.
 func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
 	z, ok := c.zones.get(name)
 	if !ok {
@@ -246,9 +249,10 @@ func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
 	return &zoneServers{z.apex, z.servers, true}, true
 }
 
-// memory forgets the older half when it is full.
+// A ttlCache is a cache with expiring entries in two generations. When the current generation is
+// full, the previous one is discarded.
 type ttlCache[T any] struct {
-	mu                sync.Mutex // guards what follows
+	mu                sync.Mutex // guards the fields below
 	current, previous map[zone.Name]cacheEntry[T]
 }
 

@@ -13,45 +13,49 @@ import (
 	"authd/zone"
 )
 
-// Health is how one server answers for a zone, over UDP and over TCP.
+// ServerHealth describes how one name server answers for a zone over UDP and TCP.
 type ServerHealth struct {
 	Server  zone.Name
 	Address netip.Addr
-	// Private: it is not asked, because the Internet does not reach its address.
+	// Private is set if the server was not queried because its address is not public.
 	Private  bool
 	UDP, TCP SOAReply
-	// Plain: over UDP, it answers only questions without EDNS (RFC 6891).
+	// DropsEDNS is set if the server answers UDP queries only when they do not use EDNS (RFC 6891).
 	DropsEDNS bool
-	// NS are the zone's name servers, as this server has them.
+	// NS lists the zone's name servers according to this server.
 	NS []zone.Name
 }
 
-// Reply is what a server answers for the SOA record of a zone.
+// An SOAReply is the result of querying one server for a zone's SOA record.
 type SOAReply struct {
-	// Silent is why there is no answer; empty: there is one.
+	// Failure describes why no response arrived. It is empty if one did.
 	Failure string
-	// Unsent: this machine could not send the question. It has no route, or the check has cost too much already.
+	// NotSent is set if this host could not send the query, because it has no route or the check's
+	// budget is exhausted.
 	NotSent bool
-	// Instead is what the server answers in place of the record; empty: the record is there.
+	// Unexpected describes a response without the SOA record, such as "REFUSED". It is empty if the
+	// record was returned.
 	Unexpected string
-	// Cut: the answer is cut off, so the client has to ask over TCP.
+	// Truncated is set if the response had the TC bit, so that a client must retry over TCP.
 	Truncated bool
-	Primary   zone.Name // of the SOA record
+	Primary   zone.Name // MNAME field of the SOA record
 	Serial    uint32
-	RTT       time.Duration // the quickest answer of some
+	RTT       time.Duration // lowest round-trip time of all attempts
 }
 
-// Good says whether the record came.
+// OK reports whether the server returned the SOA record.
 func (r SOAReply) OK() bool { return r.Failure == "" && r.Unexpected == "" && !r.Truncated }
 
 const (
-	// tries is how often a server is asked that does not answer: packets get lost.
+	// maxAttempts limits the queries to an unresponsive server. A retry covers packet loss.
 	maxAttempts = 2
-	// slow is when an answer took so long that the server is asked once more.
+	// slowResponseThreshold is the round-trip time from which a query is repeated, in case the
+	// delay was transient.
 	slowResponseThreshold = 500 * time.Millisecond
 )
 
-// Health asks a server for a zone, over both protocols.
+// CheckServer queries the server with the given name and address for the zone at apex, over both
+// UDP and TCP.
 func (p *Prober) CheckServer(ctx context.Context, name zone.Name, addr netip.Addr, apex zone.Name) ServerHealth {
 	h := ServerHealth{Server: name, Address: addr}
 	if p.isForbiddenAddr(addr) {
@@ -69,10 +73,10 @@ func (p *Prober) CheckServer(ctx context.Context, name zone.Name, addr netip.Add
 		noEDNS.noEDNS = true
 		switch {
 		case h.UDP.NotSent:
-		case h.UDP.Unexpected == rcodeName(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
+		case h.UDP.Unexpected == rcodeName(dns.RcodeFormatError): // the server predates EDNS; resolvers fall back
 			h.UDP = p.querySOA(ctx, proto, noEDNS, maxAttempts)
 		case h.UDP.Failure != "":
-			// One lost packet more or less must not decide.
+			// Retry with EDNS afterwards, so that packet loss is not mistaken for an EDNS problem.
 			if plain := p.querySOA(ctx, proto, noEDNS, 1); plain.Failure == "" {
 				retry := p.querySOA(ctx, proto, c, maxAttempts)
 				h.DropsEDNS = retry.Failure != ""
@@ -98,12 +102,13 @@ func choose[T any](cond bool, a, b T) T {
 	return b
 }
 
-// reply asks over one protocol, again if nothing comes.
+// querySOA sends c over one protocol. It retries after a failure, a slow response or SERVFAIL, up
+// to the given number of attempts.
 func (p *Prober) querySOA(ctx context.Context, proto string, c query, attempts int) (r SOAReply) {
 	for range attempts {
 		m, rtt, err := p.sendOnce(ctx, proto, c)
 		if err != nil {
-			if r.RTT == 0 { // otherwise an earlier answer counts
+			if r.RTT == 0 { // otherwise keep the earlier response
 				r = SOAReply{Failure: err.Error(), NotSent: ctx.Err() != nil || isNotSent(err)}
 			}
 			if r.NotSent {
@@ -116,18 +121,20 @@ func (p *Prober) querySOA(ctx context.Context, proto string, c query, attempts i
 		if !m.Truncated {
 			r.Primary, r.Serial, r.Unexpected = parseSOA(m)
 		}
-		if rtt < slowResponseThreshold && r.Unexpected != rcodeName(dns.RcodeServerFailure) { // which may be of the moment
+		if rtt < slowResponseThreshold && r.Unexpected != rcodeName(dns.RcodeServerFailure) { // SERVFAIL may be transient
 			return r
 		}
 	}
 	return r
 }
 
-// Path is a way on which questions leave this machine.
+// A Transport is a combination of IP version and transport protocol. The zero value is UDP over
+// IPv4.
 type Transport struct{ IPv6, TCP bool }
 
-// Paths are those on which this machine gets answers at all: the root servers are asked. Instead is what somebody
-// answers in their place; empty: nobody does. Later calls leave out a family of addresses that leads nowhere.
+// ProbeTransports queries the root servers to find out which transports work from this host. If a
+// middlebox answers in place of the root servers, intercepted describes its response. Later calls
+// skip an address family for which no transport works.
 func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]bool, intercepted string) {
 	transports := []Transport{{false, false}, {false, true}, {true, false}, {true, true}}
 	replies := ParallelMap(transports, func(transport Transport) (best SOAReply) {
@@ -158,7 +165,8 @@ func (p *Prober) ProbeTransports(ctx context.Context) (working map[Transport]boo
 	return working, intercepted
 }
 
-// closed says whether this machine gets no answers from addresses of this family.
+// isFamilyUnreachable reports whether [Prober.ProbeTransports] found that this host gets no
+// responses from the address family of a.
 func (p *Prober) isFamilyUnreachable(a netip.Addr) bool {
 	if a.Is6() {
 		return p.noIPv6.Load()
@@ -166,11 +174,12 @@ func (p *Prober) isFamilyUnreachable(a netip.Addr) bool {
 	return p.noIPv4.Load()
 }
 
-// maxPathServers is how many root servers are asked on each way.
+// maxRootsPerTransport limits the root servers that are queried to test one transport.
 const maxRootsPerTransport = 3
 
-// Keyed says whether a DS record of a zone fits one of its keys. Where none does, resolvers that validate refuse all
-// answers (RFC 4035 section 5.2). It fails where nobody has the records.
+// DSMatchesDNSKEY reports whether a DS record of the zone matches one of its DNSKEY records. If
+// none does, validating resolvers reject all of the zone's answers (RFC 4035, section 5.2). It
+// returns an error if either RRset cannot be queried.
 func (p *Prober) DSMatchesDNSKEY(ctx context.Context, apex zone.Name) (bool, error) {
 	var found [2][]dns.RR
 	for i, t := range []uint16{dns.TypeDS, dns.TypeDNSKEY} {
@@ -190,7 +199,7 @@ func (p *Prober) DSMatchesDNSKEY(ctx context.Context, apex zone.Name) (bool, err
 			if !ok || key.KeyTag() != ds.KeyTag {
 				continue
 			}
-			if computed := key.ToDS(ds.DigestType); computed == nil || strings.EqualFold(computed.Digest, ds.Digest) { // nil: nobody here knows this digest
+			if computed := key.ToDS(ds.DigestType); computed == nil || strings.EqualFold(computed.Digest, ds.Digest) { // nil means an unsupported digest type
 				return true, nil
 			}
 		}

@@ -15,21 +15,21 @@ import (
 	"authd/zone/zonetest"
 )
 
-// world is a small Internet on loopback: a resolver and the servers of zones,
-// all on one port.
+// A fakeNetwork is a resolver and a set of authoritative servers on loopback addresses, all on the
+// same port.
 type fakeNetwork struct {
 	t        *testing.T
 	port     uint16
-	resolver string // its address
+	resolver string // IP address
 }
 
-// onLoopback is what a prober must be told to ask there.
+// loopbackNetworks is the allowlist that lets a Prober query the test servers.
 var loopbackNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
-// handler answers the one question of a message.
+// A handler fills in m, the response to q.
 type handler func(m *dns.Msg, q dns.Question, tcp bool)
 
-// start serves each address with its handler, on the same port over UDP and TCP.
+// startServers serves each address with its handler, on one port over both UDP and TCP.
 func startServers(t *testing.T, handlers map[string]handler) *fakeNetwork {
 	t.Helper()
 	for range 20 {
@@ -86,7 +86,7 @@ func tryStartServers(t *testing.T, handlers map[string]handler) (uint16, bool) {
 	return port, true
 }
 
-const rcodeNoResponse = 4095 // a code that no handler sends: no answer at all
+const rcodeNoResponse = 4095 // a handler sets this RCODE to drop the response
 
 func mustRR(text string) dns.RR {
 	record, err := dns.NewRR(text)
@@ -113,12 +113,13 @@ func negativeHandler(rcode int) handler {
 	}
 }
 
-// authority answers from the records of some zones.
+// authoritativeHandler returns a handler that serves the given records authoritatively.
 func authoritativeHandler(records ...string) handler {
 	return zonetest.AuthoritativeHandler(records...)
 }
 
-// hosts is what a resolver knows: NS and address records, and of all else what is above it.
+// resolverHandler returns a handler that acts as a resolver with the given NS and address records.
+// Other queries get a negative answer with the SOA record of the closest zone.
 func resolverHandler(records ...string) handler {
 	rootZone := authoritativeHandler(append(records, ". 60 IN SOA a.root.test. m.root.test. 1 2 3 4 5")...)
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
@@ -162,7 +163,7 @@ func (w *fakeNetwork) newProber(options ...func(*Config)) *Prober {
 	return p
 }
 
-// question reads "TXT k1._domainkey.customer.test".
+// mustQuestion parses text such as "TXT k1._domainkey.customer.test".
 func mustQuestion(text string) zone.Question {
 	t, name, _ := strings.Cut(text, " ")
 	qtype, err := zone.ParseType(t)
@@ -172,7 +173,7 @@ func mustQuestion(text string) zone.Question {
 	return zone.Question{Name: mustName(name), Type: qtype}
 }
 
-// text is a view on one line: "k1.p-dns.test. → ours".
+// summary formats the view on one line, such as "k1.p-dns.test. → ours".
 func (v ServerView) summary() string {
 	var b strings.Builder
 	for _, a := range v.Aliases {
@@ -188,7 +189,7 @@ func (v ServerView) summary() string {
 	return b.String()
 }
 
-// views are those of a trace, sorted, each as often as it was seen.
+// viewSummaries returns the sorted summaries of all views, including duplicates.
 func (t Trace) viewSummaries() (all []string) {
 	for _, v := range t.Views {
 		all = append(all, v.summary())

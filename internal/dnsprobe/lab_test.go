@@ -22,14 +22,14 @@ import (
 	"authd/zone/zonetest"
 )
 
-// lab is a small Internet of Debian's servers on loopback, all on one port.
+// A lab runs real DNS servers (Knot and Unbound) on loopback addresses, all on the same port.
 type lab struct {
 	testing.TB
 	dir  string
 	port int
 }
 
-// enterLab finds a port that is free at all addresses.
+// newLab returns a lab whose port is free on all the given addresses.
 func newLab(t testing.TB, addresses ...string) *lab {
 	t.Helper()
 	zonetest.RequirePrograms(t, "knotd", "unbound")
@@ -43,7 +43,7 @@ func newLab(t testing.TB, addresses ...string) *lab {
 	return nil
 }
 
-// freePort gives a port that is free at all addresses in both protocols, or 0.
+// freePort returns a port that is free for UDP and TCP on all addresses, or 0 if the attempt fails.
 func freePort(addresses []string) (port int) {
 	for _, a := range addresses {
 		stream, err := net.Listen("tcp", net.JoinHostPort(a, strconv.Itoa(port)))
@@ -61,7 +61,7 @@ func freePort(addresses []string) (port int) {
 	return port
 }
 
-// start runs a server until the test ends, and waits until it answers for the names.
+// startServer runs program until the test ends, and waits until it answers for names.
 func (l *lab) startServer(address, conf, program string, arguments []string, names ...string) {
 	l.Helper()
 	file, err := zonetest.FindProgram(program)
@@ -69,7 +69,7 @@ func (l *lab) startServer(address, conf, program string, arguments []string, nam
 		l.Fatal(err)
 	}
 	dir := filepath.Join(l.dir, address)
-	if program == "unbound" { // a copy is not confined to /etc/unbound by AppArmor
+	if program == "unbound" { // run a copy, which AppArmor does not confine to /etc/unbound
 		text, err := os.ReadFile(file)
 		if err != nil {
 			l.Fatal(err)
@@ -86,7 +86,7 @@ func (l *lab) startServer(address, conf, program string, arguments []string, nam
 		l.Fatal(err)
 	}
 	l.Cleanup(func() {
-		_ = c.Process.Kill() // an error means that it has ended
+		_ = c.Process.Kill() // fails only if the process has already exited
 		_ = c.Wait()
 		if l.Failed() {
 			l.Logf("%s at %s: %s", program, address, log.String())
@@ -113,7 +113,7 @@ func (l *lab) writeFile(address, name, text string) {
 
 func (l *lab) hostPort(address string) string { return net.JoinHostPort(address, strconv.Itoa(l.port)) }
 
-// ask gives the records of an answer; nil: none came.
+// lookup returns the answer section of the server's response, or nil if the query fails.
 func (l *lab) lookup(address, name string, qtype uint16) []dns.RR {
 	m := new(dns.Msg)
 	m.SetQuestion(name, qtype)
@@ -125,7 +125,8 @@ func (l *lab) lookup(address, name string, qtype uint16) []dns.RR {
 	return r.Answer
 }
 
-// knot serves zones, apex to records, at addresses. Signed is one of them, or empty.
+// startKnot serves zones, a map from apex to records, at the given addresses. Knot signs the zone
+// named by signed, if any.
 func (l *lab) startKnot(addresses []string, signed string, zones map[string]string) {
 	l.Helper()
 	dir := filepath.Join(l.dir, addresses[0])
@@ -148,8 +149,8 @@ func (l *lab) startKnot(addresses []string, signed string, zones map[string]stri
 	l.startServer(addresses[0], conf.String(), "knotd", nil, names...)
 }
 
-// unbound resolves, and validates what is below a signed zone. Stubs are zones with the
-// address of a server.
+// startUnbound starts a validating resolver whose trust anchor is the key of the zone signed,
+// fetched from signedAt. The stubs map gives the server address for each zone.
 func (l *lab) startUnbound(address, signedAt, signed string, stubs map[string]string) {
 	l.Helper()
 	var anchors strings.Builder
@@ -167,7 +168,7 @@ func (l *lab) startUnbound(address, signedAt, signed string, stubs map[string]st
 	l.startServer(address, conf, "unbound", []string{"-d"}, signed)
 }
 
-// onlyTCP passes streams on from one address to another.
+// startTCPProxy forwards TCP connections from one address to another. It does not serve UDP.
 func (l *lab) startTCPProxy(from, to string) {
 	l.Helper()
 	listener, err := net.Listen("tcp", l.hostPort(from))
@@ -195,8 +196,8 @@ func (l *lab) startTCPProxy(from, to string) {
 	}()
 }
 
-// TestRealServers has a signed zone on four servers, of which one is outdated, one answers over
-// TCP alone, and a fifth is not there.
+// The test zone is signed and has five servers. One is outdated, one answers only over TCP, and one
+// is down.
 func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	l := newLab(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5", "127.0.0.6", "127.0.0.7")
 	apex := "@ NS a.nic.test.\n@ NS b.nic.test.\n@ NS c.nic.test.\n@ NS old.nic.test.\n@ NS gone.nic.test.\n"
@@ -233,7 +234,7 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	}
 }
 
-// traces asks for names of the lab. Each of the four servers that answer has a view.
+// checkTraces traces names in the lab and expects one view from each of the four running servers.
 func (l *lab) checkTraces(p *Prober) {
 	const numAnswering = 4
 	fromAll := func(view string) []string { return slices.Repeat([]string{view}, numAnswering) }
@@ -274,7 +275,7 @@ func (l *lab) checkZoneCuts(p *Prober) {
 	for name, want := range map[string][]zone.Name{
 		"k1._domainkey.send.customer.test": {mustName("send.customer.test")},
 		"send.customer.test":               {mustName("send.customer.test")},
-		"k1._domainkey.dept.customer.test": {mustName("dept.customer.test")}, // on the same servers
+		"k1._domainkey.dept.customer.test": {mustName("dept.customer.test")}, // hosted on the parent's servers
 		"k1._domainkey.customer.test":      nil,
 		"a.b.wild.customer.test":           nil,
 	} {

@@ -9,16 +9,18 @@ import (
 	"authd/zone"
 )
 
-// Lookup asks the resolvers, and gives what a receiver of mail gets. An error says that nothing is known: they did not answer, or they
-// found no answer.
+// Lookup resolves q through the recursive resolvers and returns what a mail receiver would see. An
+// error means that the result is unknown, because the resolvers did not respond or failed to
+// resolve the name.
 func (p *Prober) Lookup(ctx context.Context, q zone.Question) (ServerView, error) {
 	m, err := p.queryResolvers(ctx, query{name: q.Name, qtype: uint16(q.Type)})
 	if err != nil {
 		return ServerView{}, err
 	}
-	m.Authoritative = true // a resolver answers for all names
+	m.Authoritative = true // treat the resolver as authoritative for all names
 	a := responseParser{Question: q, apex: zone.Root, prober: p}.parse(m)
-	switch { // some resolvers leave out the SOA record that says where the way ends
+	switch {
+	// Some resolvers omit the SOA record from a negative answer at the end of an alias chain.
 	case a.next == nil:
 	case m.Rcode == dns.RcodeNameError:
 		a.view.Outcome = OutcomeNXDomain

@@ -14,16 +14,16 @@ import (
 	"authd/zone"
 )
 
-// maxRegistry is how many servers of a top-level domain are asked from outside. They have the same data, and many
-// people ask them.
+// maxTLDServers limits the servers of a top-level domain that are queried when resolution starts at
+// the root. They all serve the same data and are heavily loaded.
 const maxTLDServers = 4
 
-// maxHosts bounds the addresses that are asked because a parent gives them.
+// maxGlueAddresses limits the glue addresses that are accepted from a parent zone and then queried.
 const maxGlueAddresses = 32
 
-// Parent asks every server of the zone above apex what it delegates apex to, with which
-// glue, and whether it has a DS record; and then what answers at those addresses. It fails
-// only where the parent or its servers cannot be found.
+// CheckDelegation queries each server of the parent zone for the NS records, glue and DS records of
+// apex, and then queries each glue address for the zone itself. It returns an error only if the
+// parent zone or its servers cannot be found.
 func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
@@ -43,7 +43,8 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.Pare
 	return view, nil
 }
 
-// Delegation is Parent without Hosts.
+// LookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
+// leaves the result's Hosts empty.
 func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	q := zone.Question{Name: apex, Type: zone.TypeNS}
 	if err := validateQuestion(q); err != nil {
@@ -66,12 +67,13 @@ func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 		if !parent.fromCache || slices.ContainsFunc(view.Servers, func(s zone.ParentServer) bool { return s.QueryProblem == "" }) {
 			break
 		}
-		p.evictZone(parent) // its servers may be others now
+		p.evictZone(parent) // its servers may have changed
 	}
 	return view, nil
 }
 
-// Each asks some at a time, and gives what they said in order.
+// ParallelMap calls f for each item, with bounded concurrency, and returns the results in the order
+// of items.
 func ParallelMap[T, R any](items []T, f func(T) R) []R {
 	results := make([]R, len(items))
 	var group errgroup.Group
@@ -82,11 +84,11 @@ func ParallelMap[T, R any](items []T, f func(T) R) []R {
 			return nil
 		})
 	}
-	_ = group.Wait() // none fails
+	_ = group.Wait() // always nil
 	return results
 }
 
-// delegates is what one of the parent's servers says of apex.
+// queryDelegation returns the delegation of apex according to s, a server of the parent zone.
 func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zone.Name) zone.ParentServer {
 	result := zone.ParentServer{Server: s.String(), Name: s.name, Address: s.address}
 	lookup := func(t zone.Type) (*dns.Msg, answer) {
@@ -111,7 +113,7 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 		result.ServesChildZone = true
 		return result
 	}
-	// The parent's side has the DS record (RFC 4035 section 3.1.4.1).
+	// The DS record lives on the parent side of the zone cut (RFC 4035, section 3.1.4.1).
 	dsResponse, ds := lookup(zone.TypeDS)
 	if !ds.isUsable() {
 		result.QueryProblem = "asked for DS: " + ds.err.Error()
@@ -129,13 +131,15 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 	return result
 }
 
-// dataOf is the data of a DS record as people enter it.
+// formatDS returns the RDATA of ds in presentation format, as it is entered at a registrar.
 func formatDS(ds *dns.DS) string {
 	return fmt.Sprintf("%d %d %d %s", ds.KeyTag, ds.Algorithm, ds.DigestType, strings.ToUpper(ds.Digest))
 }
 
-// Fitting asks the server that signs a zone for its keys. It gives the data of each DS record that fits one of them, and
-// which one the server wants now; empty: it does not say. Those with SHA-256 come first, because registrars want these.
+// ValidDSRecords queries the signing server at addr for the zone's DNSKEY and CDS records. It
+// returns the RDATA of every DS record that matches a key-signing key, with SHA-256 digests first
+// because registrars expect those. The preferred result is the one that the server publishes as
+// CDS, or "" if there is none.
 func (p *Prober) ValidDSRecords(ctx context.Context, addr netip.Addr, apex zone.Name) (valid []string, preferred string, err error) {
 	m, err := p.queryServer(ctx, server{name: apex, address: addr}, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
 	if err != nil {
@@ -165,7 +169,8 @@ func (p *Prober) ValidDSRecords(ctx context.Context, addr netip.Addr, apex zone.
 	return valid, preferred, nil
 }
 
-// glue are the addresses of name servers beside a referral.
+// extractGlue returns the addresses of the given name servers in records, sorted and without
+// duplicates.
 func extractGlue(records []dns.RR, servers []zone.Name) []zone.Glue {
 	var all []zone.Glue
 	for _, rr := range records {
@@ -183,7 +188,7 @@ func extractGlue(records []dns.RR, servers []zone.Name) []zone.Glue {
 	return slices.Compact(all)
 }
 
-// addressOf is the address in an A or AAAA record; none in another.
+// addressOf returns the address in an A or AAAA record, or the zero address for other types.
 func addressOf(rr dns.RR) (address netip.Addr) {
 	switch rr := rr.(type) {
 	case *dns.A:
@@ -194,7 +199,8 @@ func addressOf(rr dns.RR) (address netip.Addr) {
 	return address
 }
 
-// Serves asks what answers at an address for the zone's SOA record, and whether that is signed.
+// QueryZoneHost queries addr for the SOA record of apex and reports its primary server and when its
+// signature expires.
 func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
 	host := zone.ParentHost{Address: addr}
 	if p.isForbiddenAddr(addr) {
@@ -218,7 +224,8 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 	return host
 }
 
-// startOf reads the SOA record with which a zone starts; otherwise it says what a server answers instead.
+// parseSOA returns the primary server and serial of the SOA record in m. If m is not an
+// authoritative answer with an SOA record, unexpected describes it.
 func parseSOA(m *dns.Msg) (primary zone.Name, serial uint32, unexpected string) {
 	switch {
 	case m.Rcode != dns.RcodeSuccess:

@@ -14,8 +14,8 @@ import (
 	"authd/zone"
 )
 
-// delegation refers to ns1 and ns2 of send.customer.test, at 127.0.0.5 and .6; signed: with
-// a DS record.
+// delegationHandler returns a handler that delegates send.customer.test to ns1 and ns2, at
+// 127.0.0.5 and 127.0.0.6. If signed is set, the delegation has a DS record.
 func delegationHandler(signed bool) handler {
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		if q.Qtype == dns.TypeDS {
@@ -91,7 +91,7 @@ func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
 	}
 }
 
-// While a zone has two keys, both of their DS records fit, and the server that signs says which one it wants.
+// While a zone has two keys, the DS records of both are valid, and the CDS record selects one.
 func TestValidDSRecordsPrefersCDS(t *testing.T) {
 	key := func(public string) *dns.DNSKEY {
 		return mustRR("send.customer.test. 300 IN DNSKEY 257 3 13 " + strings.Repeat(public, 22)).(*dns.DNSKEY)
@@ -144,7 +144,7 @@ func TestCheckDelegationLimitsGlueAddresses(t *testing.T) {
 	}
 }
 
-// The registry moved to other servers since the last check.
+// The parent zone moves to other servers between two checks.
 func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 	var moved atomic.Bool
 	w := startServers(t, map[string]handler{

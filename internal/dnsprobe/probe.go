@@ -1,19 +1,23 @@
-// Package dnsprobe asks other people's name servers: where does the resolution of a name lead?
+// Package dnsprobe queries third-party name servers to find out how names resolve. It only reports
+// what the servers return; its callers decide what that means for a domain.
 //
-// It only asks. What an answer means for a domain is decided by its callers.
+// Start with [Prober], whose main methods are:
 //
-//   - Trace asks a zone's own servers for names, and follows aliases to their end.
-//   - Cuts finds the zones between two names, from above.
-//   - Parent and Delegation tell what the zone above another has.
-//   - Find and Host follow a name from above. Health says how one server answers over each protocol.
-//   - Lookup asks the resolvers, as a receiver of mail does.
-//   - Bogus and Validates ask the resolvers about DNSSEC. Otherwise these only find servers
-//     and their addresses, and nothing that a resolver says is given to a caller.
+//   - [Prober.Trace] queries a zone's authoritative servers and follows alias chains to their end.
+//   - [Prober.ZoneCuts] finds the zone cuts between two names.
+//   - [Prober.CheckDelegation] and [Prober.LookupDelegation] report the parent side of a
+//     delegation.
+//   - [Prober.Locate] and [Prober.LookupHost] follow referrals down to a name, and
+//     [Prober.CheckServer] tests one server over UDP and TCP.
+//   - [Prober.Lookup] queries the recursive resolvers, as a mail receiver does.
+//   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
 //
-// With Config.Roots, all of this begins at the root servers, and no resolver is asked.
+// Apart from the last two items, resolvers are used only to find name servers and their addresses.
+// If [Config.Roots] is set, that search starts at the root servers instead.
 //
-// Whoever has a zone decides whom we are sent to ask. So only public addresses are asked, each
-// at most ten times a second, and everything is bounded: Begin counts what one check costs.
+// The owner of a zone controls which servers the package is directed to. It therefore queries only
+// public addresses, limits each to ten queries per second ([RateLimiter]), and bounds the work of
+// each check ([QueryBudget]).
 package dnsprobe
 
 import (
@@ -33,38 +37,40 @@ import (
 	"authd/zone"
 )
 
-// Config is what New needs.
+// A Config configures a [Prober].
 type Config struct {
-	// Resolvers find the servers of zones. Empty: those that /etc/resolv.conf has at the time.
+	// Resolvers are the recursive resolvers used to find name servers. If it is empty,
+	// /etc/resolv.conf is read on each use.
 	Resolvers []netip.AddrPort
-	// Roots are servers of the root zone. If there are any, no resolver is asked: every zone is found from the root, by
-	// the delegations and their glue, as a receiver's resolver finds it that remembers nothing.
+	// Roots lists root servers. If it is not empty, zones are found without resolvers by following
+	// referrals and glue from the root, as a resolver with an empty cache would.
 	Roots []netip.Addr
-	// Timeout bounds one question; 0 means 2 s.
+	// Timeout limits each query. Zero means 2 seconds.
 	Timeout time.Duration
-	// ServerPort is the port on which these are asked; 0 means 53.
+	// ServerPort is the port of authoritative servers. Zero means 53.
 	ServerPort uint16
-	// Allow are networks that are asked although their addresses are not public.
+	// AllowedNetworks lists non-public networks that may be queried.
 	AllowedNetworks []netip.Prefix
-	// Signed is a name in a signed zone; empty means the root. Validates asks the resolvers for
-	// it.
+	// DNSSECTestName is a name in a signed zone, which [Prober.HasValidatingResolver] queries.
+	// Empty means the root.
 	DNSSECTestName zone.Name
-	// Exchange sends a question over "udp" or "tcp", and gives the answer; nil: over the network, within Timeout.
+	// Exchange sends a query over "udp" or "tcp" and returns the response. If it is nil, queries go
+	// over the network, subject to Timeout.
 	Exchange func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error)
-	// Stub has zones that nobody has to find. Questions there need no turns.
+	// Stub configures zones whose server is known in advance. Queries to it are not rate limited.
 	Stub Stub
-	// Turns bound how often each server is asked; nil: those of this Prober alone.
+	// RateLimiter limits the queries to each server. If it is nil, the Prober uses one of its own.
 	RateLimiter *RateLimiter
 }
 
-// Stub says that each name directly below one is a zone, and where their one name server is, at any address and
-// port; the zero value has none. authd dev has customers there, to try things with.
+// A Stub declares that every child of Parent is a zone whose only name server is Server, at
+// Address. The zero value declares no zones. "authd dev" uses a Stub for its simulated customers.
 type Stub struct {
 	Parent, Server zone.Name
 	Address        netip.AddrPort
 }
 
-// zone is the one that a name lies in; empty: none of these.
+// zoneOf returns the apex of the stub zone that contains n, or "" if there is none.
 func (s Stub) zoneOf(n zone.Name) zone.Name {
 	if s.Parent == "" || n == s.Parent || !n.In(s.Parent) {
 		return ""
@@ -75,31 +81,31 @@ func (s Stub) zoneOf(n zone.Name) zone.Name {
 	return n
 }
 
-// What the operator of a zone publishes decides how much we ask, and anybody may have a zone.
+// These limits bound the work that a hostile zone can cause.
 const (
 	defaultTimeout     = 2 * time.Second
 	maxTimeout         = 10 * time.Second
-	maxResolvers       = 3 // as resolv.conf(5)
+	maxResolvers       = 3 // as in resolv.conf(5)
 	maxServersPerZone  = 13
-	maxAddrsPerServer  = 4 // a server
+	maxAddrsPerServer  = 4
 	maxNSRecords       = 32
 	maxParallelQueries = 8
-	maxJoinedErrors    = 4 // told of in one error
+	maxJoinedErrors    = 4
 	dnsPort            = 53
 	resolvConfPath     = "/etc/resolv.conf"
 )
 
-// Prober asks. It is safe for concurrent use.
+// A Prober queries name servers and resolvers. It is safe for concurrent use.
 type Prober struct {
 	config Config
 	cache  serverCache
-	// resolver is the one that answered last: it is asked first.
+	// lastResolver is the index of the resolver that answered most recently, which is tried first.
 	lastResolver atomic.Int32
-	// noIPv4 and noIPv6 are what Paths found out about this machine.
+	// noIPv4 and noIPv6 are set if [Prober.ProbeTransports] found the address family unusable.
 	noIPv4, noIPv6 atomic.Bool
 }
 
-// New checks the configuration.
+// New returns a Prober, or an error if c is invalid.
 func New(c Config) (*Prober, error) {
 	if c.Timeout == 0 {
 		c.Timeout = defaultTimeout
@@ -132,8 +138,8 @@ func New(c Config) (*Prober, error) {
 	return &Prober{config: c}, nil
 }
 
-// Resolvers are the configured ones, or those that /etc/resolv.conf has now. The file may come, go and change while the
-// program runs, for example when the network does.
+// Resolvers returns the configured resolvers, or those currently in /etc/resolv.conf. The file is
+// read on each call because it can appear, disappear or change while the program runs.
 func (p *Prober) Resolvers() ([]netip.AddrPort, error) {
 	if len(p.config.Resolvers) > 0 || len(p.config.Roots) > 0 {
 		return p.config.Resolvers, nil
@@ -162,16 +168,17 @@ func systemResolvers() ([]netip.AddrPort, error) {
 	return resolvers, nil
 }
 
-// server is one address of one of a zone's servers.
+// A server is one address of an authoritative name server.
 type server struct {
 	name    zone.Name
 	address netip.Addr
-	port    uint16 // 0: that of the configuration
+	port    uint16 // 0 means Config.ServerPort
 }
 
 func (s server) String() string { return s.name.String() + "/" + s.address.String() }
 
-// resolve finds servers and their addresses. An answer is NOERROR or NXDOMAIN.
+// resolve looks up the records needed to find name servers and their addresses. Any RCODE other
+// than NOERROR and NXDOMAIN is an error.
 func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
@@ -182,7 +189,7 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 		_, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.Type(t)})
 		return a.message, a.err
 	}
-	// Where the signatures are wrong, the servers are to be found all the same.
+	// Disable DNSSEC validation, so that the servers of a bogus zone are still found.
 	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
 	if err != nil {
 		return nil, fmt.Errorf("%w: resolving %s %s: %w", errResolversFailed, name, dns.TypeToString[t], err)
@@ -190,7 +197,7 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 	return m, nil
 }
 
-// askResolvers asks the resolvers in turn, beginning with the one that answered last.
+// queryResolvers tries each resolver until one answers, starting with the one that answered last.
 func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) {
 	resolvers, err := p.Resolvers()
 	if err != nil {
@@ -215,7 +222,7 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 	return nil, joinFirstErrors(errs)
 }
 
-// targets are the targets of the NS records of one owner.
+// nsTargets returns the targets of owner's NS records in records.
 func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
 	var names []zone.Name
 	for _, rr := range records {
@@ -233,32 +240,31 @@ func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
 	return names
 }
 
-// call is one question to one server.
+// A query describes one DNS query to one server.
 type query struct {
 	to        netip.AddrPort
 	name      zone.Name
 	qtype     uint16
-	requester Requester // whose turn it is, at a server that is not a resolver
-	// recurse is set for resolvers alone, and unchecked where they are to answer although
-	// the signatures are wrong (the CD bit, RFC 4035 section 3.2.2).
+	requester Requester // used for rate limiting, except at resolvers
+	// recursionDesired is the RD bit, which is set only for resolvers. checkingDisabled is the CD
+	// bit, which makes a resolver answer even if validation fails (RFC 4035, section 3.2.2).
 	recursionDesired, checkingDisabled bool
-	noEDNS                             bool // without EDNS
-	dnssecOK                           bool // with signatures (the DO bit, RFC 3225)
+	noEDNS                             bool
+	dnssecOK                           bool // the DO bit, which requests signatures (RFC 3225)
 }
 
 func (c query) message() *dns.Msg {
 	m := new(dns.Msg)
 	m.SetQuestion(c.name.String(), c.qtype)
 	m.RecursionDesired, m.CheckingDisabled = c.recursionDesired, c.checkingDisabled
-	m.AuthenticatedData = c.recursionDesired // tell us whether you validated (RFC 6840 section 5.7)
+	m.AuthenticatedData = c.recursionDesired // request the AD bit (RFC 6840, section 5.7)
 	if !c.noEDNS {
 		m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)
 	}
 	return m
 }
 
-// exchange asks one question: over UDP, and over TCP where the answer was cut
-// off or did not come.
+// exchange sends c over UDP, and retries over TCP if the response is truncated or does not arrive.
 func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
@@ -277,18 +283,19 @@ func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	return nil, fmt.Errorf("UDP: %w; TCP: %w", errs[0], errs[1])
 }
 
-// unsentError is why a question did not leave this machine.
+// A notSentError is an error that prevented a query from leaving this host.
 type notSentError struct{ error }
 
 func (e notSentError) Unwrap() error { return e.error }
 
-// unsent says whether the server has no part in an error.
+// isNotSent reports whether err means that the query was never sent, so the server is not at fault.
 func isNotSent(err error) bool {
 	_, ok := errors.AsType[notSentError](err)
 	return ok || errors.Is(err, errNoRoute)
 }
 
-// send asks one question over "udp" or "tcp", when it is this server's turn. It says how long the server took.
+// sendOnce waits for the rate limiter and sends c over "udp" or "tcp". It returns the response and
+// the round-trip time.
 func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, time.Duration, error) {
 	if p.isFamilyUnreachable(c.to.Addr()) {
 		return nil, 0, errNoRoute
@@ -318,11 +325,11 @@ func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg,
 	return m, rtt, redactLocalAddress(err)
 }
 
-// errNoRoute is what a node without IPv6 says of IPv6 addresses.
+// errNoRoute is returned for an unreachable network, such as IPv6 on an IPv4-only node.
 var errNoRoute = errors.New("this node has no route to the server")
 
-// withoutAddress leaves out what an error of the network says of this machine's own
-// addresses: customers read why their servers gave no answer.
+// redactLocalAddress removes this host's addresses from a network error, because customers see
+// these errors.
 func redactLocalAddress(err error) error {
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		return errors.New("no answer in time")
@@ -333,7 +340,7 @@ func redactLocalAddress(err error) error {
 	return err
 }
 
-// join tells the first causes; the rest are like them.
+// joinFirstErrors joins the first few non-nil errors. The rest are usually similar.
 func joinFirstErrors(errs []error) error {
 	var kept []error
 	for _, err := range errs {
@@ -344,8 +351,8 @@ func joinFirstErrors(errs []error) error {
 	return errors.Join(kept...)
 }
 
-// matches checks that a message replies to the question; the client has checked
-// the id. An error may come without the question (RFC 1035 section 4.1.1).
+// validateResponse checks that m is a response to question. The client has already checked the
+// message ID. An error response may omit the question section (RFC 1035, section 4.1.1).
 func validateResponse(m, question *dns.Msg) error {
 	switch {
 	case !m.Response:
@@ -362,7 +369,7 @@ func validateResponse(m, question *dns.Msg) error {
 	return nil
 }
 
-// rcodeText names a response code.
+// rcodeName returns the mnemonic of a response code, such as "NXDOMAIN".
 func rcodeName(rcode int) string {
 	if text, ok := dns.RcodeToString[rcode]; ok {
 		return text

@@ -65,11 +65,11 @@ func TestTraceReportsUnresolvableServers(t *testing.T) {
 	}
 }
 
-// A zone may name any number of servers, and all of them may be somebody who is to get our questions.
+// A hostile zone can list any number of name servers, and point all of them at one victim.
 func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 	for name, addresses := range map[string]int{"many servers": 2 * maxServersPerZone, "many names of one server": 1} {
 		t.Run(name, func(t *testing.T) {
-			var resolverQueries, serverQueries atomic.Int64 // over UDP: over TCP a question is the same again
+			var resolverQueries, serverQueries atomic.Int64 // UDP only, because TCP queries are retries
 			var records []string
 			handlers := map[string]handler{}
 			good := authoritativeHandler("customer.test." + soaSuffix)

@@ -11,15 +11,16 @@ import (
 	"authd/zone"
 )
 
-// errNotPublic says neither the address nor the name of the server: who asks about a name
-// must not learn of a network that only we reach.
+// errNotPublic deliberately omits the server's name and address, so that users cannot learn about
+// networks that only the nodes can reach.
 var errNotPublic = errors.New("a name server without a public address is not asked: it must be reachable from the Internet, or allowed with verify.allow")
 
-// errResolvers stands for all that the nodes' own resolvers say instead of an answer.
+// errResolversFailed stands in for any failure of the node's own resolvers, whose details customers
+// must not see.
 var errResolversFailed = errors.New("the resolvers of this node do not find its name servers")
 
-// unfound is why the servers of a zone were not found, in words for customers. A server that has no public address
-// and one that does not exist look alike.
+// redactLookupError describes for customers why a zone's servers were not found. A server without a
+// public address is indistinguishable from one that does not exist.
 func redactLookupError(err error) string {
 	for _, sentinel := range []error{errNotPublic, errResolversFailed} {
 		if errors.Is(err, sentinel) {
@@ -29,12 +30,13 @@ func redactLookupError(err error) string {
 	return err.Error()
 }
 
-// inside are top-level domains and zones whose names only a private network knows, if anybody
-// (RFC 6761, 6762, 7686, 8375 and 9476; ICANN reserved "internal", and never delegates the others).
+// privateZones lists zones whose names resolve only in private networks, if at all. They are from
+// RFC 6761, 6762, 7686, 8375 and 9476, except that ICANN reserved "internal" and does not delegate
+// the remaining ones.
 var privateZones = [...]string{"alt.", "corp.", "home.", "home.arpa.", "internal.", "intranet.", "invalid.", "lan.", "local.", "localdomain.", "localhost.", "mail.", "onion.", "private."}
 
-// hidden says whether nobody is asked a question: private, but that the root delegates
-// top-level domains.
+// isPrivateQuestion reports whether q must not be sent because its name is off limits. Questions
+// about the root's delegation of a top-level domain are allowed.
 func (p *Prober) isPrivateQuestion(q zone.Question) bool {
 	return p.isOffLimits(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
 }
@@ -43,8 +45,9 @@ func privateNameError(n zone.Name) error {
 	return fmt.Errorf("%s is a name of private networks: nobody is asked for it", n)
 }
 
-// private says whether a name is one that only a private network may know. Nobody is asked for
-// it: our own resolver may be one that does. From the root, nobody finds more than all others do.
+// isOffLimits reports whether n must not be queried because the node's resolvers might know it from
+// a private network. No name is off limits when resolution starts at the root, which reveals only
+// public data.
 func (p *Prober) isOffLimits(n zone.Name) bool { return len(p.config.Roots) == 0 && isPrivateName(n) }
 
 func isPrivateName(n zone.Name) bool {
@@ -60,25 +63,28 @@ func isPrivateName(n zone.Name) bool {
 	return false
 }
 
-// refuses says whether a server is not asked because of its address.
+// isForbiddenAddr reports whether a is neither public nor in [Config.AllowedNetworks].
 func (p *Prober) isForbiddenAddr(a netip.Addr) bool {
 	return !Allowlist(p.config.AllowedNetworks).Permits(a)
 }
 
-// Networks are those in which strangers' servers may be besides the Internet.
+// An Allowlist lists the non-public networks in which servers chosen by untrusted users may be
+// contacted.
 type Allowlist []netip.Prefix
 
-// Reach says whether a server may be at an address.
+// Permits reports whether a is public or in the allowlist.
 func (l Allowlist) Permits(a netip.Addr) bool { return IsPublicAddr(a) || l.Contains(a) }
 
-// Has says whether an address is in one of them.
+// Contains reports whether a is in one of the listed networks.
 func (l Allowlist) Contains(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
 	return slices.ContainsFunc(l, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// Control is that of a net.Dialer which connects to web servers that strangers chose: on port 443, and in the
-// networks on any. It refuses after the name was resolved, and before the first packet leaves.
+// DialControl returns a Control function for a [net.Dialer] that connects to web servers chosen by
+// untrusted users. It permits port 443 at public addresses and any port in the listed networks, and
+// otherwise returns errForbidden. It runs after name resolution and before the first packet is
+// sent.
 func (l Allowlist) DialControl(errForbidden error) func(network, address string, _ syscall.RawConn) error {
 	return func(_, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)
@@ -89,8 +95,8 @@ func (l Allowlist) DialControl(errForbidden error) func(network, address string,
 	}
 }
 
-// special are the networks within those of public addresses that nobody reaches, or only
-// some (IANA's registries of special-purpose addresses, RFC 6890).
+// specialPurposePrefixes lists networks that are not globally reachable, from IANA's
+// special-purpose address registries (RFC 6890).
 var specialPurposePrefixes = [...]netip.Prefix{
 	mustPrefix("0.0.0.0/8"), mustPrefix("10.0.0.0/8"), mustPrefix("100.64.0.0/10"), mustPrefix("127.0.0.0/8"), mustPrefix("169.254.0.0/16"),
 	mustPrefix("172.16.0.0/12"), mustPrefix("192.0.0.0/24"), mustPrefix("192.0.2.0/24"), mustPrefix("192.88.99.0/24"), mustPrefix("192.168.0.0/16"),
@@ -99,15 +105,15 @@ var specialPurposePrefixes = [...]netip.Prefix{
 }
 
 var (
-	globalUnicastIPv6 = mustPrefix("2000::/3")     // all that is given out of IPv6 (RFC 4291)
-	sixToFour         = mustPrefix("2002::/16")    // an IPv4 address behind 16 bits (RFC 3056)
-	nat64             = mustPrefix("64:ff9b::/96") // and at the end (RFC 6052)
+	globalUnicastIPv6 = mustPrefix("2000::/3")     // RFC 4291
+	sixToFour         = mustPrefix("2002::/16")    // an IPv4 address follows the prefix (RFC 3056)
+	nat64             = mustPrefix("64:ff9b::/96") // an IPv4 address follows the prefix (RFC 6052)
 )
 
 func mustPrefix(text string) netip.Prefix { return netip.MustParsePrefix(text) }
 
-// Public says whether an address is one that the whole Internet reaches. One that points to
-// an IPv4 address is as public as that.
+// IsPublicAddr reports whether a is globally reachable. An IPv6 address that embeds an IPv4 address
+// is public only if the embedded address is.
 func IsPublicAddr(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
 	if !a.IsValid() {

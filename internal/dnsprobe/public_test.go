@@ -25,7 +25,7 @@ func TestIsPublicAddr(t *testing.T) {
 		"::": false, "::1": false, "fe80::1": false, "fe80::1%eth0": false, "fec0::1": false, "fc00::1": false, "fd00:ec2::254": false,
 		"ff02::fb": false, "2001:db8::1": false, "3fff::1": false, "100::1": false, "4000::1": false, "2001::1": false, // Teredo
 
-		"::ffff:127.0.0.1": false, "::ffff:10.0.0.1": false, "::127.0.0.1": false, // mapped, compatible
+		"::ffff:127.0.0.1": false, "::ffff:10.0.0.1": false, "::127.0.0.1": false, // IPv4-mapped and IPv4-compatible
 		"64:ff9b::7f00:1": false, "64:ff9b::a00:1": false, "64:ff9b:1::101:101": false, // NAT64
 		"2002:7f00:1::1": false, "2002:a9fe:a9fe::1": false, // 6to4
 	} {
@@ -38,7 +38,7 @@ func TestIsPublicAddr(t *testing.T) {
 	}
 }
 
-// A zone's NS records may name any address, ours among them.
+// A zone's NS records can point to any address, including one in the node's own network.
 func TestPrivateAddressesAreNeverQueried(t *testing.T) {
 	var queries atomic.Int64
 	w := startServers(t, map[string]handler{
@@ -61,8 +61,8 @@ func TestPrivateAddressesAreNeverQueried(t *testing.T) {
 	}
 }
 
-// The nodes' resolvers may know names of a private network. Whoever has a zone can name them as its servers, and must not
-// learn which of them exist.
+// The nodes' resolvers may know names in a private network. An attacker who lists such names as a
+// zone's servers must not learn which of them exist.
 func TestFailuresHidePrivateServerNames(t *testing.T) {
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("there.test. 60 IN NS db.corp.test.", "nowhere.test. 60 IN NS no.corp.test.", "db.corp.test. 60 IN A 10.0.0.1",

@@ -13,7 +13,8 @@ import (
 	"authd/zone"
 )
 
-// Roots are the root servers of the Internet (https://www.iana.org/domains/root/servers).
+// RootServers returns the addresses of the Internet's root servers
+// (https://www.iana.org/domains/root/servers).
 func RootServers() []netip.Addr {
 	var all []netip.Addr
 	for _, text := range [...]string{
@@ -28,20 +29,22 @@ func RootServers() []netip.Addr {
 }
 
 const (
-	// maxDescent is how many zones may follow each other on the way from the root.
+	// maxDelegationDepth limits the referrals that are followed from the root.
 	maxDelegationDepth = 16
-	// maxFirst is how many servers of a zone are asked until one answers, and patience after what time the next one is.
+	// maxServersTried limits the servers of a zone that are tried until one answers.
+	// nextServerDelay is how long to wait for a response before also trying the next server.
 	maxServersTried, nextServerDelay = 8, 500 * time.Millisecond
-	// maxDepend is how many delegations may depend on each other: the name servers of one zone are in the next.
+	// maxDependencyDepth limits a chain of zones in which each zone's name servers are in the next.
 	maxDependencyDepth = 6
 )
 
-// errLoop is why the name servers of some zones are never found: to find those of the one, one must know those of
-// the other.
+// errCyclicDependency means that the name servers of two or more zones cannot be resolved because
+// resolving each requires another.
 var errCyclicDependency = errors.New("the delegations depend on each other in a circle")
 
-// descend follows a question from the closest zone that is known, referral by referral, to the servers that answer
-// it. If nobody does, the answer says why. The zone may then have no servers.
+// resolveIteratively follows referrals for q, starting at the closest cached zone, and returns the
+// final zone and its answer. On failure the answer holds the error, and the zone may have no
+// servers.
 func (p *Prober) resolveIteratively(ctx context.Context, q zone.Question) (*zoneServers, answer) {
 	z := p.closestCachedZone(q)
 	for range maxDelegationDepth {
@@ -59,7 +62,8 @@ func (p *Prober) resolveIteratively(ctx context.Context, q zone.Question) (*zone
 	return z, answer{err: errors.New("too many zones follow each other")}
 }
 
-// closest is the lowest known zone from which a question leads on.
+// closestCachedZone returns the deepest cached zone at which resolution of q can start, or the
+// root.
 func (p *Prober) closestCachedZone(q zone.Question) *zoneServers {
 	at := q.Name
 	if isParentSideType(q.Type) {
@@ -77,7 +81,8 @@ func (p *Prober) closestCachedZone(q zone.Question) *zoneServers {
 	return root
 }
 
-// first gives the first answer that counts, of any server of a zone.
+// queryAnyServer queries the servers of z with staggered starts and returns the first usable
+// answer.
 func (p *Prober) queryAnyServer(ctx context.Context, z *zoneServers, q zone.Question) answer {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -105,7 +110,7 @@ func (p *Prober) queryAnyServer(ctx context.Context, z *zoneServers, q zone.Ques
 	}
 }
 
-// some chooses servers by chance, those first that can be asked.
+// pickServers returns up to limit servers in random order, preferring those that are reachable.
 func (p *Prober) pickServers(servers []server, limit int) []server {
 	servers = slices.Clone(servers)
 	rand.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
@@ -113,7 +118,7 @@ func (p *Prober) pickServers(servers []server, limit int) []server {
 	return servers[:min(len(servers), limit)]
 }
 
-// answerOf asks one server, and keeps its message.
+// queryAndParse queries one server and returns its parsed answer, including the full message.
 func (p *Prober) queryAndParse(ctx context.Context, s server, apex zone.Name, q zone.Question) answer {
 	m, err := p.queryServer(ctx, s, Requester{}, q)
 	if err != nil {
@@ -126,7 +131,8 @@ func (p *Prober) queryAndParse(ctx context.Context, s server, apex zone.Name, q 
 
 type pendingZonesKey struct{}
 
-// finding notes that the servers of a zone are looked for.
+// withPendingZone returns a context that records that the name servers of apex are being resolved.
+// It returns an error if that would form a cycle or exceed maxDependencyDepth.
 func withPendingZone(ctx context.Context, apex zone.Name) (context.Context, error) {
 	pending, _ := ctx.Value(pendingZonesKey{}).([]zone.Name)
 	switch {
@@ -138,20 +144,21 @@ func withPendingZone(ctx context.Context, apex zone.Name) (context.Context, erro
 	return context.WithValue(ctx, pendingZonesKey{}, append(slices.Clip(pending), apex)), nil
 }
 
-// Place is where a name lies.
+// A Location describes where a name lies in the delegation hierarchy.
 type Location struct {
-	// Zone is the lowest zone that is delegated for the name.
+	// Zone is the deepest delegated zone that contains the name.
 	Zone zone.Name
-	// Missing: the zone's servers say that there is no such name.
+	// NXDomain is set if the zone's servers report that the name does not exist.
 	NXDomain bool
 	// Alias is the target of a CNAME record at the name.
 	Alias zone.Name
-	// Silent is why no server of the zone answered; Loop: because the delegations depend on each other in a circle.
+	// Failure describes why no server of the zone answered, and is empty if one did.
+	// CyclicDependency is set if the cause is a cycle among delegations.
 	Failure          string
 	CyclicDependency bool
 }
 
-// Find follows the delegations to a name, from the root if there are Roots.
+// Locate follows referrals to the zone that contains name. It requires [Config.Roots].
 func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 	z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
 	loc := Location{Zone: z.apex}
@@ -164,7 +171,7 @@ func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 		loc.Alias = a.view.Aliases[0]
 		return loc
 	}
-	for _, rr := range slices.Concat(a.message.Answer, a.message.Ns) { // one server may have the zones above, too
+	for _, rr := range slices.Concat(a.message.Answer, a.message.Ns) { // one server may host both parent and child
 		if apex, err := zone.ParseName(rr.Header().Name); err == nil && rr.Header().Rrtype == dns.TypeSOA && name.In(apex) && apex.In(loc.Zone) {
 			loc.Zone = apex
 		}
@@ -172,16 +179,17 @@ func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 	return loc
 }
 
-// Host is what DNS has at the name of a name server.
+// HostInfo holds the addresses and location of a name server's host name.
 type HostInfo struct {
 	Name      zone.Name
 	Addresses []netip.Addr
-	// Partly: it may have more addresses, because nobody answered for one of the two types.
+	// Incomplete is set if the A or AAAA query failed, so the host may have more addresses.
 	Incomplete bool
 	Location
 }
 
-// Host looks for the addresses of a name server, at the servers of its own zone: the glue may be another.
+// LookupHost queries the authoritative servers for the addresses of a name server, which may differ
+// from the glue.
 func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 	h := HostInfo{Name: name}
 	type result struct {
@@ -209,7 +217,7 @@ func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 			}
 		}
 	}
-	if len(h.Addresses) > 0 { // some servers fail for a type that they do not have
+	if len(h.Addresses) > 0 { // some servers fail for types that they have no records of
 		h.NXDomain, h.Failure, h.CyclicDependency = false, "", false
 	}
 	return h

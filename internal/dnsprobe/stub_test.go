@@ -9,7 +9,7 @@ import (
 	"authd/zone"
 )
 
-// Nobody is asked for the servers of a stub, and its one server answers as many questions as there are.
+// All queries for a stub zone go to its configured server, and none to a resolver.
 func TestStubZonesBypassResolvers(t *testing.T) {
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("a resolver was asked for %s", q.Name) },

@@ -17,61 +17,64 @@ import (
 	"authd/zone"
 )
 
-// Request is what Trace is to find out.
+// A TraceRequest holds the parameters of [Prober.Trace].
 type TraceRequest struct {
-	// Questions are names and types, at most 32. NS and DS are asked of the zone above the
-	// name: they say where it is delegated to, whatever the name's own servers say. An alias
-	// that stands there instead is shown, and not followed.
+	// Questions lists at most 32 questions. NS and DS questions go to the parent zone, so they show
+	// the delegation regardless of the child's data. For these two types an alias at the name is
+	// reported but not followed.
 	Questions []zone.Question
-	// Ours are zones that are not asked: where an alias leads into one, the way ends.
+	// OwnZones lists zones that are not queried. An alias chain ends where it enters one of them.
 	OwnZones []zone.Name
-	// Party is for whom the questions are. At a busy server, parties take turns.
+	// Requester identifies on whose behalf the queries are sent, for fair queuing at busy servers.
 	Requester
-	// Servers is how many answers are wanted of each zone's servers; 0 means each address's.
+	// ServersPerZone is how many servers of each zone should answer. Zero means every address.
 	ServersPerZone int
-	// Wildcards asks for a random name beside the names too, so that Synthesized shows wildcards.
-	// It costs one question more for each server, type, and name above those of the questions.
+	// DetectWildcards also queries a random sibling of each name, so that [ServerView.Synthesized]
+	// reveals wildcards. That costs one more query for each combination of server, type and parent
+	// name.
 	DetectWildcards bool
-	// Near is a name at or above the questions' where their zone most likely begins; empty: nobody
-	// knows. It saves questions to the resolvers.
+	// ZoneHint, if not empty, is the likely apex of the zone that contains the names. It saves
+	// queries to the resolvers.
 	ZoneHint zone.Name
 }
 
-// Trace is where the resolution of one name leads.
+// A Trace is the result of resolving one question at authoritative servers.
 type Trace struct {
 	Question zone.Question
-	// Zone is the zone that the name is in, or that delegates it; empty: none was found. If the name exists, a zone that begins
-	// there may not show, because the servers of the zone above have it too: Cuts finds it.
+	// Zone is the zone that contains or delegates the name, or "" if none was found. If the name
+	// exists and the parent's servers also host a child zone that contains it, Zone may be the
+	// parent; [Prober.ZoneCuts] detects that case.
 	Zone zone.Name
-	// Views has at least one for each server that gave an answer that counts. A server has
-	// several where the servers of a zone further along do not agree. None: nobody could be asked.
+	// Views has at least one entry for each server that returned a usable answer, and several if
+	// the servers of a zone later in the chain disagree. It is empty if no server answered.
 	Views []ServerView
-	// Silent are the servers that gave no such answer, and why. At most 8.
+	// Failures describes up to 8 servers that returned no usable answer, with the reasons.
 	Failures []string
 }
 
-// View is what a receiver gets that resolves through one of a zone's servers.
+// A ServerView is the result that a mail receiver gets when it resolves a name through one
+// particular server of the zone.
 type ServerView struct {
 	Server string // "name/address"
-	// Aliases are the names to which CNAME and DNAME records lead, in their order, at most 8.
+	// Aliases lists the targets of the CNAME and DNAME records in the chain, in order, up to 8.
 	Aliases []zone.Name
 	Outcome Outcome
-	// Records are at the end of the way, sorted, at most 16.
+	// Records holds up to 16 records at the end of the alias chain, sorted.
 	Records []RR
-	// TTL is for how many seconds caches keep what stands at the name itself, or that nothing
-	// does (RFC 2308 section 5).
+	// TTL is how many seconds caches keep the records at the query name, or the negative answer
+	// (RFC 2308, section 5).
 	TTL uint32
-	// Synthesized: a DNAME above the name gave the answer, or a wildcard (if the request asked
-	// for Wildcards): it says nothing of that very name.
+	// Synthesized is set if the answer came from a DNAME record or a wildcard, not from a record at
+	// the name itself. Wildcards are recognized only with [TraceRequest.DetectWildcards].
 	Synthesized bool
 }
 
-// Same says whether two servers send receivers to the same place. TTLs may differ.
+// Equivalent reports whether two views have the same outcome, aliases and records. TTLs may differ.
 func (v ServerView) Equivalent(other ServerView) bool {
 	return v.Outcome == other.Outcome && slices.Equal(v.Aliases, other.Aliases) && slices.EqualFunc(v.Records, other.Records, RR.equal)
 }
 
-// End is the name at the end of the way: the last alias, or the name that was asked for.
+// FinalName returns the last name in the alias chain, or qname if there are no aliases.
 func (v ServerView) FinalName(qname zone.Name) zone.Name {
 	if len(v.Aliases) == 0 {
 		return qname
@@ -79,7 +82,7 @@ func (v ServerView) FinalName(qname zone.Name) zone.Name {
 	return v.Aliases[len(v.Aliases)-1]
 }
 
-// passed are the names before the end of the way.
+// chainBeforeEnd returns the names in the alias chain that starts at qname, without the final name.
 func (v ServerView) chainBeforeEnd(qname zone.Name) []zone.Name {
 	if len(v.Aliases) == 0 {
 		return nil
@@ -87,21 +90,22 @@ func (v ServerView) chainBeforeEnd(qname zone.Name) []zone.Name {
 	return slices.Concat([]zone.Name{qname}, v.Aliases[:len(v.Aliases)-1])
 }
 
-// Outcome is what is at the end of the way.
+// An Outcome classifies the result at the end of an alias chain.
 type Outcome uint8
 
 const (
-	// Unknown: nobody could be asked about the rest of the way.
+	// OutcomeUnknown means that the rest of the chain could not be resolved.
 	OutcomeUnknown Outcome = iota
-	// Records: there are records of the type.
+	// OutcomeRecords means that records of the requested type exist.
 	OutcomeRecords
-	// NoData: the name exists, without records of the type.
+	// OutcomeNoData means that the name exists but has no records of the requested type.
 	OutcomeNoData
-	// NXDomain: the name does not exist.
+	// OutcomeNXDomain means that the name does not exist.
 	OutcomeNXDomain
-	// Ours: an alias leads into one of the zones given as ours. It is the last of Aliases.
+	// OutcomeOwnZone means that the last alias points into one of [TraceRequest.OwnZones].
 	OutcomeOwnZone
-	// Endless: the aliases lead in a circle, or there are more than 8. Resolvers give up.
+	// OutcomeAliasLoop means that the aliases form a loop or number more than 8, so resolvers give
+	// up.
 	OutcomeAliasLoop
 )
 
@@ -109,19 +113,19 @@ func (o Outcome) String() string {
 	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "endless aliases"}[o]
 }
 
-// Bounds of one Trace. Whoever has a zone decides how much we are sent to ask.
+// These limits bound the work that a hostile zone can cause in one call of [Prober.Trace].
 const (
 	maxQuestions          = 32
 	maxAliases            = 8
-	maxReferrals          = 8 // zone cuts that servers point out on the way
-	maxViewsPerServer     = 8 // to which one server leads; of more, nobody knows where that is
+	maxReferrals          = 8
+	maxViewsPerServer     = 8 // more are reported as OutcomeUnknown
 	maxReportedFailures   = 8
-	maxQueriesPerQuestion = 100 // questions to servers for one of the request's
+	maxQueriesPerQuestion = 100
 )
 
-// Trace follows names as a resolver would, but at the zones' own servers and without
-// recursion, so that no cache speaks. Traces are in the order of the questions. What could not
-// be found out is in them; an error says that the request cannot be answered by anybody.
+// Trace resolves each question as a resolver would, but queries the authoritative servers directly
+// so that no cache affects the result. It returns one [Trace] per question, in order. Resolution
+// failures are recorded in the traces; an error means that the request is invalid.
 func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	if len(r.Questions) > maxQuestions {
 		return nil, fmt.Errorf("tracing names: %d questions, at most %d", len(r.Questions), maxQuestions)
@@ -136,7 +140,7 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	w := &traceSession{p: p, TraceRequest: r, failureCounts: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
 	traces := make([]Trace, len(r.Questions))
 	if len(r.Questions) > 1 {
-		_, _ = w.zoneToQuery(ctx, r.Questions[0]) // most of the others are in the same zone: they find it remembered
+		_, _ = w.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
 	}
 	var group errgroup.Group
 	group.SetLimit(maxParallelQueries)
@@ -148,11 +152,11 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 			return nil
 		})
 	}
-	_ = group.Wait() // none fails
+	_ = group.Wait() // always nil
 	return traces, nil
 }
 
-// senseless is why a question has no answer anywhere.
+// validateQuestion returns an error if q is incomplete or asks for the delegation of the root.
 func validateQuestion(q zone.Question) error {
 	if q.Name == "" || q.Type == 0 || q.Name == zone.Root && isParentSideType(q.Type) {
 		return fmt.Errorf("nobody can be asked for %s", q)
@@ -160,35 +164,35 @@ func validateQuestion(q zone.Question) error {
 	return nil
 }
 
-// delegates says whether records of a type are the parent's to give.
+// isParentSideType reports whether records of type t are queried at the parent side of a zone cut.
 func isParentSideType(t zone.Type) bool { return t == zone.TypeNS || t == zone.TypeDS }
 
-// walk is one Trace under way.
+// A traceSession holds the state shared by all questions in one call of [Prober.Trace].
 type traceSession struct {
 	p *Prober
 	TraceRequest
 
-	mu             sync.Mutex         // guards what follows
-	failureCounts  map[netip.Addr]int // how many questions an address did not answer at all
+	mu             sync.Mutex         // guards the fields below
+	failureCounts  map[netip.Addr]int // unanswered queries, by server address
 	wildcardProbes map[wildcardProbeKey]*wildcardProbe
 }
 
-// find gives the zone to ask.
+// zoneToQuery is like [Prober.zoneToQuery], but uses the request's ZoneHint where it applies.
 func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
 	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type) && !w.p.isPrivateQuestion(q) {
-		return w.p.enclosingZone(ctx, w.ZoneHint) // its servers refer to the right one
+		return w.p.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
 	}
 	return w.p.zoneToQuery(ctx, q)
 }
 
-// maxGone is after how many such questions a server is left alone: some do not answer for a
-// type that they do not know.
+// maxFailuresPerServer is the number of unanswered queries after which a trace skips a server. One
+// failure is not enough, because some servers drop queries for unknown types.
 const maxFailuresPerServer = 2
 
-// tracer follows one question of it.
+// A tracer resolves one question of a [traceSession].
 type tracer struct {
 	*traceSession
-	queriesLeft atomic.Int32 // how much may still be asked
+	queriesLeft atomic.Int32
 }
 
 func (tr *tracer) trace(ctx context.Context, q zone.Question) Trace {
@@ -201,12 +205,13 @@ func (tr *tracer) trace(ctx context.Context, q zone.Question) Trace {
 	return tr.traceAt(ctx, z, q, nil, 0)
 }
 
-// traceAt asks a zone's servers. Passed are the names that the way had before.
+// traceAt resolves q starting at the servers of z. The visited names are those that precede q in
+// the alias chain.
 func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int) Trace {
 	t := Trace{Question: q, Zone: z.apex}
 	answers := tr.queryServers(ctx, z, q, visited)
 	if !slices.ContainsFunc(answers, answer.isUsable) && z.fromCache {
-		// The servers may be others now.
+		// The zone's servers may have changed since they were cached.
 		tr.p.evictZone(z)
 		if refreshed, err := tr.p.zoneToQuery(ctx, q); err == nil {
 			t.Zone, answers = refreshed.apex, tr.queryServers(ctx, refreshed, q, visited)
@@ -218,7 +223,7 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 		}
 	}
 	answered, public := slices.ContainsFunc(answers, answer.isUsable), slices.ContainsFunc(answers, answer.hasPublicServer)
-	followedHops := map[string][]ServerView{} // where several servers lead, one is followed
+	followedHops := map[string][]ServerView{} // so that a hop shared by several servers is followed once
 	for _, a := range answers {
 		if !a.isUsable() {
 			if reason := a.failureReason(); !slices.Contains(t.Failures, reason) && !(answered && errors.Is(a.err, errNoRoute)) && a.hasPublicServer() == public {
@@ -243,7 +248,7 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 			v := a.view
 			v.Aliases = slices.Concat(v.Aliases, r.Aliases)
 			v.Outcome, v.Records = r.Outcome, r.Records
-			if len(a.view.Aliases) == 0 { // a referral: what stands at the name is told there
+			if len(a.view.Aliases) == 0 { // after a referral, the child zone describes the name itself
 				v.TTL, v.Synthesized = r.TTL, r.Synthesized
 			}
 			t.Views = append(t.Views, v)
@@ -253,8 +258,9 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 	return t
 }
 
-// follow looks where the rest of a way leads: views that differ, at least one. They are never cut short: whoever has
-// the zone there could otherwise choose what is seen.
+// followHop continues resolution at h and returns the distinct views, at least one. If there are
+// too many, it returns a single unknown view instead of truncating, which would let the zone's
+// owner choose the views that are reported.
 func (tr *tracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int) []ServerView {
 	var z *zoneServers
 	var err error
@@ -282,7 +288,7 @@ func (tr *tracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visite
 	return distinct
 }
 
-// below gives the zone that all answering servers refer to, if they do.
+// commonReferral returns the referral that all usable answers agree on, or nil if there is none.
 func commonReferral(answers []answer) (child *nextHop) {
 	for _, a := range answers {
 		switch {
@@ -298,7 +304,8 @@ func commonReferral(answers []answer) (child *nextHop) {
 	return child
 }
 
-// askAll asks servers until enough have answered.
+// queryServers queries the servers of z until ServersPerZone of them have answered or none are
+// left.
 func (tr *tracer) queryServers(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name) []answer {
 	var answers []answer
 	servers, wanted := z.servers, tr.ServersPerZone
@@ -322,7 +329,8 @@ func (tr *tracer) queryServers(ctx context.Context, z *zoneServers, q zone.Quest
 	return answers
 }
 
-// ask asks one server, and whether it says the same of a name that nobody has.
+// queryAndDetectWildcard queries one server. If the request asks for wildcard detection, it also
+// checks whether the server returns the same answer for a random sibling name.
 func (tr *tracer) queryAndDetectWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name) answer {
 	m, err := tr.exchange(ctx, s, q)
 	if err != nil {
@@ -340,21 +348,22 @@ func (tr *tracer) queryAndDetectWildcard(ctx context.Context, s server, apex zon
 	return a
 }
 
-// besideKey is what a server is asked once for, to find wildcards.
+// A wildcardProbeKey identifies a wildcard probe, so that each is sent only once per trace.
 type wildcardProbeKey struct {
 	server netip.Addr
 	parent zone.Name
 	qtype  zone.Type
 }
 
-// beside is what it says.
+// A wildcardProbe holds a server's answer for a random name, which only a wildcard can match.
 type wildcardProbe struct {
-	done     chan struct{} // closed once it did
-	queryErr error         // why it says nothing
+	done     chan struct{} // closed when the probe has finished
+	queryErr error         // set if no response arrived
 	answer
 }
 
-// beside asks a server for a name that nobody has, beside another.
+// probeWildcard queries s for a random sibling of q's name, or waits for an equivalent probe that
+// is already running.
 func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question) *wildcardProbe {
 	key := wildcardProbeKey{s.address, q.Name.Parent(), q.Type}
 	tr.mu.Lock()
@@ -370,7 +379,7 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 	}
 	defer close(b.done)
 	if q.Name, b.err = randomSibling(q.Name); b.err != nil {
-		return b // there is no room for another name
+		return b // the sibling name would be too long
 	}
 	var m *dns.Msg
 	if m, b.queryErr = tr.exchange(ctx, s, q); b.queryErr == nil {
@@ -381,7 +390,7 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 
 var errUnresponsive = errors.New("not asked: it did not answer other questions")
 
-// exchange asks a server, unless it was silent before.
+// exchange sends q to s, unless s has been unresponsive or the question's query limit is reached.
 func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
 	// This comes first, because any other error is reported with the server's name and address.
 	if s.port == 0 && tr.p.isForbiddenAddr(s.address) {
@@ -405,7 +414,7 @@ func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns
 	return m, err
 }
 
-// askFor asks one server, if everybody can reach it.
+// queryServer sends q to s, or returns errNotPublic if the address of s may not be queried.
 func (p *Prober) queryServer(ctx context.Context, s server, requester Requester, q zone.Question) (*dns.Msg, error) {
 	if s.port == 0 && p.isForbiddenAddr(s.address) {
 		return nil, errNotPublic
@@ -413,15 +422,15 @@ func (p *Prober) queryServer(ctx context.Context, s server, requester Requester,
 	return p.exchange(ctx, query{to: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)), name: q.Name, qtype: uint16(q.Type), requester: requester})
 }
 
-// hop is where a server sends us on: to another name, or to the servers of a zone below.
+// A nextHop is where resolution continues: at an alias target, or at the servers of a child zone.
 type nextHop struct {
 	name zone.Name
-	zone zone.Name   // empty: the name's own
-	ns   []zone.Name // its servers, as the zone above has them
+	zone zone.Name   // the child zone of a referral; empty for an alias
+	ns   []zone.Name // the child zone's servers, according to the parent
 	glue []zone.Glue
 }
 
-// key tells hops apart.
+// key returns a string that is equal for equivalent hops. It returns "" if h is nil.
 func (h *nextHop) key() string {
 	if h == nil {
 		return ""

@@ -14,7 +14,8 @@ import (
 	"authd/zone"
 )
 
-// customer is a zone on two servers, beside another on a third, and what the resolver knows.
+// startCustomerZone serves customer.test on two servers, with the records first and second, and
+// other.test on a third. It also starts their parent zone and a resolver.
 func startCustomerZone(t *testing.T, first, second []string, other ...string) *fakeNetwork {
 	return startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("test. 60 IN NS a.nic.test.", "a.nic.test. 60 IN A 127.0.0.5",
@@ -65,7 +66,7 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 	for i, got := range mustTrace(t, w.newProber(), r) {
 		views := 2
 		if q := got.Question.Type; q == zone.TypeNS || q == zone.TypeDS {
-			views = 1 // the zone above has one server
+			views = 1 // the parent zone has one server
 		}
 		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
 			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.viewSummaries(), got.Failures, views, want[i].view)
@@ -124,7 +125,7 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 		return func(m *dns.Msg, q dns.Question, tcp bool) { queries.Add(1); h(m, q, tcp) }
 	}
 	w := startServers(t, map[string]handler{
-		// The operator's resolver knows more than the Internet does.
+		// The operator's resolver also knows private names.
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
 			"corp.internal. 60 IN NS a.dns.test.", "db.corp.internal. 60 IN A 10.0.0.1"),
 		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soaSuffix, "db.corp.internal. 60 IN A 10.0.0.1"),
@@ -204,7 +205,7 @@ func TestTraceRefreshesStaleServers(t *testing.T) {
 	}
 }
 
-// Whoever has a zone can send us round it for ever, and to whomever they like.
+// A hostile zone can produce an endless alias chain, and direct the queries at any server.
 func TestTraceBoundsQueriesToHostileZone(t *testing.T) {
 	var queries atomic.Int64
 	var records []string
@@ -230,17 +231,18 @@ func TestTraceBoundsQueriesToHostileZone(t *testing.T) {
 	}
 }
 
-// The resolvers are everybody's. A zone whose aliases lead to ever other deep names must not keep them busy.
+// All tenants share the resolvers, so a zone whose aliases keep pointing to new, deep names must
+// not be able to flood them.
 func TestTraceBoundsResolverQueries(t *testing.T) {
 	var aliases, resolved atomic.Int64
 	resolver := resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2")
 	w := startServers(t, map[string]handler{
 		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
-			if !tcp { // what a busy machine answers late is asked again over TCP
+			if !tcp { // on a loaded host, late queries are retried over TCP
 				resolved.Add(1)
 			}
 			if resolver(m, q, tcp); strings.Contains(q.Name, "deep") {
-				m.Ns = nil // so that the zone must be looked for at each label
+				m.Ns = nil // force a zone lookup at every label
 			}
 		},
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
@@ -299,7 +301,8 @@ func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 	}
 }
 
-// A server that still delegates to a stranger speaks for itself alone, now and later.
+// One server still has an old delegation to a third party. That must not affect the other server's
+// view, in the same trace or a later one.
 func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 	w := startCustomerZone(t, []string{"dept.customer.test. 300 IN NS c.dns.test."}, []string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
 		"dept.customer.test."+soaSuffix, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
@@ -316,8 +319,8 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 	}
 }
 
-// One of a zone's servers is a stranger's. It leads into a zone of the stranger's, whose many servers all say
-// something else. What the zone's other servers say must still show.
+// An attacker controls one of the zone's servers and points it to a zone whose many servers all
+// answer differently. The answer of the zone's other server must still be reported.
 func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 	records := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
 	handlers := map[string]handler{

@@ -13,78 +13,91 @@ import (
 	"authd/zone"
 )
 
-// A server gets at most perSecond questions from this node within any second. More wait, and go one by one, so that
-// nobody waits for a second with each question. Each rank has some of the turns. In a rank, the shares take turns, and so do the parties of one share.
+// A server receives at most maxQueriesPerSecond queries from this node in any one second. Further
+// queries wait and are released at even intervals, so that a check does not stall for a full second
+// at each step. Each priority is guaranteed some of the slots. Within a priority, buckets are
+// served round-robin, as are the requesters in each bucket.
 const (
 	maxQueriesPerSecond = 10
-	// maxWaiting is how many questions of one rank wait for a server before it is busy. Then only a party that has
-	// none there may begin another check, until questions of as many parties wait.
+	// maxWaitersPerPriority is the queue length at which a server counts as busy. Beyond it, only a
+	// requester with no waiting query may start a check, until that many distinct requesters are
+	// waiting.
 	maxWaitersPerPriority = 300
-	// maxPatience is how long a question waits if a person waits for the answer. A check has up to 25 at a time, and others may have half of the
-	// turns.
+	// interactiveWaitTimeout limits the time that a query is queued while a user waits for the
+	// result. A check has up to 25 queries queued at once, and other requesters may take half of
+	// the slots.
 	interactiveWaitTimeout = 5 * time.Second
 )
 
 var errServerBusy = errors.New("too many other questions wait for this server")
 
-// Rank says whose questions a busy server gets first. Accounts are free, so a rule by tenant alone would be none:
-// a domain whose records were found once comes before those that never proved anything.
+// A Priority determines which queries a busy server receives first. Accounts are free, so fairness
+// among tenants alone would not stop an attacker. Domains that have been verified therefore come
+// before those that never were.
 type Priority uint8
 
 const (
-	PriorityProvenInteractive   Priority = iota // a domain whose records were found once, while a person waits for the answer
-	PriorityProven                              // the same, while nobody waits
-	PriorityUnprovenInteractive                 // a domain that never proved anything, while a person waits
-	PriorityUnproven                            // its first check
-	PriorityLow                                 // what has time: the rest after a first check, and checks of claims that were checked before
+	PriorityProvenInteractive   Priority = iota // a domain that has been verified, while a user waits
+	PriorityProven                              // a domain that has been verified, in the background
+	PriorityUnprovenInteractive                 // a domain that was never verified, while a user waits
+	PriorityUnproven                            // the first check of a domain that was never verified
+	PriorityLow                                 // follow-up checks, and repeated checks of unverified domains
 	numPriorities
 )
 
-// shares says whose turn each of ten is. If nobody of that rank waits, somebody else gets the turn (line.spare). So each rank
-// has a part that no other can take, and this part binds only while others wait.
+// slotPriorities assigns each of the ten slots in a second to a priority, which guarantees every
+// priority a minimum rate. A slot that its priority does not need goes to another; see
+// [serverQueue.priorityForSpareSlot].
 var slotPriorities = [maxQueriesPerSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
 
-// Party is for whom a question is asked: a tenant, and the domain that somebody pays a registry for. Both take turns. A
-// tenant with a thousand domains gets no more turns than one with a single domain. And somebody with hundreds of
-// accounts gets no more turns by proving names that a DNS host gives away, because the host pays for one domain.
+// A Requester identifies on whose behalf a query is sent. The rate limiter is fair among both
+// tenants and registered domains. A tenant with a thousand domains gets no more slots than a tenant
+// with one, and an attacker with hundreds of accounts gains nothing by verifying free subdomains of
+// one registered domain.
 type Requester struct {
-	// Share is for something that somebody pays for, such as a registered domain. All who proved nothing have the same. However many accounts
-	// have a share, they get no more turns than another share.
+	// Bucket is the fairness bucket, which stands for something that costs money, such as a
+	// registered domain. All unverified accounts share one bucket. Each bucket gets the same rate,
+	// however many accounts it holds.
 	Bucket           string
 	Tenant           string
-	RegisteredDomain zone.Name // empty: nobody has proven which one
+	RegisteredDomain zone.Name // empty if the domain has never been verified
 }
 
-// Turns has a line for each address. The zero value is ready. Several Probers may share one, so that together they ask no
-// server more often than one would.
+// A RateLimiter limits the rate of queries to each server address and queues them fairly. The zero
+// value is ready to use. Several Probers may share one, so that the limit applies to all of them
+// together.
 type RateLimiter struct {
-	mu     sync.Mutex // guards what follows, and the lines
+	mu     sync.Mutex // guards queues and their contents
 	queues map[netip.Addr]*serverQueue
 }
 
+// A serverQueue holds the recent query times and the waiting queries of one server address.
 type serverQueue struct {
-	sentAt     [maxQueriesPerSecond]time.Time // when the last questions went, in a ring
-	next       int                            // the oldest of them
-	waiters    [numPriorities][]*waiter       // in the order in which they came
+	sentAt     [maxQueriesPerSecond]time.Time // ring buffer with the times of the latest queries
+	next       int                            // index of the oldest entry in sentAt
+	waiters    [numPriorities][]*waiter       // by priority, in order of arrival
 	numWaiting int
-	numGranted uint64      // how many of them had their turn
-	timer      *time.Timer // calls serve
+	numGranted uint64      // waiters released so far
+	timer      *time.Timer // calls RateLimiter.dispatch
 }
 
-// waiting is a question.
+// A waiter is a query that is queued in the rate limiter.
 type waiter struct {
 	requester Requester
 	ready     chan struct{}
-	// share, tenant and paid are the numbers of the last turns that these had; at first, that of the last turn of all.
+	// These hold the value of numGranted when a query of the same bucket, tenant or registered
+	// domain was last released. They start at its value when the waiter is queued.
 	bucketSeq, tenantSeq, domainSeq uint64
 }
 
-// before says whether a question's turn is before another's: its party has waited longer since its last turn.
+// goesBefore reports whether w should be released before o, because its requester was served less
+// recently.
 func (w *waiter) goesBefore(o *waiter) bool {
 	return cmp.Or(cmp.Compare(max(w.tenantSeq, w.domainSeq), max(o.tenantSeq, o.domainSeq)), cmp.Compare(w.tenantSeq, o.tenantSeq)) < 0
 }
 
-// wait returns when a question may go to an address. It fails with errBusy if that would take too long.
+// wait blocks until a query may be sent to the given address. It returns errServerBusy if the queue
+// is full or the wait takes too long.
 func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, budget *QueryBudget) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -131,13 +144,14 @@ func (l *RateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, bu
 	}
 }
 
-// serve gives turns away, and comes again until nobody asked for a second.
+// dispatch releases the next waiter for an address if a slot is free, and schedules itself again.
+// It removes the queue once that has been idle for a second.
 func (l *RateLimiter) dispatch(to netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	q, now := l.queues[to], time.Now()
 	if q == nil {
-		return // the timer was set anew while another call waited for the lock, and that one removed the line
+		return // the timer was reset while an earlier call was removing the queue
 	}
 	if priority := slotPriorities[q.next]; q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
 		close(q.dequeue(priority))
@@ -149,12 +163,13 @@ func (l *RateLimiter) dispatch(to netip.Addr) {
 	q.resetTimer(now)
 }
 
-// last is when the last question went.
+// lastSentAt returns the time of the most recent query.
 func (q *serverQueue) lastSentAt() time.Time {
 	return q.sentAt[(q.next+maxQueriesPerSecond-1)%maxQueriesPerSecond]
 }
 
-// arm makes serve come when the next turn is due, or the line may go.
+// resetTimer schedules the next dispatch for when a slot becomes free or the idle queue can be
+// removed.
 func (q *serverQueue) resetTimer(now time.Time) {
 	due := q.lastSentAt().Add(time.Second)
 	if q.numWaiting > 0 {
@@ -166,7 +181,7 @@ func (q *serverQueue) resetTimer(now time.Time) {
 	q.timer.Reset(due.Sub(now))
 }
 
-// take notes a question, if one may go now.
+// tryAcquire takes a slot if the rate limit allows a query now, and reports whether it did.
 func (q *serverQueue) tryAcquire(now time.Time) bool {
 	if now.Sub(q.sentAt[q.next]) < time.Second {
 		return false
@@ -176,16 +191,17 @@ func (q *serverQueue) tryAcquire(now time.Time) bool {
 	return true
 }
 
-// join queues a question; nil: too many are there. A check that has begun always goes on.
+// enqueue adds a waiter and returns the channel that is closed when it may proceed. It returns nil
+// if the queue is full, unless the check has already been admitted.
 func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) chan struct{} {
 	if !admitted && q.isFullFor(priority, req) {
 		return nil
 	}
 	w := &waiter{requester: req, ready: make(chan struct{}), tenantSeq: q.numGranted, domainSeq: q.numGranted}
-	if q.numGranted > 0 { // whoever comes now goes before the share that had the last turn
+	if q.numGranted > 0 { // a newcomer goes before the bucket that was served last
 		w.bucketSeq = q.numGranted - 1
 	}
-	for _, waiters := range q.waiters { // a tenant's share changes when it proves a domain
+	for _, waiters := range q.waiters { // a tenant's bucket changes when it verifies a domain
 		for _, o := range waiters {
 			if o.requester.Tenant == req.Tenant {
 				o.requester.Bucket = req.Bucket
@@ -197,7 +213,8 @@ func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) c
 	return w.ready
 }
 
-// full says whether a party may begin no check here. If many questions wait, it needs to be a new one.
+// isFullFor reports whether req may not start a check at this server. A long queue admits only
+// requesters that are not yet in it.
 func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
 	if len(q.waiters[priority]) < maxWaitersPerPriority {
 		return false
@@ -215,7 +232,8 @@ func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
 	return tenants[req.Tenant] || len(tenants) >= maxWaitersPerPriority
 }
 
-// first takes the question whose turn it is: one of a rank, or another one if nobody of that rank waits. Shares take turns in both.
+// dequeue removes the next waiter of the given priority, or of another priority if that has none,
+// and returns its channel. In both cases, buckets are served round-robin.
 func (q *serverQueue) dequeue(priority Priority) chan struct{} {
 	if len(q.waiters[priority]) == 0 {
 		priority = q.priorityForSpareSlot()
@@ -246,8 +264,9 @@ func (q *serverQueue) dequeue(priority Priority) chan struct{} {
 	return best.ready
 }
 
-// spare is the rank of the question that gets a turn which its own rank does not need: the highest rank of the share that has waited longest. What
-// has time comes last. Otherwise, those whose domains were just found would keep back all who are still new.
+// priorityForSpareSlot returns the priority that receives an unused slot: the highest priority of
+// the bucket that has waited longest. PriorityLow comes last, because otherwise the follow-up
+// checks of newly verified domains would delay all first checks.
 func (q *serverQueue) priorityForSpareSlot() Priority {
 	next, oldestSeq := PriorityLow, uint64(math.MaxUint64)
 	for priority := range PriorityLow {
@@ -260,7 +279,7 @@ func (q *serverQueue) priorityForSpareSlot() Priority {
 	return next
 }
 
-// leave takes a question out of its line.
+// remove deletes the waiter with the given channel from the queue, if it is still there.
 func (q *serverQueue) remove(priority Priority, ready chan struct{}) {
 	if i := slices.IndexFunc(q.waiters[priority], func(w *waiter) bool { return w.ready == ready }); i >= 0 {
 		q.waiters[priority] = slices.Delete(q.waiters[priority], i, i+1)

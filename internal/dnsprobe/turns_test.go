@@ -15,10 +15,11 @@ import (
 
 var busyServer = netip.MustParseAddr("192.0.2.1")
 
-// asking has a tenant wait for so many turns, and notes whose each one was and when.
+// A recordingLimiter is a RateLimiter that records the tenant and time of each query that it
+// releases.
 type recordingLimiter struct {
 	RateLimiter
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	tenants []string
 	times   []time.Time
 }
@@ -33,7 +34,7 @@ func (q *recordingLimiter) enqueueWithPriority(ctx context.Context, priority Pri
 	}
 }
 
-// askIn has a check ask some questions at once.
+// enqueueForCheck starts n concurrent queries that belong to one check.
 func (q *recordingLimiter) enqueueForCheck(ctx context.Context, budget *QueryBudget, p Requester, n int) {
 	for range n {
 		go func() {
@@ -48,7 +49,7 @@ func (q *recordingLimiter) enqueueForCheck(ctx context.Context, budget *QueryBud
 	synctest.Wait()
 }
 
-// pass lets time pass, and everything happen that is due then.
+// advanceTime advances the fake clock by d and waits until all goroutines are blocked.
 func advanceTime(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -99,8 +100,9 @@ func TestRateLimiterIsFairAmongTenants(t *testing.T) {
 	})
 }
 
-// A DNS host gives names away. Somebody proved one of them in each of 200 accounts, and each has a check there that asks
-// several questions. Customers of the host have names of their own.
+// A DNS provider offers free subdomains. An attacker has verified one in each of 200 accounts, and
+// each account runs a check with several queries. A customer with its own registered domain at that
+// provider must not be starved.
 func TestFreeSubdomainsShareOneQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
@@ -159,7 +161,8 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 	})
 }
 
-// When many questions wait, a tenant with none there may still begin a check, and a check that has begun goes on.
+// When the queue is full, a tenant with no waiting query may still start a check, and a check that
+// was admitted earlier continues.
 func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -188,8 +191,8 @@ func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 	})
 }
 
-// Strangers have a hundred accounts with claims at one DNS host. Domains whose records were found come first, and a
-// person who waits gets an answer.
+// An attacker has unverified domains in a hundred accounts at one DNS provider. Verified domains,
+// interactive checks and low-priority checks must all still make progress.
 func TestEachPriorityGetsMinimumRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
@@ -220,7 +223,7 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 	})
 }
 
-// A person gets an answer soon, also where too many others wait.
+// An interactive query fails quickly when too many others are waiting.
 func TestInteractiveWaitTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
@@ -236,7 +239,7 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 	})
 }
 
-// The timer may come again behind the call that removed the line.
+// The timer can fire again after the queue was removed, which must not panic.
 func TestDispatchAfterQueueRemoval(t *testing.T) {
 	new(RateLimiter).dispatch(netip.MustParseAddr("192.0.2.1"))
 }
@@ -271,8 +274,8 @@ func TestSharedRateLimiterLimitsAllProbers(t *testing.T) {
 	})
 }
 
-// Strangers with hundreds of accounts behind one registered domain ask all day, also for domains that they proved. Somebody else has half of the
-// turns, whatever the rank.
+// An attacker floods the server at the highest priority from hundreds of accounts in one bucket.
+// Another bucket must still get half of the slots, whatever its priority.
 func TestRateLimiterIsFairAmongBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter

@@ -12,10 +12,10 @@ import (
 	"authd/zone"
 )
 
-// Bogus says whether receivers that validate cannot resolve a name although its servers answer:
-// a resolver fails, and no longer does with checking disabled (RFC 4035 section 3.2.2). For a
-// question for DS records they are what makes it so: authd signs no zone. It fails where no
-// resolver answers.
+// IsBogus reports whether validating resolvers cannot resolve q even though its servers answer: a
+// resolver returns SERVFAIL, but succeeds with checking disabled (RFC 4035, section 3.2.2). For a
+// DS question it also reports true if DS records exist, because authd does not sign zones. It
+// returns an error if no resolver answers.
 func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	err := validateQuestion(q)
 	if err == nil && p.isPrivateQuestion(q) {
@@ -25,7 +25,7 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 		return false, fmt.Errorf("validating: %w", err)
 	}
 	if p.config.Stub.zoneOf(q.Name) != "" {
-		return false, nil // resolvers do not know it
+		return false, nil // resolvers do not know stub zones
 	}
 	bogus, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
 		return p.isBogusAt(ctx, query{to: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
@@ -36,8 +36,8 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	return bogus, nil
 }
 
-// bogusAt asks one resolver: checking, without checking, and once more, because a failure may
-// have been of the moment.
+// isBogusAt queries one resolver with validation, then without, and then with validation again in
+// case the first failure was transient.
 func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	for _, c.checkingDisabled = range []bool{false, true, false} {
 		m, err := p.exchange(ctx, c)
@@ -56,8 +56,8 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	return true, nil
 }
 
-// Validates says whether any resolver checks signatures: it says so of Config.Signed. It fails
-// where no resolver answers.
+// HasValidatingResolver reports whether any resolver sets the AD bit in its answer for
+// [Config.DNSSECTestName]. It returns an error if no resolver answers.
 func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
 		m, err := p.exchange(ctx, query{to: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true})
@@ -69,7 +69,8 @@ func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	return validates, nil
 }
 
-// anyResolver asks one resolver after the other, until one says yes. It fails if none answers.
+// anyResolver reports whether test returns true for any resolver, trying them in order. It returns
+// an error if test fails for all of them.
 func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, error) {
 	resolvers, err := p.Resolvers()
 	if err != nil {
