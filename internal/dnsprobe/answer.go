@@ -130,7 +130,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 		}
 	}
 	if hasCoveringDNAME(m.Answer, name) {
-		return answer{err: errors.New("gives a DNAME record without the CNAME record that follows from it")}
+		return answer{err: errors.New("returned a DNAME record without the synthesized CNAME record")}
 	}
 	return p.parseNegative(m, name, a)
 }
@@ -199,7 +199,7 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 			return answer{err: fmt.Errorf("refers to %s instead of answering for %s", strings.ToLower(rr.Header().Name), p.apex)}
 		}
 	}
-	return answer{err: fmt.Errorf("is no authority for %s", p.apex)}
+	return answer{err: fmt.Errorf("is not authoritative for %s", p.apex)}
 }
 
 // childReferral returns the referral in m to a child zone that contains the query name, or nil if

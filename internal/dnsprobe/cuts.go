@@ -21,16 +21,16 @@ const maxCutSearchLabels = 16
 // ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
 func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
 	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
-		return nil, fmt.Errorf("looking for zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
+		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
 	}
 	if p.isOffLimits(name) {
-		return nil, fmt.Errorf("looking for zone cuts: %w", privateNameError(name))
+		return nil, fmt.Errorf("find zone cuts: %w", privateNameError(name))
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
 	z, err := p.enclosingZone(ctx, ancestor)
 	if err != nil {
-		return nil, fmt.Errorf("looking for zone cuts below %s: %w", ancestor, err)
+		return nil, fmt.Errorf("find zone cuts below %s: %w", ancestor, err)
 	}
 	var pending []zone.Name // from name upward
 	for at := name; at != ancestor; at = at.Parent() {
@@ -41,7 +41,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		at := pending[len(pending)-1]
 		child, err := p.findCutAt(ctx, requester, z, at)
 		if err != nil {
-			return nil, fmt.Errorf("looking for a zone cut at %s: %w", at, err)
+			return nil, fmt.Errorf("find zone cut at %s: %w", at, err)
 		}
 		if child == nil || child.zone == at {
 			pending = pending[:len(pending)-1]
@@ -56,10 +56,10 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 			break // the last zone's servers are not needed
 		}
 		if referrals++; referrals > maxCutSearchLabels+maxReferrals {
-			return nil, fmt.Errorf("looking for a zone cut at %s: too many referrals", at)
+			return nil, fmt.Errorf("find zone cut at %s: too many referrals", at)
 		}
 		if z, err = p.resolveServers(ctx, child); err != nil {
-			return nil, fmt.Errorf("looking for a zone cut below %s: %w", child.zone, err)
+			return nil, fmt.Errorf("find zone cut below %s: %w", child.zone, err)
 		}
 	}
 	return cuts, nil
@@ -118,7 +118,7 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 			return &nextHop{name: at, zone: at, ns: slices.Compact(ns)}, nil
 		}
 		if !m.Authoritative {
-			return nil, fmt.Errorf("%s: is no authority for %s", s, z.apex)
+			return nil, fmt.Errorf("%s: is not authoritative for %s", s, z.apex)
 		}
 		if isZoneApex(m, z.apex) {
 			return nil, nil // the SOA record names the enclosing zone (RFC 2308, section 3)

@@ -16,7 +16,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 		"the parent's SOA record": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative, m.Ns = true, []dns.RR{mustRR("customer.test." + soaSuffix)}
 		},
-		"nothing": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
+		"no response": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	}
 	for name, child := range childServers {
 		t.Run(name, func(t *testing.T) {
@@ -26,14 +26,14 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 				"127.0.0.3": child,
 			})
 			cuts, err := w.newProber().ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
-			if name == "nothing" {
+			if name == "no response" {
 				if err == nil { // there may be further cuts below
-					t.Errorf("got %q of a silent server", cuts)
+					t.Errorf("ZoneCuts() = %q with an unresponsive child server, want an error", cuts)
 				}
 				return
 			}
 			if err != nil || !slices.Equal(cuts, []zone.Name{mustName("dept.customer.test")}) {
-				t.Errorf("%q, %v", cuts, err)
+				t.Errorf("ZoneCuts() = %q, %v, want [dept.customer.test.], nil", cuts, err)
 			}
 		})
 	}
@@ -41,17 +41,17 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 
 func TestZoneCutsFailsWithoutUsableAnswer(t *testing.T) {
 	for name, h := range map[string]handler{
-		"refused": negativeHandler(dns.RcodeRefused), "silent": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "no authority": func(m *dns.Msg, q dns.Question, tcp bool) {},
+		"refused": negativeHandler(dns.RcodeRefused), "unresponsive": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "not authoritative": func(m *dns.Msg, q dns.Question, tcp bool) {},
 	} {
 		w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"), "127.0.0.2": h})
 		if cuts, err := w.newProber().ZoneCuts(t.Context(), Requester{}, mustName("k1.customer.test"), mustName("customer.test")); err == nil {
-			t.Errorf("%s: %q", name, cuts)
+			t.Errorf("%s: ZoneCuts() = %q, want an error", name, cuts)
 		}
 	}
 	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler()})
 	for name, ancestor := range map[string]string{"customer.test": "customer.test", "a.other.test": "customer.test", "a.b.c.d.e.f.g.h.i.j.k.l.m.n.o.p.q.test": "test"} {
 		if cuts, err := w.newProber().ZoneCuts(t.Context(), Requester{}, mustName(name), mustName(ancestor)); err == nil {
-			t.Errorf("between %s and %s: %q", name, ancestor, cuts)
+			t.Errorf("ZoneCuts(%s, %s) = %q, want an error", name, ancestor, cuts)
 		}
 	}
 }
@@ -63,10 +63,10 @@ func TestResolverFailureIsNotBogus(t *testing.T) {
 		resolver   handler
 		wantResult bool
 	}{
-		"always":  {servfail, false},
-		"refuses": {negativeHandler(dns.RcodeRefused), false},
-		"silent":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, false},
-		"once": {func(m *dns.Msg, q dns.Question, tcp bool) {
+		"always SERVFAIL": {servfail, false},
+		"refuses":         {negativeHandler(dns.RcodeRefused), false},
+		"unresponsive":    {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, false},
+		"SERVFAIL once": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			if queries++; queries == 1 {
 				servfail(m, q, tcp)
 			}
@@ -74,7 +74,7 @@ func TestResolverFailureIsNotBogus(t *testing.T) {
 	} {
 		w := startServers(t, map[string]handler{"127.0.0.1": c.resolver})
 		if bogus, err := w.newProber().IsBogus(t.Context(), mustQuestion("TXT k1.customer.test")); bogus || (err == nil) != c.wantResult {
-			t.Errorf("%s: bogus %t, %v", name, bogus, err)
+			t.Errorf("%s: IsBogus() = %t, %v, want false (error expected: %t)", name, bogus, err, !c.wantResult)
 		}
 	}
 }

@@ -69,15 +69,15 @@ zone:
 		for _, label := range []string{"send", "mailer1._domainkey", "www"} {
 			got, err := p.NSECDenialTTL(t.Context(), Requester{}, apex, mustName(label+"."+name+".lab.test"))
 			if err != nil || got != z.want {
-				t.Errorf("new names beside %s in a zone of kind %s may be denied for %s, %v; want %s", label, name, got, err, z.want)
+				t.Errorf("NSECDenialTTL(%s in zone %s) = %s, %v, want %s, nil", label, name, got, err, z.want)
 			}
 		}
 	}
 	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
-		t.Errorf("beside the zone itself: %s, %v", got, err)
+		t.Errorf("NSECDenialTTL(zone apex) = %s, %v, want 0, nil", got, err)
 	}
 	long := "abc." + strings.Repeat("a234567890.", 21) + "nsec.lab.test"
 	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName(long)); got != 0 || err != nil {
-		t.Errorf("no room for another name: %s, %v", got, err)
+		t.Errorf("NSECDenialTTL(name too long for a sibling) = %s, %v, want 0, nil", got, err)
 	}
 }

@@ -40,7 +40,7 @@ const (
 
 // errBudgetExhausted is returned for the remaining queries of a check that has used up its
 // [QueryBudget].
-var errBudgetExhausted = errors.New("not asked: there is too much to ask on the way")
+var errBudgetExhausted = errors.New("query not sent: query budget exhausted")
 
 type budgetKey struct{}
 

@@ -19,7 +19,7 @@ func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 	MarkServerBusy(optionalCtx)
 	release()
 	if parent.queriesLeft.Load() != 2 || parent.ServerBusy() || !optional.ServerBusy() {
-		t.Errorf("%d questions are left, want 2; the check is busy: %t", parent.queriesLeft.Load(), parent.ServerBusy())
+		t.Errorf("queries left = %d, parent busy = %t, optional busy = %t, want 2, false, true", parent.queriesLeft.Load(), parent.ServerBusy(), optional.ServerBusy())
 	}
 	optionalCtx, release = WithOptionalQueries(ctx)
 	_, optional, _ = ensureBudget(optionalCtx)
@@ -30,6 +30,6 @@ func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 	}
 	release()
 	if !optional.Exhausted() || parent.Exhausted() || parent.queriesLeft.Load() != 0 {
-		t.Errorf("%d questions are left, want none", parent.queriesLeft.Load())
+		t.Errorf("queries left = %d, parent exhausted = %t, optional exhausted = %t, want 0, false, true", parent.queriesLeft.Load(), parent.Exhausted(), optional.Exhausted())
 	}
 }

@@ -48,7 +48,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 	if len(p.config.Roots) > 0 {
 		z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
 		if len(z.servers) == 0 {
-			return nil, fmt.Errorf("finding the zone of %s: %w", name, a.err)
+			return nil, fmt.Errorf("find zone of %s: %w", name, a.err)
 		}
 		return z, nil
 	}
@@ -58,7 +58,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 		}
 		m, err := p.resolve(ctx, at, dns.TypeNS)
 		if err != nil {
-			return nil, fmt.Errorf("finding the zone of %s: %w", name, err)
+			return nil, fmt.Errorf("find zone of %s: %w", name, err)
 		}
 		if names := nsTargets(m.Answer, at); len(names) > 0 {
 			return p.cacheZone(ctx, at, m.Answer)
@@ -73,7 +73,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 			z, ok := p.cache.getZone(apex)
 			if !ok {
 				if m, err = p.resolve(ctx, apex, dns.TypeNS); err != nil {
-					return nil, fmt.Errorf("finding the servers of %s: %w", apex, err)
+					return nil, fmt.Errorf("find name servers of %s: %w", apex, err)
 				}
 				if z, err = p.cacheZone(ctx, apex, m.Answer); err != nil {
 					return nil, err
@@ -83,7 +83,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 			return z, nil
 		}
 		if at == zone.Root {
-			return nil, errors.New("the resolvers name no zone, not even the root")
+			return nil, errors.New("resolvers returned no zone, not even the root")
 		}
 	}
 }
@@ -111,7 +111,7 @@ func (z *zoneServers) serverNames() []zone.Name {
 // zone, because one outdated parent server would then affect all later queries.
 func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, error) {
 	if len(h.ns) == 0 {
-		return nil, fmt.Errorf("nobody knows name servers of %s", h.zone)
+		return nil, fmt.Errorf("no name servers found for %s", h.zone)
 	}
 	names := h.ns[:min(len(h.ns), maxServersPerZone)]
 	fromRoot := len(p.config.Roots) > 0
@@ -157,9 +157,9 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 	}
 	if len(z.servers) == 0 {
 		if err := joinFirstErrors(errs); err != nil {
-			return nil, fmt.Errorf("finding the addresses of the name servers of %s: %w", h.zone, err)
+			return nil, fmt.Errorf("resolve name servers of %s: %w", h.zone, err)
 		}
-		return nil, fmt.Errorf("finding the addresses of the name servers of %s: %w", h.zone, errNotPublic)
+		return nil, fmt.Errorf("resolve name servers of %s: %w", h.zone, errNotPublic)
 	}
 	return z, nil
 }

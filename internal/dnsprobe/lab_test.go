@@ -158,7 +158,7 @@ func (l *lab) startUnbound(address, signedAt, signed string, stubs map[string]st
 		fmt.Fprintf(&anchors, "  trust-anchor: %q\n", strings.ReplaceAll(r.String(), "\t", " "))
 	}
 	if anchors.Len() == 0 {
-		l.Fatalf("%s has no keys", signed)
+		l.Fatalf("zone %s has no DNSKEY records", signed)
 	}
 	conf := fmt.Sprintf("server:\n  interface: %s@%d\n  username: \"\"\n  chroot: \"\"\n  directory: %q\n  pidfile: \"\"\n  use-syslog: no\n  do-daemonize: no\n"+
 		"  do-not-query-localhost: no\n  local-zone: \"test.\" nodefault\n%sremote-control:\n  control-enable: no\n", address, l.port, filepath.Join(l.dir, address), anchors.String())
@@ -230,7 +230,7 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
 	})
 	if validates, err := p.HasValidatingResolver(t.Context()); validates || err != nil {
-		t.Errorf("a server that validates nothing does: %t, %v", validates, err)
+		t.Errorf("HasValidatingResolver() = %t, %v for a non-validating server, want false, nil", validates, err)
 	}
 }
 
@@ -260,13 +260,13 @@ func (l *lab) checkTraces(p *Prober) {
 	}
 	for i, got := range mustTrace(l, p, r) {
 		if !slices.Equal(got.viewSummaries(), want[i].views) {
-			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.viewSummaries(), got.Failures, want[i].views)
+			l.Errorf("Trace(%s) views = %q (failures %q), want %q", want[i].question, got.viewSummaries(), got.Failures, want[i].views)
 		}
 		if len(want[i].views) == numAnswering && (len(got.Failures) != 1 || !strings.HasPrefix(got.Failures[0], "gone.nic.test./127.0.0.7: ")) {
-			l.Errorf("%s: silent %q", want[i].question, got.Failures)
+			l.Errorf("Trace(%s) failures = %q, want one for gone.nic.test./127.0.0.7", want[i].question, got.Failures)
 		}
 		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
-			l.Errorf("%s: TTL %d", want[i].question, v[0].TTL)
+			l.Errorf("Trace(%s) TTL = %d, want 300 or 60", want[i].question, v[0].TTL)
 		}
 	}
 }
@@ -281,14 +281,14 @@ func (l *lab) checkZoneCuts(p *Prober) {
 	} {
 		got, err := p.ZoneCuts(l.Context(), Requester{}, mustName(name), mustName("customer.test"))
 		if err != nil || !slices.Equal(got, want) {
-			l.Errorf("zone cuts above %s: %q, %v; want %q", name, got, err, want)
+			l.Errorf("ZoneCuts(%s) = %q, %v, want %q, nil", name, got, err, want)
 		}
 	}
 }
 
 func (l *lab) checkValidation(p *Prober) {
 	if validates, err := p.HasValidatingResolver(l.Context()); !validates || err != nil {
-		l.Errorf("validates: %t, %v", validates, err)
+		l.Errorf("HasValidatingResolver() = %t, %v, want true, nil", validates, err)
 	}
 	for text, want := range map[string]bool{
 		"TXT k1._domainkey.send.customer.test":  true, // its DS record is stale
@@ -299,7 +299,7 @@ func (l *lab) checkValidation(p *Prober) {
 		"TXT no.customer.test":                  false,
 	} {
 		if bogus, err := p.IsBogus(l.Context(), mustQuestion(text)); bogus != want || err != nil {
-			l.Errorf("%s is bogus: %t, %v; want %t", text, bogus, err, want)
+			l.Errorf("IsBogus(%s) = %t, %v, want %t, nil", text, bogus, err, want)
 		}
 	}
 }

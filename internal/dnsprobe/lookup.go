@@ -25,7 +25,7 @@ func (p *Prober) Lookup(ctx context.Context, q zone.Question) (ServerView, error
 	case m.Rcode == dns.RcodeNameError:
 		a.view.Outcome = OutcomeNXDomain
 	case !m.RecursionAvailable || a.next.zone != "":
-		return ServerView{}, errors.New("the server is no resolver: it leaves it to others to answer")
+		return ServerView{}, errors.New("server is not a recursive resolver")
 	default:
 		a.view.Outcome = OutcomeNoData
 	}

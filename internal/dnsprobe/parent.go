@@ -48,7 +48,7 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.Pare
 func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	q := zone.Question{Name: apex, Type: zone.TypeNS}
 	if err := validateQuestion(q); err != nil {
-		return zone.ParentView{}, fmt.Errorf("asking the parent: %w", err)
+		return zone.ParentView{}, fmt.Errorf("query parent zone: %w", err)
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
@@ -56,7 +56,7 @@ func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 	for range 2 {
 		parent, err := p.zoneToQuery(ctx, q)
 		if err != nil {
-			return zone.ParentView{}, fmt.Errorf("finding the zone above %s: %w", apex, err)
+			return zone.ParentView{}, fmt.Errorf("find parent zone of %s: %w", apex, err)
 		}
 		view.Parent = parent.apex
 		servers := parent.servers
@@ -231,7 +231,7 @@ func parseSOA(m *dns.Msg) (primary zone.Name, serial uint32, unexpected string) 
 	case m.Rcode != dns.RcodeSuccess:
 		return "", 0, rcodeName(m.Rcode)
 	case !m.Authoritative:
-		return "", 0, "no authority"
+		return "", 0, "not authoritative"
 	}
 	for _, rr := range m.Answer {
 		if soa, ok := rr.(*dns.SOA); ok {

@@ -52,42 +52,42 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	})
 	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
 	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
-		t.Fatalf("%+v %v", v, err)
+		t.Fatalf("CheckDelegation() = %+v, %v, want parent customer.test with 3 servers and 2 hosts", v, err)
 	}
 	a, b, c := v.Servers[0], v.Servers[1], v.Servers[2]
 	ns1, ns2 := mustName("ns1.send.customer.test"), mustName("ns2.send.customer.test")
 	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
 	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.ServesChildZone || a.QueryProblem != "" {
-		t.Errorf("a referral: %+v", a)
+		t.Errorf("referring server = %+v, want ns1 and ns2 with glue and one DS record", a)
 	}
 	if !strings.Contains(b.QueryProblem, "SERVFAIL") || len(b.NS) != 0 {
-		t.Errorf("SERVFAIL: %+v", b)
+		t.Errorf("failing server = %+v, want SERVFAIL and no NS records", b)
 	}
 	if !c.ServesChildZone {
-		t.Errorf("one that serves both zones: %+v", c)
+		t.Errorf("server of both zones = %+v, want it marked as serving the child", c)
 	}
 	if h := v.Hosts[0]; h.Primary != ns1 || h.Answer != "" || h.QueryProblem != "" || h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
-		t.Errorf("a server of the zone: %+v", h)
+		t.Errorf("first host = %+v, want primary ns1 and a signature that expires on 2026-08-15", h)
 	}
 	if h := v.Hosts[1]; h.Primary != "" || h.Answer != "REFUSED" {
-		t.Errorf("another server: %+v", h)
+		t.Errorf("second host = %+v, want REFUSED", h)
 	}
 }
 
 func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
 	w := startServers(t, map[string]handler{"127.0.0.1": negativeHandler(dns.RcodeServerFailure)})
 	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
-		t.Errorf("%+v", v)
+		t.Errorf("CheckDelegation() = %+v with a failing resolver, want an error", v)
 	}
 	if _, err := w.newProber().CheckDelegation(t.Context(), zone.Root); err == nil {
-		t.Error("the root has a parent")
+		t.Error("CheckDelegation(root) succeeded, want an error")
 	}
 	w = startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	})
 	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
-		t.Errorf("%+v %v", v, err)
+		t.Errorf("CheckDelegation() = %+v, %v, want one unresponsive server and no error", v, err)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestValidDSRecordsPrefersCDS(t *testing.T) {
 		}})
 		valid, preferred, err := w.newProber().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
 		if err != nil || preferred != c.want || len(valid) != 6 || valid[0] != formatDS(oldKey.ToDS(dns.SHA256)) {
-			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, valid, preferred, err)
+			t.Errorf("with CDS %v, ValidDSRecords() = %q, %q, %v, want 6 records with SHA-256 first, %q, nil", c.cds, valid, preferred, err, c.want)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func TestCheckDelegationLimitsGlueAddresses(t *testing.T) {
 		},
 	})
 	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxGlueAddresses || len(v.Servers[0].NS) > maxNSRecords {
-		t.Errorf("%d addresses asked, %v", len(v.Hosts), err)
+		t.Errorf("CheckDelegation() queried %d addresses, error %v, want at most %d addresses and %d NS records", len(v.Hosts), err, maxGlueAddresses, maxNSRecords)
 	}
 }
 
@@ -166,7 +166,7 @@ func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
 		v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
 		if err != nil || len(v.Servers) != 1 || v.Servers[0].Server != want || len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {
-			t.Errorf("%+v, %v; want the delegation from %s", v, err, want)
+			t.Errorf("CheckDelegation() = %+v, %v, want the delegation from %s", v, err, want)
 		}
 		moved.Store(true)
 	}

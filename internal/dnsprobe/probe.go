@@ -111,14 +111,14 @@ func New(c Config) (*Prober, error) {
 		c.Timeout = defaultTimeout
 	}
 	if c.Timeout < 0 || c.Timeout > maxTimeout {
-		return nil, fmt.Errorf("checking prober configuration: Timeout %s is not between 0 and %s", c.Timeout, maxTimeout)
+		return nil, fmt.Errorf("invalid prober configuration: Timeout %s is not between 0 and %s", c.Timeout, maxTimeout)
 	}
 	if c.ServerPort == 0 {
 		c.ServerPort = dnsPort
 	}
 	for _, r := range c.Resolvers {
 		if !r.IsValid() || r.Port() == 0 {
-			return nil, fmt.Errorf("checking prober configuration: %s in Resolvers is not an address with a port", r)
+			return nil, fmt.Errorf("invalid prober configuration: resolver %s is not an address with a port", r)
 		}
 	}
 	c.Resolvers = slices.Clone(c.Resolvers[:min(len(c.Resolvers), maxResolvers)])
@@ -146,7 +146,7 @@ func (p *Prober) Resolvers() ([]netip.AddrPort, error) {
 	}
 	list, err := systemResolvers()
 	if err != nil {
-		return nil, fmt.Errorf("reading the resolvers of this machine: %w", err)
+		return nil, fmt.Errorf("read system resolvers: %w", err)
 	}
 	return list[:min(len(list), maxResolvers)], nil
 }
@@ -163,7 +163,7 @@ func systemResolvers() ([]netip.AddrPort, error) {
 		}
 	}
 	if len(resolvers) == 0 {
-		return nil, fmt.Errorf("%s names no server", resolvConfPath)
+		return nil, fmt.Errorf("%s lists no name server", resolvConfPath)
 	}
 	return resolvers, nil
 }
@@ -192,7 +192,7 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 	// Disable DNSSEC validation, so that the servers of a bogus zone are still found.
 	m, err := p.queryResolvers(ctx, query{name: name, qtype: t, checkingDisabled: true})
 	if err != nil {
-		return nil, fmt.Errorf("%w: resolving %s %s: %w", errResolversFailed, name, dns.TypeToString[t], err)
+		return nil, fmt.Errorf("%w: resolve %s %s: %w", errResolversFailed, name, dns.TypeToString[t], err)
 	}
 	return m, nil
 }
@@ -270,7 +270,7 @@ func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	for i, proto := range [...]string{"udp", "tcp"} {
 		m, _, err := p.sendOnce(ctx, proto, c)
 		if err == nil && m.Truncated {
-			err = errors.New("answer cut off")
+			err = errors.New("response truncated")
 		}
 		if err == nil {
 			return m, nil
@@ -304,7 +304,7 @@ func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg,
 	defer release()
 	if !c.recursionDesired && c.to != p.config.Stub.Address {
 		if err := p.config.RateLimiter.wait(ctx, c.to.Addr(), c.requester, budget); err != nil {
-			return nil, 0, notSentError{fmt.Errorf("waiting for a turn: %w", err)}
+			return nil, 0, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
 	}
 	done, err := budget.startQuery()
@@ -356,15 +356,15 @@ func joinFirstErrors(errs []error) error {
 func validateResponse(m, question *dns.Msg) error {
 	switch {
 	case !m.Response:
-		return errors.New("got a query for an answer")
+		return errors.New("received a query instead of a response")
 	case len(m.Question) == 0 && m.Rcode != dns.RcodeSuccess:
 		return nil
 	case len(m.Question) != 1:
-		return fmt.Errorf("got an answer to %d questions", len(m.Question))
+		return fmt.Errorf("response has %d questions", len(m.Question))
 	}
 	got, want := m.Question[0], question.Question[0]
 	if got.Qtype != want.Qtype || got.Qclass != want.Qclass || !strings.EqualFold(got.Name, want.Name) {
-		return errors.New("got an answer to another question")
+		return errors.New("response does not match the query")
 	}
 	return nil
 }

@@ -16,8 +16,8 @@ import (
 func TestQueryFallsBackToTCP(t *testing.T) {
 	good := authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
 	for name, breakUDP := range map[string]func(m *dns.Msg){
-		"cut off": func(m *dns.Msg) { m.Truncated = true },
-		"silent":  func(m *dns.Msg) { m.Rcode = rcodeNoResponse },
+		"truncated": func(m *dns.Msg) { m.Truncated = true },
+		"dropped":   func(m *dns.Msg) { m.Rcode = rcodeNoResponse },
 	} {
 		t.Run(name, func(t *testing.T) {
 			var recursive atomic.Bool
@@ -36,10 +36,10 @@ func TestQueryFallsBackToTCP(t *testing.T) {
 			})
 			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
-				t.Errorf("%q, silent %q; want %q", got.viewSummaries(), got.Failures, want)
+				t.Errorf("Trace() views = %q (failures %q), want %q", got.viewSummaries(), got.Failures, want)
 			}
 			if recursive.Load() {
-				t.Error("a zone's server was asked with recursion")
+				t.Error("query to an authoritative server had the RD bit set")
 			}
 		})
 	}
@@ -47,19 +47,19 @@ func TestQueryFallsBackToTCP(t *testing.T) {
 
 func TestTraceReportsUnresolvableServers(t *testing.T) {
 	for name, h := range map[string]handler{
-		"servfail":   negativeHandler(dns.RcodeServerFailure),
-		"silent":     func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
-		"empty":      func(m *dns.Msg, q dns.Question, tcp bool) {},
-		"no servers": negativeHandler(dns.RcodeSuccess),
-		"no address": resolverHandler("customer.test. 60 IN NS a.dns.test."),
+		"servfail":     negativeHandler(dns.RcodeServerFailure),
+		"unresponsive": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
+		"empty":        func(m *dns.Msg, q dns.Question, tcp bool) {},
+		"no servers":   negativeHandler(dns.RcodeSuccess),
+		"no address":   resolverHandler("customer.test. 60 IN NS a.dns.test."),
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startServers(t, map[string]handler{"127.0.0.1": h}).newProber()
 			if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Failures) != 1 {
-				t.Errorf("views %q, silent %q", got.viewSummaries(), got.Failures)
+				t.Errorf("Trace() views = %q, failures = %q, want no views and one failure", got.viewSummaries(), got.Failures)
 			}
 			if v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
-				t.Errorf("the parent: %+v", v)
+				t.Errorf("CheckDelegation() = %+v, want an error", v)
 			}
 		})
 	}
@@ -92,10 +92,10 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 			w := startServers(t, handlers)
 			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 			if want := min(addresses, maxServersPerZone); len(got.Views) != want || serverQueries.Load() != int64(want) {
-				t.Errorf("%d views of %d questions, want %d; silent %q", len(got.Views), serverQueries.Load(), want, got.Failures)
+				t.Errorf("got %d views from %d queries, want %d of each (failures %q)", len(got.Views), serverQueries.Load(), want, got.Failures)
 			}
 			if limit := int64(1 + 2*maxServersPerZone); resolverQueries.Load() > limit {
-				t.Errorf("%d questions to the resolver, want at most %d", resolverQueries.Load(), limit)
+				t.Errorf("resolver received %d queries, want at most %d", resolverQueries.Load(), limit)
 			}
 		})
 	}
@@ -103,14 +103,14 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 
 func TestNewRejectsInvalidConfig(t *testing.T) {
 	for name, c := range map[string]Config{
-		"negative timeout": {Timeout: -1},
-		"endless timeout":  {Timeout: time.Hour},
-		"no port":          {Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), 0)}},
-		"no address":       {Resolvers: []netip.AddrPort{{}}},
+		"negative timeout":  {Timeout: -1},
+		"excessive timeout": {Timeout: time.Hour},
+		"no port":           {Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), 0)}},
+		"no address":        {Resolvers: []netip.AddrPort{{}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := New(c); err == nil {
-				t.Error("accepted")
+				t.Error("New() succeeded, want an error")
 			}
 		})
 	}

@@ -13,11 +13,11 @@ import (
 
 // errNotPublic deliberately omits the server's name and address, so that users cannot learn about
 // networks that only the nodes can reach.
-var errNotPublic = errors.New("a name server without a public address is not asked: it must be reachable from the Internet, or allowed with verify.allow")
+var errNotPublic = errors.New("name server not queried because it has no public address: make it reachable from the Internet, or allow it with verify.allow")
 
 // errResolversFailed stands in for any failure of the node's own resolvers, whose details customers
 // must not see.
-var errResolversFailed = errors.New("the resolvers of this node do not find its name servers")
+var errResolversFailed = errors.New("this node's resolvers could not find the zone's name servers")
 
 // redactLookupError describes for customers why a zone's servers were not found. A server without a
 // public address is indistinguishable from one that does not exist.
@@ -42,7 +42,7 @@ func (p *Prober) isPrivateQuestion(q zone.Question) bool {
 }
 
 func privateNameError(n zone.Name) error {
-	return fmt.Errorf("%s is a name of private networks: nobody is asked for it", n)
+	return fmt.Errorf("%s is a private-use name and is not queried", n)
 }
 
 // isOffLimits reports whether n must not be queried because the node's resolvers might know it from

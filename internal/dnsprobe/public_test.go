@@ -30,11 +30,11 @@ func TestIsPublicAddr(t *testing.T) {
 		"2002:7f00:1::1": false, "2002:a9fe:a9fe::1": false, // 6to4
 	} {
 		if got := IsPublicAddr(netip.MustParseAddr(text)); got != want {
-			t.Errorf("%s is public: %t", text, got)
+			t.Errorf("IsPublicAddr(%s) = %t, want %t", text, got, want)
 		}
 	}
 	if IsPublicAddr(netip.Addr{}) {
-		t.Error("no address is a public one")
+		t.Error("IsPublicAddr(zero address) = true, want false")
 	}
 }
 
@@ -47,17 +47,17 @@ func TestPrivateAddressesAreNeverQueried(t *testing.T) {
 	})
 	p := w.newProber(func(c *Config) { c.AllowedNetworks = nil })
 	if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Failures, []string{errNotPublic.Error()}) {
-		t.Errorf("views %q, silent %q", got.viewSummaries(), got.Failures)
+		t.Errorf("Trace() views = %q, failures = %q, want only errNotPublic", got.viewSummaries(), got.Failures)
 	}
 	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
-		t.Errorf("zone cuts %q, %v", cuts, err)
+		t.Errorf("ZoneCuts() = %q, %v, want errNotPublic", cuts, err)
 	}
 	v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
 	if err != nil || len(v.Servers) != 2 || v.Servers[0].QueryProblem != errNotPublic.Error() || v.Servers[1].QueryProblem != errNotPublic.Error() {
-		t.Errorf("the parent: %+v, %v", v, err)
+		t.Errorf("CheckDelegation() = %+v, %v, want errNotPublic for both servers", v, err)
 	}
 	if n := queries.Load(); n != 0 {
-		t.Errorf("asked %d times", n)
+		t.Errorf("private server received %d queries, want 0", n)
 	}
 }
 
@@ -74,9 +74,9 @@ func TestFailuresHidePrivateServerNames(t *testing.T) {
 		return mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send." + name)}})[0].Failures
 	}
 	if private, nonexistent := failures("there.test"), failures("nowhere.test"); !slices.Equal(private, nonexistent) || !slices.Equal(private, []string{errNotPublic.Error()}) {
-		t.Errorf("a name of a private network: %q, a name that does not exist: %q", private, nonexistent)
+		t.Errorf("failures = %q for a private server and %q for a nonexistent one, want errNotPublic for both", private, nonexistent)
 	}
 	if private, nonexistent := failures("beside.test"), failures("alone.test"); !slices.Equal(private, nonexistent) || len(private) != 1 {
-		t.Errorf("beside a public server, a name of a private network: %q, a name that does not exist: %q", private, nonexistent)
+		t.Errorf("next to a public server, failures = %q for a private server and %q for a nonexistent one, want the same single failure", private, nonexistent)
 	}
 }

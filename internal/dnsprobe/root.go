@@ -40,7 +40,7 @@ const (
 
 // errCyclicDependency means that the name servers of two or more zones cannot be resolved because
 // resolving each requires another.
-var errCyclicDependency = errors.New("the delegations depend on each other in a circle")
+var errCyclicDependency = errors.New("cyclic dependency between delegations")
 
 // resolveIteratively follows referrals for q, starting at the closest cached zone, and returns the
 // final zone and its answer. On failure the answer holds the error, and the zone may have no
@@ -59,7 +59,7 @@ func (p *Prober) resolveIteratively(ctx context.Context, q zone.Question) (*zone
 		p.cache.zones.put(child.apex, child, minCacheTTL)
 		z = child
 	}
-	return z, answer{err: errors.New("too many zones follow each other")}
+	return z, answer{err: errors.New("too many nested delegations")}
 }
 
 // closestCachedZone returns the deepest cached zone at which resolution of q can start, or the

@@ -12,7 +12,7 @@ import (
 // All queries for a stub zone go to its configured server, and none to a resolver.
 func TestStubZonesBypassResolvers(t *testing.T) {
 	w := startServers(t, map[string]handler{
-		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("a resolver was asked for %s", q.Name) },
+		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("unexpected resolver query for %s", q.Name) },
 		"127.0.0.2": authoritativeHandler("customer.test."+soaSuffix, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
 	})
 	p, err := New(Config{
@@ -29,13 +29,13 @@ func TestStubZonesBypassResolvers(t *testing.T) {
 	want := []string{"k1.p-dns.example. → ours", "NXDOMAIN", "records MX 10 mx.customer.test."}
 	for i, got := range mustTrace(t, p, r) {
 		if views := got.viewSummaries(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
-			t.Errorf("%s: %q, silent %q; want %q", got.Question, views, got.Failures, want[i])
+			t.Errorf("Trace(%s) views = %q (failures %q), want %q from the stub server", got.Question, views, got.Failures, want[i])
 		}
 	}
 	if bogus, err := p.IsBogus(t.Context(), r.Questions[0]); bogus || err != nil {
-		t.Errorf("bogus: %t, %v", bogus, err)
+		t.Errorf("IsBogus() = %t, %v, want false, nil", bogus, err)
 	}
 	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.customer.test"), mustName("customer.test")); len(cuts) != 0 || err != nil {
-		t.Errorf("cuts: %v, %v", cuts, err)
+		t.Errorf("ZoneCuts() = %v, %v, want none", cuts, err)
 	}
 }

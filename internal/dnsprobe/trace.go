@@ -128,11 +128,11 @@ const (
 // failures are recorded in the traces; an error means that the request is invalid.
 func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	if len(r.Questions) > maxQuestions {
-		return nil, fmt.Errorf("tracing names: %d questions, at most %d", len(r.Questions), maxQuestions)
+		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions), maxQuestions)
 	}
 	for _, q := range r.Questions {
 		if err := validateQuestion(q); err != nil {
-			return nil, fmt.Errorf("tracing names: %w", err)
+			return nil, fmt.Errorf("trace names: %w", err)
 		}
 	}
 	ctx, _, release := ensureBudget(ctx)
@@ -159,7 +159,7 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 // validateQuestion returns an error if q is incomplete or asks for the delegation of the root.
 func validateQuestion(q zone.Question) error {
 	if q.Name == "" || q.Type == 0 || q.Name == zone.Root && isParentSideType(q.Type) {
-		return fmt.Errorf("nobody can be asked for %s", q)
+		return fmt.Errorf("invalid question %s", q)
 	}
 	return nil
 }
@@ -341,7 +341,7 @@ func (tr *tracer) queryAndDetectWildcard(ctx context.Context, s server, apex zon
 	if tr.DetectWildcards && a.isUsable() && len(visited) == 0 && a.hasRecords() && !a.view.Synthesized && q.Name != apex {
 		b := tr.probeWildcard(ctx, s, apex, q)
 		if b.queryErr != nil {
-			return answer{server: s, err: fmt.Errorf("asked for a wildcard: %w", b.queryErr)}
+			return answer{server: s, err: fmt.Errorf("wildcard probe: %w", b.queryErr)}
 		}
 		a.view.Synthesized = b.isUsable() && b.view.Equivalent(a.view) && b.next.key() == a.next.key()
 	}
@@ -388,7 +388,7 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 	return b
 }
 
-var errUnresponsive = errors.New("not asked: it did not answer other questions")
+var errUnresponsive = errors.New("query not sent: server did not answer earlier queries")
 
 // exchange sends q to s, unless s has been unresponsive or the question's query limit is reached.
 func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
@@ -403,7 +403,7 @@ func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns
 		return nil, errUnresponsive
 	}
 	if tr.queriesLeft.Add(-1) < 0 {
-		return nil, errors.New("not asked: there is too much to ask on the way")
+		return nil, errors.New("query not sent: query budget exhausted")
 	}
 	m, err := tr.p.queryServer(ctx, s, tr.Requester, q)
 	if err != nil && ctx.Err() == nil {

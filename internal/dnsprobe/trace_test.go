@@ -69,7 +69,7 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 			views = 1 // the parent zone has one server
 		}
 		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
-			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.viewSummaries(), got.Failures, views, want[i].view)
+			t.Errorf("Trace(%s) views = %q (failures %q), want %d times %q", want[i].question, got.viewSummaries(), got.Failures, views, want[i].view)
 		}
 	}
 }
@@ -78,10 +78,10 @@ func TestTraceShowsWhichServersDisagree(t *testing.T) {
 	w := startCustomerZone(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
 	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
-		t.Errorf("%q, want %q", got.viewSummaries(), want)
+		t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 	}
 	if got.Views[0].Equivalent(got.Views[1]) || got.Zone != mustName("customer.test") {
-		t.Errorf("%+v", got)
+		t.Errorf("Trace() = %+v, want differing views in zone customer.test", got)
 	}
 }
 
@@ -92,15 +92,15 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 		answer handler
 		reason string
 	}{
-		"refused":     {negativeHandler(dns.RcodeRefused), "answers REFUSED"},
-		"servfail":    {negativeHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
-		"silent":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: no answer in time; TCP: no answer in time"},
-		"always cut":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: answer cut off; TCP: answer cut off"},
-		"from memory": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is no authority for customer.test."},
-		"all is its own": {func(m *dns.Msg, q dns.Question, tcp bool) {
+		"refused":           {negativeHandler(dns.RcodeRefused), "answers REFUSED"},
+		"servfail":          {negativeHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
+		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: no answer in time; TCP: no answer in time"},
+		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
+		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
+		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative, m.Ns = true, []dns.RR{mustRR("." + soaSuffix)}
 		}, "answers for . instead of customer.test."},
-		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: got an answer to another question; TCP: got an answer to another question"},
+		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query; TCP: response does not match the query"},
 		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 			for i, got := range mustTrace(t, w.newProber(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
 				if wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}; !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.Failures, wantFailures) {
-					t.Errorf("%s: %q, silent %q; want %q, silent %q", got.Question, got.viewSummaries(), got.Failures, want, wantFailures)
+					t.Errorf("Trace(%s) views = %q, failures = %q, want %q, %q", got.Question, got.viewSummaries(), got.Failures, want, wantFailures)
 				}
 			}
 		})
@@ -140,20 +140,20 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 	for _, got := range mustTrace(t, p, r) {
 		for _, v := range got.Views {
 			if v.Outcome != OutcomeUnknown || len(v.Records) > 0 {
-				t.Errorf("%s: %s", got.Question, v.summary())
+				t.Errorf("Trace(%s) view = %s, want an unknown outcome without records", got.Question, v.summary())
 			}
 		}
 		for _, reason := range got.Failures {
 			if strings.Contains(reason, "ns.staff") || strings.Contains(reason, "127.0.1.3") || strings.Contains(reason, "10.0.0.1") {
-				t.Errorf("%s: %s", got.Question, reason)
+				t.Errorf("Trace(%s) failure %q discloses a private name or address", got.Question, reason)
 			}
 		}
 		if len(got.Views)+len(got.Failures) == 0 {
-			t.Errorf("%s: neither a view nor a reason", got.Question)
+			t.Errorf("Trace(%s) has neither views nor failures, want one of them", got.Question)
 		}
 	}
 	if queries.Load() != 0 {
-		t.Errorf("a private address was asked %d times", queries.Load())
+		t.Errorf("private server received %d queries, want 0", queries.Load())
 	}
 }
 
@@ -168,7 +168,7 @@ func TestTraceHonorsAnswersWanted(t *testing.T) {
 	for wanted, want := range []int{2, 1, 2, 2} {
 		got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
 		if len(got.Views) != want {
-			t.Errorf("%d answers wanted: %d views, want %d", wanted, len(got.Views), want)
+			t.Errorf("ServersPerZone = %d: got %d views, want %d", wanted, len(got.Views), want)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestTraceRefreshesStaleServers(t *testing.T) {
 	r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}}
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
 		if got := mustTrace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
-			t.Errorf("%+v, want an answer of %s", got, want)
+			t.Errorf("Trace() = %+v, want NXDOMAIN from %s", got, want)
 		}
 		moved.Store(true)
 	}
@@ -222,11 +222,11 @@ func TestTraceBoundsQueriesToHostileZone(t *testing.T) {
 	w := startServers(t, handlers)
 	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 	if queries.Load() > maxQueriesPerQuestion || len(got.Views) > 10*maxViewsPerServer {
-		t.Errorf("%d questions and %d views", queries.Load(), len(got.Views))
+		t.Errorf("got %d queries and %d views, want at most %d and %d", queries.Load(), len(got.Views), maxQueriesPerQuestion, 10*maxViewsPerServer)
 	}
 	for _, v := range got.Views {
 		if v.Outcome != OutcomeUnknown && v.Outcome != OutcomeAliasLoop {
-			t.Errorf("%s", v.summary())
+			t.Errorf("view = %s, want an unknown outcome or an alias loop", v.summary())
 		}
 	}
 }
@@ -256,7 +256,7 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 	}
 	mustTrace(t, w.newProber(), r)
 	if n := resolved.Load(); n > maxResolverQueries {
-		t.Errorf("the resolver was asked %d times", n)
+		t.Errorf("resolver received %d queries, want at most %d", n, maxResolverQueries)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestTraceRejectsInvalidRequests(t *testing.T) {
 		"too many": slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestions+1),
 	} {
 		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("%s: Trace() = %+v, want an error", name, got)
 		}
 	}
 }
@@ -278,7 +278,7 @@ func TestTraceReportsCanceledContextAsFailure(t *testing.T) {
 	cancel()
 	got, err := w.newProber().Trace(ctx, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})
 	if err != nil || len(got[0].Views) != 0 || len(got[0].Failures) == 0 {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("Trace() = %+v, %v, want a failure, no views and no error", got, err)
 	}
 }
 
@@ -287,7 +287,7 @@ func TestAliasIsNotADelegation(t *testing.T) {
 	w := startCustomerZone(t, records, records)
 	for _, got := range mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}) {
 		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.viewSummaries(), want) {
-			t.Errorf("%s: %q, want %q", got.Question, got.viewSummaries(), want)
+			t.Errorf("Trace(%s) views = %q, want %q", got.Question, got.viewSummaries(), want)
 		}
 	}
 }
@@ -297,7 +297,7 @@ func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 	w := startCustomerZone(t, records, records)
 	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS a.b.c.customer.test")}})[0]
 	if want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2); got.Zone != mustName("customer.test") || !slices.Equal(got.viewSummaries(), want) {
-		t.Errorf("%s: %q, want %q", got.Zone, got.viewSummaries(), want)
+		t.Errorf("Trace() zone = %s, views = %q, want customer.test, %q", got.Zone, got.viewSummaries(), want)
 	}
 }
 
@@ -310,12 +310,12 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 	for range 2 {
 		got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.dept.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
-			t.Errorf("%q, want %q", got.viewSummaries(), want)
+			t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 		}
 	}
 	cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
 	if err != nil || !slices.Equal(cuts, []zone.Name{mustName("dept.customer.test")}) {
-		t.Errorf("one server shows a zone cut: %q, %v", cuts, err)
+		t.Errorf("ZoneCuts() = %q, %v, want [dept.customer.test.] from the stale server", cuts, err)
 	}
 }
 
@@ -340,6 +340,6 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 	w := startServers(t, handlers)
 	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if texts := got.viewSummaries(); !slices.Contains(texts, "NXDOMAIN") {
-		t.Errorf("the second server's answer is not among %d views: %q", len(texts), texts)
+		t.Errorf("got %d views %q, want the second server's NXDOMAIN among them", len(texts), texts)
 	}
 }

@@ -29,7 +29,7 @@ const (
 	interactiveWaitTimeout = 5 * time.Second
 )
 
-var errServerBusy = errors.New("too many other questions wait for this server")
+var errServerBusy = errors.New("too many queries are waiting for this server")
 
 // A Priority determines which queries a busy server receives first. Accounts are free, so fairness
 // among tenants alone would not stop an attacker. Domains that have been verified therefore come

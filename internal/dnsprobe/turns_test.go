@@ -66,18 +66,18 @@ func TestRateLimiterAllowsTenPerSecond(t *testing.T) {
 		}
 		advanceTime(time.Minute)
 		if len(q.times) != 5*13 {
-			t.Fatalf("%d questions went, want %d", len(q.times), 5*13)
+			t.Fatalf("released %d queries, want %d", len(q.times), 5*13)
 		}
 		for i := maxQueriesPerSecond; i < len(q.times); i++ {
 			if d := q.times[i].Sub(q.times[i-maxQueriesPerSecond]); d < time.Second {
-				t.Errorf("questions %d to %d went within %s", i-maxQueriesPerSecond, i, d)
+				t.Errorf("queries %d to %d were released within %s, want at least 1s", i-maxQueriesPerSecond, i, d)
 			}
 		}
 		if elapsed := q.times[4*13-1].Sub(start); elapsed > 5*time.Second+time.Second/maxQueriesPerSecond {
-			t.Errorf("52 questions took %s: turns were left out", elapsed)
+			t.Errorf("52 queries took %s, want at most 5.1s", elapsed)
 		}
 		if len(q.queues) != 0 {
-			t.Error("a line is kept after everybody has gone")
+			t.Error("idle queue was not removed")
 		}
 	})
 }
@@ -94,7 +94,7 @@ func TestRateLimiterIsFairAmongTenants(t *testing.T) {
 			count[tenant]++
 		}
 		if count["small"] != 3 || count["other"] != 1 || count["big"] != maxQueriesPerSecond-4 {
-			t.Errorf("the second ten turns: %v", count)
+			t.Errorf("slots per tenant in the second 10 queries = %v, want big:6 other:1 small:3", count)
 		}
 		advanceTime(time.Minute)
 	})
@@ -128,11 +128,11 @@ func TestFreeSubdomainsShareOneQuota(t *testing.T) {
 		}
 		advanceTime(6 * time.Second)
 		if n := numGranted("customer"); n != 20 {
-			t.Errorf("%d of a customer's 20 questions went within six seconds", n)
+			t.Errorf("released %d of the customer's queries within 6s, want 20", n)
 		}
 		advanceTime(time.Minute)
 		if numGranted("neighbour") == 0 {
-			t.Error("another account with a name of the host had no turn")
+			t.Error("released no query of another account with a free subdomain, want at least 1")
 		}
 		advanceTime(time.Hour)
 	})
@@ -148,15 +148,15 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		if err := q.wait(ctx, busyServer, Requester{Tenant: "gone"}, &QueryBudget{}); !errors.Is(err, context.Canceled) {
-			t.Errorf("waiting with an ended context: %v", err)
+			t.Errorf("wait() with a canceled context = %v, want context.Canceled", err)
 		}
 		advanceTime(time.Second)
 		if len(q.tenants) != maxQueriesPerSecond+1 || q.tenants[maxQueriesPerSecond] != "a" {
-			t.Errorf("turns: %v", q.tenants)
+			t.Errorf("released tenants = %v, want 11 queries of tenant a", q.tenants)
 		}
 		advanceTime(2 * time.Second)
 		if len(q.queues) != 0 {
-			t.Error("a line is kept after everybody has gone")
+			t.Error("idle queue was not removed")
 		}
 	})
 }
@@ -170,21 +170,21 @@ func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 		q.enqueue(ctx, "a", maxQueriesPerSecond+maxWaitersPerPriority)
 		late, admitted := &QueryBudget{priority: PriorityProven}, &QueryBudget{priority: PriorityProven}
 		if err := q.wait(ctx, busyServer, Requester{Tenant: "a"}, late); !errors.Is(err, errServerBusy) || !late.ServerBusy() {
-			t.Errorf("one too many: %v", err)
+			t.Errorf("wait() on a full queue = %v, want errServerBusy and a budget marked busy", err)
 		}
 		admitted.admitted.Store(true)
 		granted := 0
 		for tenant, budget := range map[string]*QueryBudget{"a": admitted, "b": {priority: PriorityProven}} {
 			go func() {
 				if err := q.wait(ctx, busyServer, Requester{Tenant: tenant}, budget); err != nil {
-					t.Errorf("tenant %s: %v", tenant, err)
+					t.Errorf("wait() for tenant %s = %v, want nil", tenant, err)
 				}
 				granted++
 			}()
 		}
 		advanceTime(time.Minute)
 		if granted != 2 {
-			t.Errorf("%d of two questions went", granted)
+			t.Errorf("released %d queries, want 2", granted)
 		}
 		cancel()
 		advanceTime(2 * time.Second)
@@ -215,10 +215,10 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 		}
 		advanceTime(time.Minute)
 		if c, n, p := elapsed("customer"), elapsed("newcomer"), elapsed("patient"); c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
-			t.Errorf("30 questions of a proven domain took %s, 6 of a person %s, 3 without hurry %s", c, n, p)
+			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s", c, n, p)
 		}
 		if claimQueries := len(q.times) - 39; claimQueries != 200 {
-			t.Errorf("%d questions of claims went, want 200", claimQueries)
+			t.Errorf("released %d queries of unverified domains, want 200", claimQueries)
 		}
 	})
 }
@@ -230,11 +230,11 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "a", 200)
 		start, budget := time.Now(), &QueryBudget{priority: PriorityUnprovenInteractive}
 		if err := q.wait(t.Context(), busyServer, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) || !budget.ServerBusy() || time.Since(start) > interactiveWaitTimeout {
-			t.Errorf("after %s: %v", time.Since(start), err)
+			t.Errorf("after %s, wait() = %v, want errServerBusy within %s", time.Since(start), err, interactiveWaitTimeout)
 		}
 		advanceTime(time.Minute)
 		if len(q.queues) != 0 {
-			t.Error("a line is kept after everybody has gone")
+			t.Error("idle queue was not removed")
 		}
 	})
 }
@@ -269,7 +269,7 @@ func TestSharedRateLimiterLimitsAllProbers(t *testing.T) {
 		}
 		advanceTime(time.Minute)
 		if len(sentAt) != 4*maxQueriesPerSecond || sentAt[maxQueriesPerSecond].Sub(sentAt[0]) < time.Second {
-			t.Errorf("%d questions, the first %d within %s", len(sentAt), maxQueriesPerSecond+1, sentAt[min(maxQueriesPerSecond, len(sentAt)-1)].Sub(sentAt[0]))
+			t.Errorf("sent %d queries, the first %d within %s, want 40 queries and at least 1s", len(sentAt), maxQueriesPerSecond+1, sentAt[min(maxQueriesPerSecond, len(sentAt)-1)].Sub(sentAt[0]))
 		}
 	})
 }
@@ -291,7 +291,7 @@ func TestRateLimiterIsFairAmongBuckets(t *testing.T) {
 			count[granted]++
 		}
 		if count["customer"] < 17 {
-			t.Errorf("the customer had %d of %d turns", count["customer"], len(q.tenants))
+			t.Errorf("customer got %d of %d slots, want at least 17", count["customer"], len(q.tenants))
 		}
 	})
 }

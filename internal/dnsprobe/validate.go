@@ -22,7 +22,7 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 		err = privateNameError(q.Name)
 	}
 	if err != nil {
-		return false, fmt.Errorf("validating: %w", err)
+		return false, fmt.Errorf("check DNSSEC status: %w", err)
 	}
 	if p.config.Stub.zoneOf(q.Name) != "" {
 		return false, nil // resolvers do not know stub zones
@@ -31,7 +31,7 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 		return p.isBogusAt(ctx, query{to: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
 	})
 	if err != nil {
-		return false, fmt.Errorf("validating %s: %w", q, err)
+		return false, fmt.Errorf("check DNSSEC status of %s: %w", q, err)
 	}
 	return bogus, nil
 }
@@ -48,7 +48,7 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 		case !failed && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError:
 			return false, fmt.Errorf("answers %s", rcodeName(m.Rcode))
 		case failed && c.checkingDisabled:
-			return false, errors.New("answers SERVFAIL, also without checking signatures")
+			return false, errors.New("answers SERVFAIL even with checking disabled")
 		case !failed && !c.checkingDisabled:
 			return c.qtype == dns.TypeDS && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS }), nil
 		}
@@ -64,7 +64,7 @@ func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 		return err == nil && m.AuthenticatedData, err
 	})
 	if err != nil {
-		return false, fmt.Errorf("asking whether a resolver validates: %w", err)
+		return false, fmt.Errorf("check whether resolvers validate: %w", err)
 	}
 	return validates, nil
 }
@@ -77,7 +77,7 @@ func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, 
 		return false, err
 	}
 	if len(resolvers) == 0 {
-		return false, errors.New("no resolver is set")
+		return false, errors.New("no resolver is configured")
 	}
 	var errs []error
 	for i, to := range resolvers {
