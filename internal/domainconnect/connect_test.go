@@ -23,23 +23,23 @@ import (
 	"authd/api"
 )
 
-const id = "5yga6p4qinol7qu4nyp72ou2bu"
+const testID = "5yga6p4qinol7qu4nyp72ou2bu"
 
 var acme = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
 
-func delegated(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: "delegated", ID: id}
+func delegatedDomain(domain string) api.Domain {
+	d := api.Domain{Domain: domain, Mode: "delegated", ID: testID}
 	for _, server := range []string{"ns1", "ns2"} {
-		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: id + "." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation"})
+		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation"})
 	}
 	return d
 }
 
-func aliased(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: "cname", ID: id}
-	tail := "-" + strings.ReplaceAll(domain, ".", "")[:4] // each customer's own
+func cnameDomain(domain string) api.Domain {
+	d := api.Domain{Domain: domain, Mode: "cname", ID: testID}
+	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // each customer's own
 	for name, target := range map[string]string{
-		"acme1" + tail + "._domainkey": "k1." + id + ".dkim", "acme3" + tail + "._domainkey": "k3." + id + ".dkim", "acme-bounce" + tail: id + ".bounce", "links" + tail: id + ".click",
+		"acme1" + suffix + "._domainkey": "k1." + testID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testID + ".dkim", "acme-bounce" + suffix: testID + ".bounce", "links" + suffix: testID + ".click",
 	} {
 		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: "dkim"})
 	}
@@ -49,7 +49,7 @@ func aliased(domain string) api.Domain {
 }
 
 // texts are records as people compare them.
-func texts(records []api.Record) (all []string) {
+func formatRecords(records []api.Record) (all []string) {
 	for _, r := range records {
 		if r.Purpose != "mx" {
 			all = append(all, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Value))
@@ -58,7 +58,7 @@ func texts(records []api.Record) (all []string) {
 	return all
 }
 
-var signing = sync.OnceValue(func() Key {
+var testKey = sync.OnceValue(func() Key {
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		panic(err)
@@ -67,19 +67,19 @@ var signing = sync.OnceValue(func() Key {
 })
 
 // world is a customer's DNS provider, and DNS as far as both sides ask it.
-type world struct {
+type fixture struct {
 	*FakeProvider
-	finder *Finder
-	dns    map[string][]string // TXT records by name
-	zone   []api.Record
-	known  []api.DomainConnectTemplate
+	finder    *Finder
+	dns       map[string][]string // TXT records by name
+	zone      []api.Record
+	templates []api.DomainConnectTemplate
 }
 
-func newWorld(t *testing.T, zone string) *world {
-	w := &world{}
+func newFixture(t *testing.T, zone string) *fixture {
+	w := &fixture{}
 	s := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { w.ServeHTTP(rw, r) }))
 	t.Cleanup(s.Close)
-	key, err := PublicKeyRecords(signing().Private.Public())
+	key, err := PublicKeyRecords(testKey().Private.Public())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,11 +89,11 @@ func newWorld(t *testing.T, zone string) *world {
 	w.FakeProvider = &FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: zone, LookupTXT: txt,
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
-			i := slices.IndexFunc(w.known, func(t api.DomainConnectTemplate) bool { return TemplatePath(t) == path })
+			i := slices.IndexFunc(w.templates, func(t api.DomainConnectTemplate) bool { return TemplatePath(t) == path })
 			if i < 0 {
 				return api.DomainConnectTemplate{}, false
 			}
-			return w.known[i], true
+			return w.templates[i], true
 		},
 		AddRecords: func(records []api.Record) error { w.zone = MergeRecords(w.zone, records); return nil },
 	}
@@ -105,7 +105,7 @@ func newWorld(t *testing.T, zone string) *world {
 }
 
 // link is the way to a link, as the API goes it.
-func (w *world) link(t *testing.T, d api.Domain, back string) string {
+func (w *fixture) signedURL(t *testing.T, d api.Domain, redirectURI string) string {
 	t.Helper()
 	a, err := NewApplyRequest(acme, "Initech", d, w.Zone)
 	if err != nil {
@@ -118,11 +118,11 @@ func (w *world) link(t *testing.T, d api.Domain, back string) string {
 	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || known {
 		t.Fatalf("the template is known before the provider has it: %t, %v", known, err)
 	}
-	w.known = append(w.known, a.Template)
+	w.templates = append(w.templates, a.Template)
 	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || !known {
 		t.Fatalf("the template is known: %t, %v", known, err)
 	}
-	link, err := signing().SignedURL(s, a, back)
+	link, err := testKey().SignedURL(s, a, redirectURI)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func (w *world) link(t *testing.T, d api.Domain, back string) string {
 }
 
 // press answers the provider's question. It gives where the browser is sent.
-func press(t *testing.T, link, button string) (status int, to string) {
+func submitConsent(t *testing.T, link, button string) (status int, location string) {
 	t.Helper()
 	c := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	r, err := c.PostForm(link, url.Values{"agree": {button}})
@@ -141,39 +141,39 @@ func press(t *testing.T, link, button string) (status int, to string) {
 	return r.StatusCode, r.Header.Get("Location")
 }
 
-func TestProviderAddsWhatAuthdAsksFor(t *testing.T) {
-	for _, d := range []api.Domain{delegated("send.initech.example"), delegated("send.shop.initech.example"), aliased("initech.example"), aliased("news.initech.example")} {
-		w := newWorld(t, "initech.example")
+func TestProviderAddsRequiredRecords(t *testing.T) {
+	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), delegatedDomain("send.shop.initech.example"), cnameDomain("initech.example"), cnameDomain("news.initech.example")} {
+		w := newFixture(t, "initech.example")
 		w.zone = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
 		kept := len(w.zone)
 		if d.Mode == "delegated" {
 			kept-- // what is below a delegation has ended
 		}
-		const back = "https://setup.acme.example/s/abc/back?from=provider"
-		link := w.link(t, d, back)
+		const redirectURI = "https://setup.acme.example/s/abc/back?from=provider"
+		link := w.signedURL(t, d, redirectURI)
 
-		status, to := press(t, link, "no")
-		u, err := url.Parse(to)
+		status, location := submitConsent(t, link, "no")
+		u, err := url.Parse(location)
 		if err != nil || status != http.StatusSeeOther || len(w.zone) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
-			t.Errorf("%s: the customer declined: %d %s, zone %v", d.Domain, status, to, w.zone)
+			t.Errorf("%s: the customer declined: %d %s, zone %v", d.Domain, status, location, w.zone)
 		}
-		if status, to = press(t, link, "yes"); status != http.StatusSeeOther || to != back {
-			t.Errorf("%s: the customer agreed: %d %s", d.Domain, status, to)
+		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
+			t.Errorf("%s: the customer agreed: %d %s", d.Domain, status, location)
 		}
-		if got, want := texts(w.zone[kept:]), texts(d.Records); !slices.Equal(got, want) {
+		if got, want := formatRecords(w.zone[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
 			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Domain, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	}
 }
 
-func TestNobodyElseCanMakeALink(t *testing.T) {
-	w := newWorld(t, "initech.example")
-	link := w.link(t, delegated("send.initech.example"), "https://setup.acme.example/")
+func TestProviderRejectsTamperedURLs(t *testing.T) {
+	w := newFixture(t, "initech.example")
+	link := w.signedURL(t, delegatedDomain("send.initech.example"), "https://setup.acme.example/")
 	other, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, err := NewApplyRequest(acme, "Initech", delegated("send.initech.example"), w.Zone)
+	a, err := NewApplyRequest(acme, "Initech", delegatedDomain("send.initech.example"), w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +182,7 @@ func TestNobodyElseCanMakeALink(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, bad := range map[string]string{
-		"another ID":      strings.Replace(link, id, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
+		"another ID":      strings.Replace(link, testID, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
 		"another account": strings.Replace(link, "providerName=Initech", "providerName=You", 1),
 		"another return":  strings.Replace(link, "setup.acme", "evil.acme", 1),
 		"another host":    strings.Replace(link, "&id=", "&host=www&id=", 1),
@@ -192,16 +192,16 @@ func TestNobodyElseCanMakeALink(t *testing.T) {
 		"another domain":  strings.Replace(link, "domain=initech", "domain=globex", 1),
 		"another service": strings.Replace(link, "/services/mail", "/services/male", 1),
 	} {
-		if status, _ := press(t, bad, "yes"); status != http.StatusBadRequest || len(w.zone) > 0 {
+		if status, _ := submitConsent(t, bad, "yes"); status != http.StatusBadRequest || len(w.zone) > 0 {
 			t.Errorf("%s: %d, zone %v", name, status, w.zone)
 		}
 	}
 }
 
 // Anybody can have an account, and send a link of theirs to somebody else's customer. So who agrees must read whose it is.
-func TestProviderNamesTheAccountThatWillSend(t *testing.T) {
-	w := newWorld(t, "initech.example")
-	link := w.link(t, delegated("send.initech.example"), "")
+func TestConsentPageNamesSendingAccount(t *testing.T) {
+	w := newFixture(t, "initech.example")
+	link := w.signedURL(t, delegatedDomain("send.initech.example"), "")
 	r, err := http.Get(link)
 	if err != nil {
 		t.Fatal(err)
@@ -212,25 +212,25 @@ func TestProviderNamesTheAccountThatWillSend(t *testing.T) {
 		t.Errorf("%v: the customer reads\n%s", err, page)
 	}
 	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "nothing to see": "\u200b\u202e"} {
-		a, err := NewApplyRequest(acme, account, delegated("send.initech.example"), w.Zone)
+		a, err := NewApplyRequest(acme, account, delegatedDomain("send.initech.example"), w.Zone)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if link, err := signing().SignedURL(Settings{SyncUXURL: w.URL}, a, ""); err == nil {
+		if link, err := testKey().SignedURL(Settings{SyncUXURL: w.URL}, a, ""); err == nil {
 			t.Errorf("%s: the link names no account: %s", name, link)
 		}
 	}
 }
 
-func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
-	first, err := NewApplyRequest(acme, "Initech", aliased("initech.example"), "initech.example")
+func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
+	first, err := NewApplyRequest(acme, "Initech", cnameDomain("initech.example"), "initech.example")
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := aliased("news.globex.example")
+	d := cnameDomain("news.globex.example")
 	d.ID = "b6tk3kfkxn4hnxvvwmrgjm4jwa"
 	for i := range d.Records {
-		d.Records[i].Value = strings.Replace(d.Records[i].Value, id, d.ID, 1)
+		d.Records[i].Value = strings.Replace(d.Records[i].Value, testID, d.ID, 1)
 	}
 	second, err := NewApplyRequest(acme, "Initech", d, "globex.example")
 	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
@@ -242,19 +242,19 @@ func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
 	}
 	moved := acme
 	moved.KeyDomain = "p2-dns.test"
-	if third, err := NewApplyRequest(moved, "Initech", aliased("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(moved, "Initech", cnameDomain("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("providers look for the key at the old place: %v", err)
 	}
-	own := aliased("initech.example")
-	own.Records[1].Value = "s1.u42.old.test."
+	imported := cnameDomain("initech.example")
+	imported.Records[1].Value = "s1.u42.old.test."
 	for name, c := range map[string]struct {
 		domain api.Domain
 		zone   string
 	}{
-		"the whole zone":     {delegated("initech.example"), "initech.example"},
-		"an imported target": {own, "initech.example"},
-		"another zone":       {aliased("initech.example"), "globex.example"},
-		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: id}, "initech.example"},
+		"the whole zone":     {delegatedDomain("initech.example"), "initech.example"},
+		"an imported target": {imported, "initech.example"},
+		"another zone":       {cnameDomain("initech.example"), "globex.example"},
+		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: testID}, "initech.example"},
 	} {
 		if a, err := NewApplyRequest(acme, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: %+v", name, a)
@@ -264,8 +264,8 @@ func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
 
 // The rules of the public repository of templates: its README, its schema, and what its linter reports as an error
 // or a warning, also for Cloudflare. Each is written after its text, for the types of records that we have.
-func TestTemplatesKeepTheRulesOfTheRepository(t *testing.T) {
-	for _, d := range []api.Domain{delegated("send.initech.example"), aliased("initech.example")} {
+func TestTemplatesFollowRepositoryRules(t *testing.T) {
+	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example")} {
 		a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
 		if err != nil {
 			t.Fatal(err)
@@ -288,14 +288,14 @@ func TestTemplatesKeepTheRulesOfTheRepository(t *testing.T) {
 		if err := json.Unmarshal(raw, &x); err != nil {
 			t.Fatal(err)
 		}
-		rule := func(kept bool, says string) {
+		rule := func(ok bool, description string) {
 			t.Helper()
-			if !kept {
-				t.Errorf("%s: %s:\n%s", d.Mode, says, raw)
+			if !ok {
+				t.Errorf("%s: %s:\n%s", d.Mode, description, raw)
 			}
 		}
-		word := regexp.MustCompile(`^[-._0-9A-Za-z]{1,64}$`)
-		rule(word.MatchString(x.ProviderID) && word.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
+		idPattern := regexp.MustCompile(`^[-._0-9A-Za-z]{1,64}$`)
+		rule(idPattern.MatchString(x.ProviderID) && idPattern.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
 		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" && !strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are there, without variables")
 		rule(a.Template.FileName() == strings.ToLower(x.ProviderID+"."+x.ServiceID+".json"), "the file is providerId.serviceId.json")
 		rule(x.Version > 0, "a version")
@@ -322,7 +322,7 @@ func TestTemplatesKeepTheRulesOfTheRepository(t *testing.T) {
 	}
 }
 
-func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
+func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 	reply, status := "", http.StatusOK
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status == http.StatusFound {
@@ -335,17 +335,17 @@ func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
 	defer s.Close()
 	host := strings.TrimPrefix(s.URL, "http://")
 	var answer []string
-	var silent error
-	near := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	f, err := NewFinder(Config{LookupTXT: func(context.Context, string) ([]string, error) { return answer, silent }, AllowedNetworks: near})
+	var lookupErr error
+	loopback := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	f, err := NewFinder(Config{LookupTXT: func(context.Context, string) ([]string, error) { return answer, lookupErr }, AllowedNetworks: loopback})
 	if err != nil {
 		t.Fatal(err)
 	}
 	good := `{"providerName":"Example\n DNS","urlSyncUX":"https://ux.dns.example/x/","urlAPI":"https://api.dns.example"}`
 	for name, c := range map[string]struct {
-		record, reply string
-		status        int
-		none, ok      bool
+		record, reply   string
+		status          int
+		unsupported, ok bool
 	}{
 		"good":                    {host, good, 200, false, true},
 		"no record":               {"", "", 200, true, false},
@@ -354,7 +354,7 @@ func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
 		"a fault":                 {host, "", 500, false, false},
 		"a redirect":              {host, "", 302, false, false},
 		"no JSON":                 {host, "<html>", 200, false, false},
-		"endless":                 {host, `{"providerName":"` + strings.Repeat("x", replyBytes), 200, false, false},
+		"endless":                 {host, `{"providerName":"` + strings.Repeat("x", maxResponseSize), 200, false, false},
 		"a script":                {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
 		"in the clear":            {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
 		"a private address":       {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
@@ -369,26 +369,26 @@ func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
 			answer = nil
 		}
 		got, err := f.DiscoverSettings(t.Context(), "initech.example")
-		if errors.Is(err, ErrNotSupported) != c.none || (err == nil) != c.ok {
+		if errors.Is(err, ErrNotSupported) != c.unsupported || (err == nil) != c.ok {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 		if c.ok && (got.Name != "Example DNS" || got.SyncUXURL != "https://ux.dns.example/x") {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
-	silent = errors.New("no server answers")
-	if _, err := f.DiscoverSettings(t.Context(), "initech.example"); !errors.Is(err, silent) {
+	lookupErr = errors.New("no server answers")
+	if _, err := f.DiscoverSettings(t.Context(), "initech.example"); !errors.Is(err, lookupErr) {
 		t.Errorf("nobody could be asked: %v", err)
 	}
-	answer, silent = []string{host}, nil
-	outside, err := NewFinder(Config{LookupTXT: f.config.LookupTXT})
+	answer, lookupErr = []string{host}, nil
+	publicOnly, err := NewFinder(Config{LookupTXT: f.config.LookupTXT})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := outside.DiscoverSettings(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNotSupported) {
+	if _, err := publicOnly.DiscoverSettings(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNotSupported) {
 		t.Errorf("an address on loopback: %v", err)
 	}
-	if known, err := outside.get(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
+	if known, err := publicOnly.getJSON(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
 		t.Errorf("a name that leads to loopback: %t, %v", known, err)
 	}
 	if _, err := NewFinder(Config{}); err == nil {

@@ -20,10 +20,10 @@ import (
 
 // A provider is whoever the customer's DNS names. So nobody waits for long, and all that comes is checked.
 const (
-	callTime   = 5 * time.Second
-	replyBytes = 64 << 10
-	maxAddress = 500
-	maxName    = 60 // characters of a provider's name
+	requestTimeout    = 5 * time.Second
+	maxResponseSize   = 64 << 10
+	maxURLLen         = 500
+	maxDisplayNameLen = 60 // characters of a provider's name
 )
 
 // Config is what New needs.
@@ -38,7 +38,7 @@ type Config struct {
 // Finder asks customers' DNS providers. It is safe for concurrent use.
 type Finder struct {
 	config Config
-	http   *http.Client
+	client *http.Client
 }
 
 // New makes a Finder.
@@ -47,11 +47,11 @@ func NewFinder(c Config) (*Finder, error) {
 		return nil, errors.New("making a finder of DNS providers: TXT is required")
 	}
 	f := &Finder{config: c}
-	dialer := &net.Dialer{Timeout: callTime, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("it has no public address"))}
-	f.http = &http.Client{
-		Timeout: callTime,
+	dialer := &net.Dialer{Timeout: requestTimeout, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("it has no public address"))}
+	f.client = &http.Client{
+		Timeout: requestTimeout,
 		Transport: &http.Transport{ // without a proxy, which would connect where we must not
-			DialContext: dialer.DialContext, TLSHandshakeTimeout: callTime, DisableKeepAlives: true, MaxResponseHeaderBytes: replyBytes,
+			DialContext: dialer.DialContext, TLSHandshakeTimeout: requestTimeout, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseSize,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
@@ -79,20 +79,20 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 	if len(texts) == 0 {
 		return Settings{}, ErrNotSupported
 	}
-	base, err := f.address("https://" + texts[0])
+	base, err := f.validateBaseURL("https://" + texts[0])
 	if err != nil {
 		return Settings{}, fmt.Errorf("reading %s: %w", name, err)
 	}
 	var s Settings
-	found, err := f.get(ctx, base+"/v2/"+url.PathEscape(zone)+"/settings", &s)
+	found, err := f.getJSON(ctx, base+"/v2/"+url.PathEscape(zone)+"/settings", &s)
 	if err != nil {
 		return Settings{}, fmt.Errorf("asking the DNS provider of %s for its settings: %w", zone, err)
 	}
 	if !found || s.SyncUXURL == "" { // a former provider's record; or a provider that only has OAuth
 		return Settings{}, ErrNotSupported
 	}
-	if s.APIURL, err = f.address(s.APIURL); err == nil {
-		s.SyncUXURL, err = f.address(s.SyncUXURL)
+	if s.APIURL, err = f.validateBaseURL(s.APIURL); err == nil {
+		s.SyncUXURL, err = f.validateBaseURL(s.SyncUXURL)
 	}
 	if err != nil {
 		return Settings{}, fmt.Errorf("reading the settings of %s: %w", zone, err)
@@ -106,53 +106,53 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 
 // Knows says whether a provider has a template.
 func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainConnectTemplate) (bool, error) {
-	known, err := f.get(ctx, s.APIURL+TemplatePath(t), nil)
+	supported, err := f.getJSON(ctx, s.APIURL+TemplatePath(t), nil)
 	if err != nil {
 		return false, fmt.Errorf("asking the DNS provider for the template: %w", err)
 	}
-	return known, nil
+	return supported, nil
 }
 
 // address checks an address that a stranger wrote, to which a path is added.
-func (f *Finder) address(text string) (string, error) {
+func (f *Finder) validateBaseURL(text string) (string, error) {
 	u, err := url.Parse(strings.TrimRight(text, "/"))
-	if err != nil || len(text) > maxAddress {
+	if err != nil || len(text) > maxURLLen {
 		return "", errors.New("there is no web address")
 	}
 	ip, err := netip.ParseAddr(u.Hostname())
-	near := err == nil && dnsprobe.Allowlist(f.config.AllowedNetworks).Contains(ip)
+	allowlisted := err == nil && dnsprobe.Allowlist(f.config.AllowedNetworks).Contains(ip)
 	public := err != nil && u.Scheme == "https" && u.Port() == "" && strings.Contains(u.Hostname(), ".")
-	if !near && !public || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
+	if !allowlisted && !public || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return "", fmt.Errorf("%q is not the address of a public web server: https:// and a name", u.Redacted())
 	}
-	if near {
+	if allowlisted {
 		u.Scheme = "http"
 	}
 	return u.String(), nil
 }
 
 // get says whether there is something at an address, and reads it as JSON, if into is not nil.
-func (f *Finder) get(ctx context.Context, address string, into any) (bool, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+func (f *Finder) getJSON(ctx context.Context, rawURL string, v any) (bool, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, rawURL, nil)
 	if err != nil {
 		return false, err
 	}
-	r.Header.Set("Accept", "application/json")
-	r.Header.Set("User-Agent", "authd")
-	reply, err := f.http.Do(r)
+	req.Header.Set("Accept", "application/json")
+	req.Header.Set("User-Agent", "authd")
+	resp, err := f.client.Do(req)
 	if err != nil {
 		return false, err
 	}
-	defer reply.Body.Close()
+	defer resp.Body.Close()
 	switch {
-	case reply.StatusCode == http.StatusNotFound:
+	case resp.StatusCode == http.StatusNotFound:
 		return false, nil
-	case reply.StatusCode/100 != 2:
-		return false, fmt.Errorf("it answers %d", reply.StatusCode)
-	case into == nil:
+	case resp.StatusCode/100 != 2:
+		return false, fmt.Errorf("it answers %d", resp.StatusCode)
+	case v == nil:
 		return true, nil
 	}
-	if err := json.NewDecoder(io.LimitReader(reply.Body, replyBytes)).Decode(into); err != nil {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxResponseSize)).Decode(v); err != nil {
 		return false, fmt.Errorf("reading its answer: %w", err)
 	}
 	return true, nil
@@ -161,8 +161,8 @@ func (f *Finder) get(ctx context.Context, address string, into any) (bool, error
 // Plain is a name that a stranger chose, short and on one line, without characters that nobody sees.
 func SanitizeName(name string) string {
 	name = strings.Join(strings.FieldsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) || c == ' ' }), " ")
-	if short := []rune(name); len(short) > maxName {
-		name = string(short[:maxName])
+	if runes := []rune(name); len(runes) > maxDisplayNameLen {
+		name = string(runes[:maxDisplayNameLen])
 	}
 	return name
 }

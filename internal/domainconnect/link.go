@@ -23,11 +23,11 @@ type Key struct {
 }
 
 // accountKey is the parameter with the name that a provider shows beside the platform's, if the template is shared.
-const accountKey = "providerName"
+const accountParam = "providerName"
 
 // textSize is how much of a public key one TXT record has. Providers read only the first string of each, which
 // has at most 255 characters.
-const textSize = 200
+const keyFragmentLen = 200
 
 // Texts are the TXT records for the public key.
 func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
@@ -36,7 +36,7 @@ func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 		return nil, fmt.Errorf("writing the public key for DNS: %w", err)
 	}
 	var texts []string
-	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), textSize) {
+	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), keyFragmentLen) {
 		texts = append(texts, "p="+strconv.Itoa(len(texts)+1)+",a=RS256,d="+string(part))
 	}
 	return texts, nil
@@ -47,24 +47,24 @@ func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 //
 // Anybody can have an account at the platform, and send their link to somebody else's customer. So each link names the
 // account, and the signature covers the name.
-func (k Key) SignedURL(s Settings, a ApplyRequest, back string) (string, error) {
+func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, error) {
 	if a.Account == "" {
 		return "", errors.New("signing a link: it does not name the account that will send")
 	}
-	values := url.Values{"domain": {a.Domain}, variable: {a.ID}, accountKey: {a.Account}}
+	values := url.Values{"domain": {a.Domain}, idVariable: {a.ID}, accountParam: {a.Account}}
 	if a.Suffix != "" {
-		values.Set(tailKey, a.Suffix)
+		values.Set(suffixVariable, a.Suffix)
 	}
 	if a.Host != "" {
 		values.Set("host", a.Host)
 	}
-	if back != "" {
-		values.Set("redirect_uri", back)
+	if redirectURI != "" {
+		values.Set("redirect_uri", redirectURI)
 	}
 	// What is signed is what is sent. Encode sorts it, as some providers do before they check.
 	query := values.Encode()
-	sum := sha256.Sum256([]byte(query))
-	signature, err := k.Private.Sign(nil, sum[:], crypto.SHA256) // PKCS #1 v1.5 needs no randomness
+	digest := sha256.Sum256([]byte(query))
+	signature, err := k.Private.Sign(nil, digest[:], crypto.SHA256) // PKCS #1 v1.5 needs no randomness
 	if err != nil {
 		return "", fmt.Errorf("signing a link: %w", err)
 	}
@@ -78,7 +78,7 @@ func TemplatePath(t api.DomainConnectTemplate) string {
 }
 
 // verify checks the signature of a query, as a provider does: it is over all that was sent but key and sig.
-func verify(query string, texts []string) error {
+func verifySignature(query string, texts []string) error {
 	var signed []string
 	signature := ""
 	for part := range strings.SplitSeq(query, "&") {
@@ -98,19 +98,19 @@ func verify(query string, texts []string) error {
 	if err != nil {
 		return fmt.Errorf("reading the signature: %w", err)
 	}
-	key, err := publicKey(texts)
+	key, err := parsePublicKeyRecords(texts)
 	if err != nil {
 		return err
 	}
-	sum := sha256.Sum256([]byte(strings.Join(signed, "&")))
-	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, sum[:], raw); err != nil {
+	digest := sha256.Sum256([]byte(strings.Join(signed, "&")))
+	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, digest[:], raw); err != nil {
 		return errors.New("the signature is not the platform's")
 	}
 	return nil
 }
 
 // publicKey reads TXT records, in any order.
-func publicKey(texts []string) (*rsa.PublicKey, error) {
+func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
 	parts := map[int]string{}
 	for _, text := range texts {
 		number, data := 0, ""
@@ -126,12 +126,12 @@ func publicKey(texts []string) (*rsa.PublicKey, error) {
 			parts[number] = data
 		}
 	}
-	all := ""
+	encoded := ""
 	for i := range len(parts) {
-		all += parts[i+1]
+		encoded += parts[i+1]
 	}
-	der, err := base64.StdEncoding.DecodeString(all)
-	if err != nil || all == "" {
+	der, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil || encoded == "" {
 		return nil, errors.New("DNS has no public key there")
 	}
 	public, err := x509.ParsePKIXPublicKey(der)

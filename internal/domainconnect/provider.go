@@ -26,12 +26,12 @@ type FakeProvider struct {
 }
 
 //go:embed agree.html
-var agreeText string
+var consentHTML string
 
-var agreePage = template.Must(template.New("agree").Parse(agreeText))
+var consentTemplate = template.Must(template.New("agree").Parse(consentHTML))
 
 // agreement is what the customer sees.
-type agreement struct {
+type consentPage struct {
 	Provider, Platform, Account, Service, Zone, ErrorText string
 	Records                                               []api.Record
 }
@@ -53,32 +53,32 @@ func (p *FakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			http.NotFound(w, r)
 		}
 	})
-	mux.HandleFunc(templates+"/apply", p.apply)
+	mux.HandleFunc(templates+"/apply", p.serveApply)
 	mux.ServeHTTP(w, r)
 }
 
 // apply shows the change, and makes it when the customer agrees.
-func (p *FakeProvider) apply(w http.ResponseWriter, r *http.Request) {
-	a := agreement{Provider: p.Name, Zone: p.Zone}
-	t, records, err := p.asked(r)
+func (p *FakeProvider) serveApply(w http.ResponseWriter, r *http.Request) {
+	page := consentPage{Provider: p.Name, Zone: p.Zone}
+	t, records, err := p.parseApplyRequest(r)
 	if err != nil {
-		a.ErrorText = err.Error()
-		p.show(w, http.StatusBadRequest, a)
+		page.ErrorText = err.Error()
+		p.render(w, http.StatusBadRequest, page)
 		return
 	}
-	a.Platform, a.Service, a.Records = t.ProviderName, t.ServiceName, records
+	page.Platform, page.Service, page.Records = t.ProviderName, t.ServiceName, records
 	if t.SharedProviderName {
-		a.Account = r.URL.Query().Get(accountKey)
+		page.Account = r.URL.Query().Get(accountParam)
 	}
 	if r.Method != http.MethodPost {
-		p.show(w, http.StatusOK, a)
+		p.render(w, http.StatusOK, page)
 		return
 	}
-	back, err := url.Parse(r.URL.Query().Get("redirect_uri"))
+	redirect, err := url.Parse(r.URL.Query().Get("redirect_uri"))
 	if err != nil {
-		back = &url.URL{}
+		redirect = &url.URL{}
 	}
-	query := back.Query()
+	query := redirect.Query()
 	if state := r.URL.Query().Get("state"); state != "" {
 		query.Set("state", state)
 	}
@@ -86,20 +86,20 @@ func (p *FakeProvider) apply(w http.ResponseWriter, r *http.Request) {
 		query.Set("error", "access_denied")
 		query.Set("error_description", "user_cancel")
 	} else if err := p.AddRecords(records); err != nil {
-		a.ErrorText = err.Error()
-		p.show(w, http.StatusUnprocessableEntity, a)
+		page.ErrorText = err.Error()
+		p.render(w, http.StatusUnprocessableEntity, page)
 		return
 	}
-	if back.Host == "" {
+	if redirect.Host == "" {
 		fmt.Fprintln(w, "You can close this window.")
 		return
 	}
-	back.RawQuery = query.Encode()
-	http.Redirect(w, r, back.String(), http.StatusSeeOther)
+	redirect.RawQuery = query.Encode()
+	http.Redirect(w, r, redirect.String(), http.StatusSeeOther)
 }
 
 // asked is what a signed link asks for.
-func (p *FakeProvider) asked(r *http.Request) (api.DomainConnectTemplate, []api.Record, error) {
+func (p *FakeProvider) parseApplyRequest(r *http.Request) (api.DomainConnectTemplate, []api.Record, error) {
 	t, ok := p.LookupTemplate(r.Context(), r.URL.Path[:len(r.URL.Path)-len("/apply")])
 	if !ok {
 		return t, nil, fmt.Errorf("%s does not know this template", p.Name)
@@ -112,16 +112,16 @@ func (p *FakeProvider) asked(r *http.Request) (api.DomainConnectTemplate, []api.
 	if err != nil {
 		return t, nil, err
 	}
-	if err := verify(r.URL.RawQuery, texts); err != nil {
+	if err := verifySignature(r.URL.RawQuery, texts); err != nil {
 		return t, nil, err
 	}
 	records, err := ExpandRecords(t, p.Zone, query.Get("host"), query.Get)
 	return t, records, err
 }
 
-func (p *FakeProvider) show(w http.ResponseWriter, status int, a agreement) {
+func (p *FakeProvider) render(w http.ResponseWriter, status int, page consentPage) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 	w.WriteHeader(status)
-	_ = agreePage.Execute(w, a) // an error: the browser is gone
+	_ = consentTemplate.Execute(w, page) // an error: the browser is gone
 }

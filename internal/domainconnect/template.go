@@ -13,8 +13,8 @@ import (
 
 // A template has variables for what differs between customers: the domain's ID, and what ends the names that the customer adds.
 const (
-	variable = "id"
-	tailKey  = "tail"
+	idVariable     = "id"
+	suffixVariable = "tail"
 )
 
 // Platform is what a template says of its platform.
@@ -50,20 +50,20 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	if d.Mode == "delegated" {
 		_, base, _ = strings.Cut(d.Domain, ".") // a provider adds no NS records to the name that it is asked for
 	}
-	out := ApplyRequest{Domain: zone, ID: d.ID, Suffix: tailOf(d.Records), Account: SanitizeName(account)}
+	app := ApplyRequest{Domain: zone, ID: d.ID, Suffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
 	var ok bool
-	if out.Host, ok = relative(base, zone); !ok {
-		return out, fmt.Errorf("making a template for %s: the customer would delegate all of %s", d.Domain, zone)
+	if app.Host, ok = relativeName(base, zone); !ok {
+		return app, fmt.Errorf("making a template for %s: the customer would delegate all of %s", d.Domain, zone)
 	}
-	out.Template = api.DomainConnectTemplate{
+	app.Template = api.DomainConnectTemplate{
 		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
 		Description:         "Lets the platform send mail as the customer's domain. Keys and addresses change behind these records.",
-		VariableDescription: variable + ": a random ID of the domain, chosen by the platform. " + tailKey + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
+		VariableDescription: idVariable + ": a random ID of the domain, chosen by the platform. " + suffixVariable + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
 		SyncPubKeyDomain:    p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
 		Shared: true, SharedProviderName: true,
 	}
-	sum := sha256.New()
-	fmt.Fprintln(sum, p.KeyDomain, accountKey) // a template without this parameter would hide who will send
+	hash := sha256.New()
+	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide who will send
 	for _, r := range d.Records {
 		if r.OnlyForTXTKeys() { // for customers who cannot add the others
 			continue
@@ -73,73 +73,73 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		if r.IsWildcard() {
 			continue
 		}
-		host, ok := relative(r.Name, base)
+		host, ok := relativeName(r.Name, base)
 		target := strings.TrimSuffix(r.Value, ".")
-		points := strings.Replace(target, d.ID, "%"+variable+"%", 1)
-		if !ok || host == "" || points == target {
-			return out, fmt.Errorf("making a template for %s: the record %s %s %s is for this customer alone", d.Domain, r.Name, r.Type, r.Value)
+		pointsTo := strings.Replace(target, d.ID, "%"+idVariable+"%", 1)
+		if !ok || host == "" || pointsTo == target {
+			return app, fmt.Errorf("making a template for %s: the record %s %s %s is for this customer alone", d.Domain, r.Name, r.Type, r.Value)
 		}
-		if out.Suffix != "" {
-			host = strings.Replace(host, "-"+out.Suffix, "-%"+tailKey+"%", 1)
+		if app.Suffix != "" {
+			host = strings.Replace(host, "-"+app.Suffix, "-%"+suffixVariable+"%", 1)
 		}
-		out.Template.Records = append(out.Template.Records, api.TemplateRecord{Type: r.Type, Host: host, PointsTo: points, TTL: r.TTL})
-		fmt.Fprintln(sum, r.Type, host, points)
+		app.Template.Records = append(app.Template.Records, api.TemplateRecord{Type: r.Type, Host: host, PointsTo: pointsTo, TTL: r.TTL})
+		fmt.Fprintln(hash, r.Type, host, pointsTo)
 	}
-	if len(out.Template.Records) == 0 {
-		return out, fmt.Errorf("making a template for %s: it asks for no records", d.Domain)
+	if len(app.Template.Records) == 0 {
+		return app, fmt.Errorf("making a template for %s: it asks for no records", d.Domain)
 	}
-	kind := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == "delegated"]
-	out.Template.ServiceID = kind + strings.ToLower(base32.StdEncoding.EncodeToString(sum.Sum(nil)[:5]))
-	return out, nil
+	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == "delegated"]
+	app.Template.ServiceID = prefix + strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil)[:5]))
+	return app, nil
 }
 
 // tailOf is what the labels of all names end with, behind a hyphen; empty: they have nothing in common.
-func tailOf(records []api.Record) (tail string) {
+func commonLabelSuffix(records []api.Record) (suffix string) {
 	for _, r := range records {
 		label, _, _ := strings.Cut(r.Name, ".")
-		own := label[strings.LastIndex(label, "-")+1:]
+		labelSuffix := label[strings.LastIndex(label, "-")+1:]
 		switch {
 		case r.Type != "CNAME" || r.Purpose == "dmarc" || r.IsWildcard():
-		case own == label || tail != "" && own != tail:
+		case labelSuffix == label || suffix != "" && labelSuffix != suffix:
 			return ""
 		default:
-			tail = own
+			suffix = labelSuffix
 		}
 	}
-	return tail
+	return suffix
 }
 
 // relative is a name without the one above it; empty: it is that name.
-func relative(name, above string) (string, bool) {
-	if name == above {
+func relativeName(name, parent string) (string, bool) {
+	if name == parent {
 		return "", true
 	}
-	return strings.CutSuffix(name, "."+above)
+	return strings.CutSuffix(name, "."+parent)
 }
 
 // Records are what a provider adds for a template, with the values of its variables.
 func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func(variable string) string) ([]api.Record, error) {
-	above := strings.TrimPrefix(host+"."+domain, ".")
+	parent := strings.TrimPrefix(host+"."+domain, ".")
 	var out []api.Record
 	for _, r := range t.Records {
 		if r.Host == "" || r.Host == "@" {
 			return nil, errors.New("a CNAME or NS record of the domain itself is not added")
 		}
-		points, err := fill(r.PointsTo, values)
+		pointsTo, err := expandVariables(r.PointsTo, values)
 		if err != nil {
 			return nil, err
 		}
-		host, err := fill(r.Host, values)
+		host, err := expandVariables(r.Host, values)
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, api.Record{Name: host + "." + above, Type: r.Type, Value: points + ".", TTL: r.TTL})
+		out = append(out, api.Record{Name: host + "." + parent, Type: r.Type, Value: pointsTo + ".", TTL: r.TTL})
 	}
 	return out, nil
 }
 
 // fill puts values in place of the variables, which stand between percent signs.
-func fill(text string, values func(string) string) (string, error) {
+func expandVariables(text string, values func(string) string) (string, error) {
 	parts := strings.Split(text, "%")
 	if len(parts)%2 == 0 {
 		return "", fmt.Errorf("%q has an unterminated variable", text)
@@ -156,11 +156,11 @@ func fill(text string, values func(string) string) (string, error) {
 
 // Replace adds records to those of a zone, and removes what cannot stand beside them. A delegation ends all
 // that is at and below its name, and an alias all that is at its name.
-func MergeRecords(present, added []api.Record) []api.Record {
-	present = slices.DeleteFunc(slices.Clone(present), func(p api.Record) bool {
+func MergeRecords(existing, added []api.Record) []api.Record {
+	existing = slices.DeleteFunc(slices.Clone(existing), func(p api.Record) bool {
 		return slices.ContainsFunc(added, func(a api.Record) bool {
 			return p.Name == a.Name || a.Type == "NS" && strings.HasSuffix(p.Name, "."+a.Name)
 		})
 	})
-	return append(present, added...)
+	return append(existing, added...)
 }

@@ -18,12 +18,12 @@ var (
 
 func withWildcard(d api.Domain) api.Domain {
 	d.Records = append(d.Records, api.Record{
-		Name: "*._domainkey." + d.Domain, Type: "CNAME", Value: "k3." + id + ".dkim.p-dns.test.", TTL: 3600, Purpose: "wildcard",
+		Name: "*._domainkey." + d.Domain, Type: "CNAME", Value: "k3." + testID + ".dkim.p-dns.test.", TTL: 3600, Purpose: "wildcard",
 	})
 	return d
 }
 
-func mustApply(t *testing.T, d api.Domain) ApplyRequest {
+func mustNewApplication(t *testing.T, d api.Domain) ApplyRequest {
 	t.Helper()
 	a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
 	if err != nil {
@@ -33,8 +33,8 @@ func mustApply(t *testing.T, d api.Domain) ApplyRequest {
 }
 
 func TestTemplateFollowsLinterRules(t *testing.T) {
-	for _, d := range []api.Domain{delegated("send.initech.example"), aliased("initech.example"), withWildcard(aliased("initech.example"))} {
-		template := mustApply(t, d).Template
+	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example"), withWildcard(cnameDomain("initech.example"))} {
+		template := mustNewApplication(t, d).Template
 		if !validID.MatchString(template.ProviderID) || !validID.MatchString(template.ServiceID) {
 			t.Errorf("IDs = %q, %q, want a match for %s", template.ProviderID, template.ServiceID, validID)
 		}
@@ -48,7 +48,7 @@ func TestTemplateFollowsLinterRules(t *testing.T) {
 
 // Providers need only one template for pools with and without the wildcard.
 func TestTemplateOmitsWildcard(t *testing.T) {
-	got, want := mustApply(t, withWildcard(aliased("initech.example"))), mustApply(t, aliased("initech.example"))
+	got, want := mustNewApplication(t, withWildcard(cnameDomain("initech.example"))), mustNewApplication(t, cnameDomain("initech.example"))
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("Apply(with wildcard) = %+v, want %+v", got, want)
 	}
