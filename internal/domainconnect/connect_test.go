@@ -37,7 +37,7 @@ func delegatedDomain(domain string) api.Domain {
 
 func cnameDomain(domain string) api.Domain {
 	d := api.Domain{Domain: domain, Mode: "cname", ID: testID}
-	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // each customer's own
+	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // differs for each customer
 	for name, target := range map[string]string{
 		"acme1" + suffix + "._domainkey": "k1." + testID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testID + ".dkim", "acme-bounce" + suffix: testID + ".bounce", "links" + suffix: testID + ".click",
 	} {
@@ -48,7 +48,7 @@ func cnameDomain(domain string) api.Domain {
 	return d
 }
 
-// texts are records as people compare them.
+// formatRecords formats records for comparison, leaving out the MX records that templates omit.
 func formatRecords(records []api.Record) (all []string) {
 	for _, r := range records {
 		if r.Purpose != "mx" {
@@ -66,7 +66,7 @@ var testKey = sync.OnceValue(func() Key {
 	return Key{Host: "_dck1", Private: private}
 })
 
-// world is a customer's DNS provider, and DNS as far as both sides ask it.
+// A fixture is a fake DNS provider, a Finder, and the DNS records that both look up.
 type fixture struct {
 	*FakeProvider
 	finder    *Finder
@@ -83,7 +83,7 @@ func newFixture(t *testing.T, zone string) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	slices.Reverse(key) // DNS has no order
+	slices.Reverse(key) // DNS does not preserve order
 	w.dns = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
 	txt := func(_ context.Context, name string) ([]string, error) { return w.dns[name], nil }
 	w.FakeProvider = &FakeProvider{
@@ -104,7 +104,8 @@ func newFixture(t *testing.T, zone string) *fixture {
 	return w
 }
 
-// link is the way to a link, as the API goes it.
+// signedURL registers the template for d with the provider and returns a signed URL, taking the
+// same steps as the API.
 func (w *fixture) signedURL(t *testing.T, d api.Domain, redirectURI string) string {
 	t.Helper()
 	a, err := NewApplyRequest(acme, "Initech", d, w.Zone)
@@ -129,7 +130,8 @@ func (w *fixture) signedURL(t *testing.T, d api.Domain, redirectURI string) stri
 	return link
 }
 
-// press answers the provider's question. It gives where the browser is sent.
+// submitConsent presses a button on the provider's consent page, and returns the response's status
+// and redirect location.
 func submitConsent(t *testing.T, link, button string) (status int, location string) {
 	t.Helper()
 	c := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
@@ -147,7 +149,7 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 		w.zone = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
 		kept := len(w.zone)
 		if d.Mode == "delegated" {
-			kept-- // what is below a delegation has ended
+			kept-- // the delegation removes the record below it
 		}
 		const redirectURI = "https://setup.acme.example/s/abc/back?from=provider"
 		link := w.signedURL(t, d, redirectURI)
@@ -198,7 +200,8 @@ func TestProviderRejectsTamperedURLs(t *testing.T) {
 	}
 }
 
-// Anybody can have an account, and send a link of theirs to somebody else's customer. So who agrees must read whose it is.
+// Anyone can open an account and send its URL to the owner of another domain, so the consent page
+// must name the account.
 func TestConsentPageNamesSendingAccount(t *testing.T) {
 	w := newFixture(t, "initech.example")
 	link := w.signedURL(t, delegatedDomain("send.initech.example"), "")
@@ -262,8 +265,9 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 	}
 }
 
-// The rules of the public repository of templates: its README, its schema, and what its linter reports as an error
-// or a warning, also for Cloudflare. Each is written after its text, for the types of records that we have.
+// This test restates the rules of the public template repository that apply to authd's record
+// types: its README, its schema, and its linter's errors and warnings, including those for
+// Cloudflare.
 func TestTemplatesFollowRepositoryRules(t *testing.T) {
 	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), cnameDomain("initech.example")} {
 		a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
@@ -274,7 +278,7 @@ func TestTemplatesFollowRepositoryRules(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if dir := os.Getenv("AUTHD_TEMPLATES"); dir != "" { // for the repository's own schema
+		if dir := os.Getenv("AUTHD_TEMPLATES"); dir != "" { // for validation against the repository's schema
 			if err := os.WriteFile(dir+"/"+a.Template.FileName(), raw, 0o600); err != nil {
 				t.Fatal(err)
 			}

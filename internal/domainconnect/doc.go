@@ -1,12 +1,12 @@
-// Package domainconnect has customers add their records with one click at their DNS provider, by Domain Connect
-// (draft-ietf-dconn-domainconnect).
+// Package domainconnect implements Domain Connect (draft-ietf-dconn-domainconnect), which lets
+// customers add their records at their DNS provider with one click.
 //
-// The platform gives DNS providers a template of the records, once. A link with a signature then leads the
-// customer to their own provider, who shows the change and makes it when the customer agrees. Whatever the
-// provider says afterwards proves nothing: only DNS does.
+// The platform registers a template of the records with DNS providers once. A signed link then
+// takes a customer to their own provider, which shows the change and applies it if the customer
+// consents. The package does not verify the outcome: only a DNS check proves that the records
+// exist.
 //
-// Finder asks providers whom nobody here chose. So all that they answer is bounded and checked. Provider is
-// the other side, for authd dev and for tests.
-//
-// Read next: template.go.
+// Start with [NewApplyRequest], which builds the template, and [Key.SignedURL]. A [Finder]
+// discovers a zone's provider; because that provider is untrusted, its responses are bounded and
+// validated. [FakeProvider] implements the provider's side for "authd dev" and tests.
 package domainconnect

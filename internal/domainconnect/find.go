@@ -18,30 +18,32 @@ import (
 	"authd/internal/dnsprobe"
 )
 
-// A provider is whoever the customer's DNS names. So nobody waits for long, and all that comes is checked.
+// The customer's DNS determines which provider is contacted, so these limits apply to every
+// request.
 const (
 	requestTimeout    = 5 * time.Second
 	maxResponseSize   = 64 << 10
 	maxURLLen         = 500
-	maxDisplayNameLen = 60 // characters of a provider's name
+	maxDisplayNameLen = 60 // in characters
 )
 
-// Config is what New needs.
+// A Config configures a [Finder].
 type Config struct {
-	// TXT gives the texts of a name's TXT records; none if it has no such records. Required.
+	// LookupTXT returns the TXT records of a name, or none if it has none. It is required.
 	LookupTXT func(ctx context.Context, name string) ([]string, error)
-	// Allow are networks in which a provider may be besides the Internet. There it may be named by its
-	// address, and speak without TLS: authd dev plays one.
+	// AllowedNetworks lists non-public networks in which a provider may be contacted. There, it may
+	// be addressed by IP address and over plain HTTP, which "authd dev" relies on.
 	AllowedNetworks []netip.Prefix
 }
 
-// Finder asks customers' DNS providers. It is safe for concurrent use.
+// A Finder discovers the Domain Connect support of customers' DNS providers. It is safe for
+// concurrent use.
 type Finder struct {
 	config Config
 	client *http.Client
 }
 
-// New makes a Finder.
+// NewFinder returns a Finder, or an error if c is invalid.
 func NewFinder(c Config) (*Finder, error) {
 	if c.LookupTXT == nil {
 		return nil, errors.New("making a finder of DNS providers: TXT is required")
@@ -50,7 +52,7 @@ func NewFinder(c Config) (*Finder, error) {
 	dialer := &net.Dialer{Timeout: requestTimeout, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("it has no public address"))}
 	f.client = &http.Client{
 		Timeout: requestTimeout,
-		Transport: &http.Transport{ // without a proxy, which would connect where we must not
+		Transport: &http.Transport{ // no proxy, which would bypass the address check
 			DialContext: dialer.DialContext, TLSHandshakeTimeout: requestTimeout, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseSize,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -58,18 +60,20 @@ func NewFinder(c Config) (*Finder, error) {
 	return f, nil
 }
 
-// Settings are what a provider says of a domain.
+// Settings holds a DNS provider's Domain Connect settings for one zone.
 type Settings struct {
 	Name        string `json:"providerName"`
 	DisplayName string `json:"providerDisplayName"`
-	SyncUXURL   string `json:"urlSyncUX"` // where customers agree
+	SyncUXURL   string `json:"urlSyncUX"` // base URL of the customer's consent page
 	APIURL      string `json:"urlAPI"`
 }
 
-// ErrNone says that a zone's provider has no Domain Connect with a page for the customer.
+// ErrNotSupported means that a zone's provider does not support the synchronous Domain Connect
+// flow.
 var ErrNotSupported = errors.New("the DNS provider does not offer Domain Connect")
 
-// Find asks the provider of a zone for its settings.
+// DiscoverSettings finds the provider of zone through its _domainconnect TXT record and fetches the
+// provider's settings.
 func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, error) {
 	name := "_domainconnect." + zone
 	texts, err := f.config.LookupTXT(ctx, name)
@@ -88,7 +92,7 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 	if err != nil {
 		return Settings{}, fmt.Errorf("asking the DNS provider of %s for its settings: %w", zone, err)
 	}
-	if !found || s.SyncUXURL == "" { // a former provider's record; or a provider that only has OAuth
+	if !found || s.SyncUXURL == "" { // a former provider's record, or a provider with only the OAuth flow
 		return Settings{}, ErrNotSupported
 	}
 	if s.APIURL, err = f.validateBaseURL(s.APIURL); err == nil {
@@ -104,7 +108,7 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 	return s, nil
 }
 
-// Knows says whether a provider has a template.
+// SupportsTemplate reports whether the provider with settings s has registered the template t.
 func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainConnectTemplate) (bool, error) {
 	supported, err := f.getJSON(ctx, s.APIURL+TemplatePath(t), nil)
 	if err != nil {
@@ -113,7 +117,7 @@ func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainC
 	return supported, nil
 }
 
-// address checks an address that a stranger wrote, to which a path is added.
+// validateBaseURL checks an untrusted base URL and returns it without a trailing slash.
 func (f *Finder) validateBaseURL(text string) (string, error) {
 	u, err := url.Parse(strings.TrimRight(text, "/"))
 	if err != nil || len(text) > maxURLLen {
@@ -131,7 +135,8 @@ func (f *Finder) validateBaseURL(text string) (string, error) {
 	return u.String(), nil
 }
 
-// get says whether there is something at an address, and reads it as JSON, if into is not nil.
+// getJSON fetches rawURL and reports whether the resource exists. If v is not nil, it decodes the
+// JSON response into v.
 func (f *Finder) getJSON(ctx context.Context, rawURL string, v any) (bool, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, rawURL, nil)
 	if err != nil {
@@ -158,7 +163,8 @@ func (f *Finder) getJSON(ctx context.Context, rawURL string, v any) (bool, error
 	return true, nil
 }
 
-// Plain is a name that a stranger chose, short and on one line, without characters that nobody sees.
+// SanitizeName makes an untrusted display name safe to show. It replaces runs of spaces and
+// non-printable characters with one space, and truncates the result to 60 characters.
 func SanitizeName(name string) string {
 	name = strings.Join(strings.FieldsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) || c == ' ' }), " ")
 	if runes := []rune(name); len(runes) > maxDisplayNameLen {

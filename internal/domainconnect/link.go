@@ -16,20 +16,22 @@ import (
 	"authd/api"
 )
 
-// Key signs links. Providers look for its public key at Host, below the template's SyncPubKeyDomain.
+// A Key signs Domain Connect URLs. Providers look up its public key at the label Host below the
+// template's SyncPubKeyDomain.
 type Key struct {
 	Host    string
-	Private crypto.Signer // RSA
+	Private crypto.Signer // must be an RSA key
 }
 
-// accountKey is the parameter with the name that a provider shows beside the platform's, if the template is shared.
+// accountParam is the query parameter for the name that a provider shows next to the platform's
+// when the template is shared.
 const accountParam = "providerName"
 
-// textSize is how much of a public key one TXT record has. Providers read only the first string of each, which
-// has at most 255 characters.
+// keyFragmentLen is the number of base64 characters of the public key in each TXT record. Providers
+// read only a record's first string, which holds at most 255 bytes.
 const keyFragmentLen = 200
 
-// Texts are the TXT records for the public key.
+// PublicKeyRecords returns the TXT records that publish a public key in the Domain Connect format.
 func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 	der, err := x509.MarshalPKIXPublicKey(public)
 	if err != nil {
@@ -42,11 +44,11 @@ func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 	return texts, nil
 }
 
-// Link is the address at which a customer sees the change and agrees. back is where they come back to; empty:
-// the provider closes the window.
+// SignedURL returns the URL of the provider's page on which a customer reviews and approves the
+// change. The provider then redirects to redirectURI, or closes the window if that is empty.
 //
-// Anybody can have an account at the platform, and send their link to somebody else's customer. So each link names the
-// account, and the signature covers the name.
+// Anyone can open an account and send its URL to the owner of another domain. The URL therefore
+// names the account, and the signature covers that name.
 func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, error) {
 	if a.Account == "" {
 		return "", errors.New("signing a link: it does not name the account that will send")
@@ -61,7 +63,8 @@ func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, 
 	if redirectURI != "" {
 		values.Set("redirect_uri", redirectURI)
 	}
-	// What is signed is what is sent. Encode sorts it, as some providers do before they check.
+	// Sign exactly the query that is sent. Encode sorts it, as some providers do before they
+	// verify.
 	query := values.Encode()
 	digest := sha256.Sum256([]byte(query))
 	signature, err := k.Private.Sign(nil, digest[:], crypto.SHA256) // PKCS #1 v1.5 needs no randomness
@@ -72,12 +75,13 @@ func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, 
 		"&key=" + url.QueryEscape(k.Host) + "&sig=" + url.QueryEscape(base64.StdEncoding.EncodeToString(signature)), nil
 }
 
-// Path is where providers have a template.
+// TemplatePath returns the URL path of a template at a provider.
 func TemplatePath(t api.DomainConnectTemplate) string {
 	return "/v2/domainTemplates/providers/" + url.PathEscape(t.ProviderID) + "/services/" + url.PathEscape(t.ServiceID)
 }
 
-// verify checks the signature of a query, as a provider does: it is over all that was sent but key and sig.
+// verifySignature verifies a query string as a provider does, given the TXT records of the public
+// key. The signature covers all parameters except key and sig.
 func verifySignature(query string, texts []string) error {
 	var signed []string
 	signature := ""
@@ -109,7 +113,7 @@ func verifySignature(query string, texts []string) error {
 	return nil
 }
 
-// publicKey reads TXT records, in any order.
+// parsePublicKeyRecords reassembles a public key from its TXT records, which may be in any order.
 func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
 	parts := map[int]string{}
 	for _, text := range texts {
@@ -117,7 +121,7 @@ func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
 		for field := range strings.SplitSeq(text, ",") {
 			switch name, value, _ := strings.Cut(field, "="); name {
 			case "p":
-				number, _ = strconv.Atoi(value) // 0: it is another record
+				number, _ = strconv.Atoi(value) // 0 for an unrelated record
 			case "d":
 				data = value
 			}

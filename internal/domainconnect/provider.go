@@ -12,16 +12,19 @@ import (
 	"authd/api"
 )
 
-// Provider plays the DNS provider of one zone, as the specification wants one: for authd dev, and for tests.
-// Its paths begin with /v2/. Whoever can call it owns the zone, so it is for loopback only.
+// A FakeProvider is an HTTP handler that acts as the Domain Connect DNS provider of one zone, for
+// "authd dev" and tests. Its paths begin with /v2/. It does not authenticate the zone's owner, so
+// it must be served only on loopback.
 type FakeProvider struct {
-	// Name is what customers see, URL where the provider is, Zone the customer's domain.
+	// Name is the provider's display name, URL is its base URL, and Zone is the customer's zone.
 	Name, URL, Zone string
-	// Template gives the template that the provider knows by a path; false: none.
+	// LookupTemplate returns the template that is registered at path, and reports whether there is
+	// one.
 	LookupTemplate func(ctx context.Context, path string) (api.DomainConnectTemplate, bool)
-	// TXT asks DNS for a name's TXT records.
+	// LookupTXT returns the TXT records of a name.
 	LookupTXT func(ctx context.Context, name string) ([]string, error)
-	// Add adds records to the zone, in place of those that cannot stand beside them: see Replace.
+	// AddRecords adds records to the zone and removes those that conflict with them; see
+	// [MergeRecords].
 	AddRecords func(records []api.Record) error
 }
 
@@ -30,7 +33,7 @@ var consentHTML string
 
 var consentTemplate = template.Must(template.New("agree").Parse(consentHTML))
 
-// agreement is what the customer sees.
+// A consentPage holds the data of the page on which the customer approves the change.
 type consentPage struct {
 	Provider, Platform, Account, Service, Zone, ErrorText string
 	Records                                               []api.Record
@@ -57,7 +60,7 @@ func (p *FakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	mux.ServeHTTP(w, r)
 }
 
-// apply shows the change, and makes it when the customer agrees.
+// serveApply shows the requested change, and applies it once the customer approves.
 func (p *FakeProvider) serveApply(w http.ResponseWriter, r *http.Request) {
 	page := consentPage{Provider: p.Name, Zone: p.Zone}
 	t, records, err := p.parseApplyRequest(r)
@@ -98,7 +101,8 @@ func (p *FakeProvider) serveApply(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, redirect.String(), http.StatusSeeOther)
 }
 
-// asked is what a signed link asks for.
+// parseApplyRequest verifies a signed URL and returns its template and the records that it asks
+// for.
 func (p *FakeProvider) parseApplyRequest(r *http.Request) (api.DomainConnectTemplate, []api.Record, error) {
 	t, ok := p.LookupTemplate(r.Context(), r.URL.Path[:len(r.URL.Path)-len("/apply")])
 	if !ok {
@@ -123,5 +127,5 @@ func (p *FakeProvider) render(w http.ResponseWriter, status int, page consentPag
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 	w.WriteHeader(status)
-	_ = consentTemplate.Execute(w, page) // an error: the browser is gone
+	_ = consentTemplate.Execute(w, page) // fails only if the client has disconnected
 }

@@ -11,44 +11,52 @@ import (
 	"authd/api"
 )
 
-// A template has variables for what differs between customers: the domain's ID, and what ends the names that the customer adds.
+// These template variables hold what differs between customers: the domain's ID, and the suffix of
+// the labels that the customer adds.
 const (
 	idVariable     = "id"
 	suffixVariable = "tail"
 )
 
-// Platform is what a template says of its platform.
+// A Platform describes the platform in its role as a Domain Connect service provider.
 type Platform struct {
-	// Provider is the platform's own domain. DNS providers know its templates by it.
+	// ProviderID is the platform's own domain, under which DNS providers register its templates.
 	ProviderID string
-	// Name is the platform's name, as customers know it.
+	// Name is the platform's name as shown to customers.
 	Name string
-	// KeyDomain is where DNS has the keys of signatures.
+	// KeyDomain is the domain below which the public signing keys are published.
 	KeyDomain string
-	// Return is the host of the pages to which customers come back; empty: there is none.
+	// RedirectHost is the host to which providers may redirect customers afterwards. It may be
+	// empty.
 	RedirectHost string
 }
 
-// Application is a template with what a customer's provider needs to apply it.
+// An ApplyRequest is a template together with the parameters that a DNS provider needs to apply it
+// to one domain.
 type ApplyRequest struct {
 	Template api.DomainConnectTemplate
-	// Domain is the zone at the provider, and Host a name in it, or empty: the template's records are below both.
+	// Domain is the zone at the provider, and Host is an optional subdomain in it. The template's
+	// records are relative to both.
 	Domain, Host string
-	// ID and Tail are the values of the template's variables. Tail is empty if somebody chose the names.
+	// ID and Suffix are the values of the template's variables. Suffix is empty if the domain has
+	// custom labels.
 	ID, Suffix string
-	// Account is the name of the platform's customer that will send. The provider shows it before anybody agrees.
+	// Account is the name of the platform account that will send mail. The provider shows it on the
+	// consent page.
 	Account string
 }
 
-// Apply makes the template that fits a domain and all that have the same names. account is who will send, and zone
-// is the one in which the customer adds the records.
+// NewApplyRequest builds the template for d, which also fits every domain with the same record
+// names, and the parameters that apply it. The account will send the mail, and the customer adds
+// the records to zone.
 //
-// The template's ID depends on its records. So a provider who says that the ID is known will add exactly
-// the records that authd asks for: after the platform changed its names, the old template no longer fits.
+// The template's service ID is derived from its records. A provider that knows the ID therefore
+// adds exactly the records that authd requires, and an old template stops matching when the
+// platform changes its names.
 func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (ApplyRequest, error) {
 	base := d.Domain
 	if d.Mode == "delegated" {
-		_, base, _ = strings.Cut(d.Domain, ".") // a provider adds no NS records to the name that it is asked for
+		_, base, _ = strings.Cut(d.Domain, ".") // providers do not add NS records at the base name itself
 	}
 	app := ApplyRequest{Domain: zone, ID: d.ID, Suffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
 	var ok bool
@@ -63,9 +71,9 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		Shared: true, SharedProviderName: true,
 	}
 	hash := sha256.New()
-	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide who will send
+	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide the sending account
 	for _, r := range d.Records {
-		if r.OnlyForTXTKeys() { // for customers who cannot add the others
+		if r.OnlyForTXTKeys() { // needed only by customers who cannot add CNAME records
 			continue
 		}
 		// The template repository rejects this host (DCTL1027), and a provider would delete the
@@ -93,7 +101,8 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	return app, nil
 }
 
-// tailOf is what the labels of all names end with, behind a hyphen; empty: they have nothing in common.
+// commonLabelSuffix returns the text after the last hyphen in the first label of the CNAME records,
+// or "" unless all have the same. It ignores DMARC and wildcard records.
 func commonLabelSuffix(records []api.Record) (suffix string) {
 	for _, r := range records {
 		label, _, _ := strings.Cut(r.Name, ".")
@@ -109,7 +118,8 @@ func commonLabelSuffix(records []api.Record) (suffix string) {
 	return suffix
 }
 
-// relative is a name without the one above it; empty: it is that name.
+// relativeName returns name relative to parent, or "" if they are equal. It reports whether name is
+// at or below parent.
 func relativeName(name, parent string) (string, bool) {
 	if name == parent {
 		return "", true
@@ -117,7 +127,8 @@ func relativeName(name, parent string) (string, bool) {
 	return strings.CutSuffix(name, "."+parent)
 }
 
-// Records are what a provider adds for a template, with the values of its variables.
+// ExpandRecords returns the records that a provider adds for the template t, given the values of
+// its variables.
 func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func(variable string) string) ([]api.Record, error) {
 	parent := strings.TrimPrefix(host+"."+domain, ".")
 	var out []api.Record
@@ -138,7 +149,7 @@ func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func
 	return out, nil
 }
 
-// fill puts values in place of the variables, which stand between percent signs.
+// expandVariables replaces each %name% in text with the value of that variable.
 func expandVariables(text string, values func(string) string) (string, error) {
 	parts := strings.Split(text, "%")
 	if len(parts)%2 == 0 {
@@ -154,8 +165,8 @@ func expandVariables(text string, values func(string) string) (string, error) {
 	return strings.Join(parts, ""), nil
 }
 
-// Replace adds records to those of a zone, and removes what cannot stand beside them. A delegation ends all
-// that is at and below its name, and an alias all that is at its name.
+// MergeRecords returns existing plus added, without the existing records that conflict. An NS
+// record replaces everything at and below its name, and a CNAME record everything at its name.
 func MergeRecords(existing, added []api.Record) []api.Record {
 	existing = slices.DeleteFunc(slices.Clone(existing), func(p api.Record) bool {
 		return slices.ContainsFunc(added, func(a api.Record) bool {
