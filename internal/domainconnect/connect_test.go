@@ -117,11 +117,11 @@ func (w *fixture) signedURL(t *testing.T, d api.Domain, redirectURI string) stri
 		t.Fatal(err)
 	}
 	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || known {
-		t.Fatalf("the template is known before the provider has it: %t, %v", known, err)
+		t.Fatalf("SupportsTemplate() before registration = %t, %v, want false, nil", known, err)
 	}
 	w.templates = append(w.templates, a.Template)
 	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || !known {
-		t.Fatalf("the template is known: %t, %v", known, err)
+		t.Fatalf("SupportsTemplate() after registration = %t, %v, want true, nil", known, err)
 	}
 	link, err := testKey().SignedURL(s, a, redirectURI)
 	if err != nil {
@@ -157,10 +157,10 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 		status, location := submitConsent(t, link, "no")
 		u, err := url.Parse(location)
 		if err != nil || status != http.StatusSeeOther || len(w.zone) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
-			t.Errorf("%s: the customer declined: %d %s, zone %v", d.Domain, status, location, w.zone)
+			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Domain, status, location, w.zone)
 		}
 		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
-			t.Errorf("%s: the customer agreed: %d %s", d.Domain, status, location)
+			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Domain, status, location, redirectURI)
 		}
 		if got, want := formatRecords(w.zone[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
 			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Domain, strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -184,18 +184,18 @@ func TestProviderRejectsTamperedURLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, bad := range map[string]string{
-		"another ID":      strings.Replace(link, testID, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
-		"another account": strings.Replace(link, "providerName=Initech", "providerName=You", 1),
-		"another return":  strings.Replace(link, "setup.acme", "evil.acme", 1),
-		"another host":    strings.Replace(link, "&id=", "&host=www&id=", 1),
-		"another key":     forged,
-		"no signature":    link[:strings.Index(link, "&sig=")],
-		"no such key":     strings.Replace(link, "key=_dck1", "key=_dck2", 1),
-		"another domain":  strings.Replace(link, "domain=initech", "domain=globex", 1),
-		"another service": strings.Replace(link, "/services/mail", "/services/male", 1),
+		"another ID":           strings.Replace(link, testID, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
+		"another account":      strings.Replace(link, "providerName=Initech", "providerName=You", 1),
+		"another redirect URI": strings.Replace(link, "setup.acme", "evil.acme", 1),
+		"another host":         strings.Replace(link, "&id=", "&host=www&id=", 1),
+		"another key":          forged,
+		"no signature":         link[:strings.Index(link, "&sig=")],
+		"no such key":          strings.Replace(link, "key=_dck1", "key=_dck2", 1),
+		"another domain":       strings.Replace(link, "domain=initech", "domain=globex", 1),
+		"another service":      strings.Replace(link, "/services/mail", "/services/male", 1),
 	} {
 		if status, _ := submitConsent(t, bad, "yes"); status != http.StatusBadRequest || len(w.zone) > 0 {
-			t.Errorf("%s: %d, zone %v", name, status, w.zone)
+			t.Errorf("%s: got status %d, zone %v, want 400 and an empty zone", name, status, w.zone)
 		}
 	}
 }
@@ -212,15 +212,15 @@ func TestConsentPageNamesSendingAccount(t *testing.T) {
 	defer r.Body.Close()
 	page, err := io.ReadAll(r.Body)
 	if err != nil || !strings.Contains(string(page), "Acme, for Initech, asks to change initech.example") {
-		t.Errorf("%v: the customer reads\n%s", err, page)
+		t.Errorf("read error %v, consent page:\n%s\nwant it to name the platform, account and zone", err, page)
 	}
-	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "nothing to see": "\u200b\u202e"} {
+	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "invisible characters": "\u200b\u202e"} {
 		a, err := NewApplyRequest(acme, account, delegatedDomain("send.initech.example"), w.Zone)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if link, err := testKey().SignedURL(Settings{SyncUXURL: w.URL}, a, ""); err == nil {
-			t.Errorf("%s: the link names no account: %s", name, link)
+			t.Errorf("%s: SignedURL() = %s, want an error", name, link)
 		}
 	}
 }
@@ -237,16 +237,16 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 	}
 	second, err := NewApplyRequest(acme, "Initech", d, "globex.example")
 	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
-		t.Errorf("%+v\n%+v, %v", first, second, err)
+		t.Errorf("applications %+v and %+v, error %v, want the same template with the second domain's host and ID", first, second, err)
 	}
 	d.Records[0].Name = "x" + d.Records[0].Name
 	if third, err := NewApplyRequest(acme, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
-		t.Errorf("other names have the same template: %v", err)
+		t.Errorf("with different record names, got the same service ID or error %v, want a new ID", err)
 	}
 	moved := acme
 	moved.KeyDomain = "p2-dns.test"
 	if third, err := NewApplyRequest(moved, "Initech", cnameDomain("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
-		t.Errorf("providers look for the key at the old place: %v", err)
+		t.Errorf("with a different KeyDomain, got the same service ID or error %v, want a new ID", err)
 	}
 	imported := cnameDomain("initech.example")
 	imported.Records[1].Value = "s1.u42.old.test."
@@ -260,7 +260,7 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: testID}, "initech.example"},
 	} {
 		if a, err := NewApplyRequest(acme, "Initech", c.domain, c.zone); err == nil {
-			t.Errorf("%s: %+v", name, a)
+			t.Errorf("%s: NewApplyRequest() = %+v, want an error", name, a)
 		}
 	}
 }
@@ -295,32 +295,32 @@ func TestTemplatesFollowRepositoryRules(t *testing.T) {
 		rule := func(ok bool, description string) {
 			t.Helper()
 			if !ok {
-				t.Errorf("%s: %s:\n%s", d.Mode, description, raw)
+				t.Errorf("%s template violates the rule that %s:\n%s", d.Mode, description, raw)
 			}
 		}
 		idPattern := regexp.MustCompile(`^[-._0-9A-Za-z]{1,64}$`)
 		rule(idPattern.MatchString(x.ProviderID) && idPattern.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
-		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" && !strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are there, without variables")
+		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" && !strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are present and contain no variables")
 		rule(a.Template.FileName() == strings.ToLower(x.ProviderID+"."+x.ServiceID+".json"), "the file is providerId.serviceId.json")
-		rule(x.Version > 0, "a version")
+		rule(x.Version > 0, "the version is positive")
 		rule(x.SyncPubKeyDomain != "" && !x.WarnPhishing, "links are signed")
-		rule(x.SyncRedirectDomain != "" && !strings.Contains(x.SyncRedirectDomain, " "), "where customers come back to")
-		rule(!x.SyncBlock && !x.MultiInstance && !x.HostRequired, "Cloudflare takes neither")
-		rule(x.SharedProviderName && x.Shared, "links may name an account, also at providers that know an earlier version")
-		rule(len(x.Records) > 0, "records")
+		rule(x.SyncRedirectDomain != "" && !strings.Contains(x.SyncRedirectDomain, " "), "the redirect domain is valid")
+		rule(!x.SyncBlock && !x.MultiInstance && !x.HostRequired, "options that Cloudflare rejects are unset")
+		rule(x.SharedProviderName && x.Shared, "the template is marked as shared, also for older providers")
+		rule(len(x.Records) > 0, "there are records")
 		for i, r := range x.Records {
 			host, points := r["host"].(string), r["pointsTo"].(string)
-			rule(r["type"] == "NS" || r["type"] == "CNAME", "a type that needs no other rules")
-			rule(host != "" && host != "@" && !strings.HasPrefix(host, "%"), "a name below the domain that begins with a fixed part")
-			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) && strings.Count(points, "%") == 2, "a target with one variable, and fixed parts")
-			rule(r["ttl"].(float64) > 0, "a TTL")
-			rule(len(r) == 4, "no other properties")
+			rule(r["type"] == "NS" || r["type"] == "CNAME", "records are NS or CNAME")
+			rule(host != "" && host != "@" && !strings.HasPrefix(host, "%"), "hosts are subdomains that start with fixed text")
+			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) && strings.Count(points, "%") == 2, "targets have exactly one variable")
+			rule(r["ttl"].(float64) > 0, "the TTL is positive")
+			rule(len(r) == 4, "records have no other properties")
 			for _, before := range x.Records[:i] {
-				rule(!reflect.DeepEqual(r, before), "no record is there twice")
-				rule(before["host"] != host || r["type"] == "NS", "an alias stands alone")
+				rule(!reflect.DeepEqual(r, before), "records are unique")
+				rule(before["host"] != host || r["type"] == "NS", "a CNAME is the only record at its name")
 			}
 			for label := range strings.SplitSeq(host, ".") {
-				rule(!strings.Contains(label, "_") || label == "_domainkey" || label == "_dmarc", "underscores only in registered names")
+				rule(!strings.Contains(label, "_") || label == "_domainkey" || label == "_dmarc", "underscores appear only in registered labels")
 			}
 		}
 	}
@@ -351,22 +351,22 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		status          int
 		unsupported, ok bool
 	}{
-		"good":                    {host, good, 200, false, true},
-		"no record":               {"", "", 200, true, false},
-		"a former provider":       {host, "", 404, true, false},
-		"only OAuth":              {host, `{"providerName":"x","urlAPI":"https://api.dns.example"}`, 200, true, false},
-		"a fault":                 {host, "", 500, false, false},
-		"a redirect":              {host, "", 302, false, false},
-		"no JSON":                 {host, "<html>", 200, false, false},
-		"endless":                 {host, `{"providerName":"` + strings.Repeat("x", maxResponseSize), 200, false, false},
-		"a script":                {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
-		"in the clear":            {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
-		"a private address":       {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
-		"a name without a dot":    {host, strings.Replace(good, "api.dns.example", "metadata", 1), 200, false, false},
-		"another port":            {host, strings.Replace(good, "api.dns.example", "api.dns.example:22", 1), 200, false, false},
-		"a login":                 {host, strings.Replace(good, "api.dns.example", "me:secret@api.dns.example", 1), 200, false, false},
-		"a record that is no URL": {"a b\x00", "", 200, false, false},
-		"a record with a query":   {host + "/?x=", good, 200, false, false},
+		"good":                  {host, good, 200, false, true},
+		"no record":             {"", "", 200, true, false},
+		"a former provider":     {host, "", 404, true, false},
+		"only OAuth":            {host, `{"providerName":"x","urlAPI":"https://api.dns.example"}`, 200, true, false},
+		"server error":          {host, "", 500, false, false},
+		"a redirect":            {host, "", 302, false, false},
+		"no JSON":               {host, "<html>", 200, false, false},
+		"oversized response":    {host, `{"providerName":"` + strings.Repeat("x", maxResponseSize), 200, false, false},
+		"javascript URL":        {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
+		"plain HTTP":            {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
+		"a private address":     {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
+		"a name without a dot":  {host, strings.Replace(good, "api.dns.example", "metadata", 1), 200, false, false},
+		"another port":          {host, strings.Replace(good, "api.dns.example", "api.dns.example:22", 1), 200, false, false},
+		"credentials in URL":    {host, strings.Replace(good, "api.dns.example", "me:secret@api.dns.example", 1), 200, false, false},
+		"record is not a URL":   {"a b\x00", "", 200, false, false},
+		"a record with a query": {host + "/?x=", good, 200, false, false},
 	} {
 		answer, reply, status = []string{c.record}, c.reply, c.status
 		if c.record == "" {
@@ -374,15 +374,15 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		}
 		got, err := f.DiscoverSettings(t.Context(), "initech.example")
 		if errors.Is(err, ErrNotSupported) != c.unsupported || (err == nil) != c.ok {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: DiscoverSettings() = %+v, %v, want success = %t, ErrNotSupported = %t", name, got, err, c.ok, c.unsupported)
 		}
 		if c.ok && (got.Name != "Example DNS" || got.SyncUXURL != "https://ux.dns.example/x") {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("%s: DiscoverSettings() = %+v, want a sanitized name and no trailing slash", name, got)
 		}
 	}
 	lookupErr = errors.New("no server answers")
 	if _, err := f.DiscoverSettings(t.Context(), "initech.example"); !errors.Is(err, lookupErr) {
-		t.Errorf("nobody could be asked: %v", err)
+		t.Errorf("DiscoverSettings() with failing DNS = %v, want the lookup error", err)
 	}
 	answer, lookupErr = []string{host}, nil
 	publicOnly, err := NewFinder(Config{LookupTXT: f.config.LookupTXT})
@@ -390,12 +390,12 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := publicOnly.DiscoverSettings(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNotSupported) {
-		t.Errorf("an address on loopback: %v", err)
+		t.Errorf("DiscoverSettings() with a loopback provider = %v, want an invalid URL error", err)
 	}
 	if known, err := publicOnly.getJSON(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
-		t.Errorf("a name that leads to loopback: %t, %v", known, err)
+		t.Errorf("getJSON(localhost) = %t, %v, want an error about the address", known, err)
 	}
 	if _, err := NewFinder(Config{}); err == nil {
-		t.Error("a finder that asks nobody")
+		t.Error("NewFinder() without LookupTXT succeeded, want an error")
 	}
 }

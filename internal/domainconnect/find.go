@@ -46,10 +46,10 @@ type Finder struct {
 // NewFinder returns a Finder, or an error if c is invalid.
 func NewFinder(c Config) (*Finder, error) {
 	if c.LookupTXT == nil {
-		return nil, errors.New("making a finder of DNS providers: TXT is required")
+		return nil, errors.New("invalid Domain Connect configuration: LookupTXT is required")
 	}
 	f := &Finder{config: c}
-	dialer := &net.Dialer{Timeout: requestTimeout, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("it has no public address"))}
+	dialer := &net.Dialer{Timeout: requestTimeout, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("provider has no public address"))}
 	f.client = &http.Client{
 		Timeout: requestTimeout,
 		Transport: &http.Transport{ // no proxy, which would bypass the address check
@@ -78,19 +78,19 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 	name := "_domainconnect." + zone
 	texts, err := f.config.LookupTXT(ctx, name)
 	if err != nil {
-		return Settings{}, fmt.Errorf("looking for %s: %w", name, err)
+		return Settings{}, fmt.Errorf("look up %s: %w", name, err)
 	}
 	if len(texts) == 0 {
 		return Settings{}, ErrNotSupported
 	}
 	base, err := f.validateBaseURL("https://" + texts[0])
 	if err != nil {
-		return Settings{}, fmt.Errorf("reading %s: %w", name, err)
+		return Settings{}, fmt.Errorf("parse %s: %w", name, err)
 	}
 	var s Settings
 	found, err := f.getJSON(ctx, base+"/v2/"+url.PathEscape(zone)+"/settings", &s)
 	if err != nil {
-		return Settings{}, fmt.Errorf("asking the DNS provider of %s for its settings: %w", zone, err)
+		return Settings{}, fmt.Errorf("fetch Domain Connect settings of %s: %w", zone, err)
 	}
 	if !found || s.SyncUXURL == "" { // a former provider's record, or a provider with only the OAuth flow
 		return Settings{}, ErrNotSupported
@@ -99,7 +99,7 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 		s.SyncUXURL, err = f.validateBaseURL(s.SyncUXURL)
 	}
 	if err != nil {
-		return Settings{}, fmt.Errorf("reading the settings of %s: %w", zone, err)
+		return Settings{}, fmt.Errorf("invalid Domain Connect settings of %s: %w", zone, err)
 	}
 	if s.DisplayName != "" {
 		s.Name = s.DisplayName
@@ -112,7 +112,7 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainConnectTemplate) (bool, error) {
 	supported, err := f.getJSON(ctx, s.APIURL+TemplatePath(t), nil)
 	if err != nil {
-		return false, fmt.Errorf("asking the DNS provider for the template: %w", err)
+		return false, fmt.Errorf("query DNS provider for template: %w", err)
 	}
 	return supported, nil
 }
@@ -121,13 +121,13 @@ func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainC
 func (f *Finder) validateBaseURL(text string) (string, error) {
 	u, err := url.Parse(strings.TrimRight(text, "/"))
 	if err != nil || len(text) > maxURLLen {
-		return "", errors.New("there is no web address")
+		return "", errors.New("invalid URL")
 	}
 	ip, err := netip.ParseAddr(u.Hostname())
 	allowlisted := err == nil && dnsprobe.Allowlist(f.config.AllowedNetworks).Contains(ip)
 	public := err != nil && u.Scheme == "https" && u.Port() == "" && strings.Contains(u.Hostname(), ".")
 	if !allowlisted && !public || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
-		return "", fmt.Errorf("%q is not the address of a public web server: https:// and a name", u.Redacted())
+		return "", fmt.Errorf("invalid URL %q: want https:// and a public host name", u.Redacted())
 	}
 	if allowlisted {
 		u.Scheme = "http"
@@ -153,12 +153,12 @@ func (f *Finder) getJSON(ctx context.Context, rawURL string, v any) (bool, error
 	case resp.StatusCode == http.StatusNotFound:
 		return false, nil
 	case resp.StatusCode/100 != 2:
-		return false, fmt.Errorf("it answers %d", resp.StatusCode)
+		return false, fmt.Errorf("unexpected HTTP status %d", resp.StatusCode)
 	case v == nil:
 		return true, nil
 	}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxResponseSize)).Decode(v); err != nil {
-		return false, fmt.Errorf("reading its answer: %w", err)
+		return false, fmt.Errorf("decode response: %w", err)
 	}
 	return true, nil
 }

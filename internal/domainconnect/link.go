@@ -35,7 +35,7 @@ const keyFragmentLen = 200
 func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 	der, err := x509.MarshalPKIXPublicKey(public)
 	if err != nil {
-		return nil, fmt.Errorf("writing the public key for DNS: %w", err)
+		return nil, fmt.Errorf("encode public key: %w", err)
 	}
 	var texts []string
 	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), keyFragmentLen) {
@@ -51,7 +51,7 @@ func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 // names the account, and the signature covers that name.
 func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, error) {
 	if a.Account == "" {
-		return "", errors.New("signing a link: it does not name the account that will send")
+		return "", errors.New("sign Domain Connect URL: missing name of the sending account")
 	}
 	values := url.Values{"domain": {a.Domain}, idVariable: {a.ID}, accountParam: {a.Account}}
 	if a.Suffix != "" {
@@ -69,7 +69,7 @@ func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, 
 	digest := sha256.Sum256([]byte(query))
 	signature, err := k.Private.Sign(nil, digest[:], crypto.SHA256) // PKCS #1 v1.5 needs no randomness
 	if err != nil {
-		return "", fmt.Errorf("signing a link: %w", err)
+		return "", fmt.Errorf("sign Domain Connect URL: %w", err)
 	}
 	return s.SyncUXURL + TemplatePath(a.Template) + "/apply?" + query +
 		"&key=" + url.QueryEscape(k.Host) + "&sig=" + url.QueryEscape(base64.StdEncoding.EncodeToString(signature)), nil
@@ -96,11 +96,11 @@ func verifySignature(query string, texts []string) error {
 	}
 	text, err := url.QueryUnescape(signature)
 	if err != nil {
-		return fmt.Errorf("reading the signature: %w", err)
+		return fmt.Errorf("decode signature: %w", err)
 	}
 	raw, err := base64.StdEncoding.DecodeString(text)
 	if err != nil {
-		return fmt.Errorf("reading the signature: %w", err)
+		return fmt.Errorf("decode signature: %w", err)
 	}
 	key, err := parsePublicKeyRecords(texts)
 	if err != nil {
@@ -108,7 +108,7 @@ func verifySignature(query string, texts []string) error {
 	}
 	digest := sha256.Sum256([]byte(strings.Join(signed, "&")))
 	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, digest[:], raw); err != nil {
-		return errors.New("the signature is not the platform's")
+		return errors.New("invalid signature")
 	}
 	return nil
 }
@@ -136,15 +136,15 @@ func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
 	}
 	der, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil || encoded == "" {
-		return nil, errors.New("DNS has no public key there")
+		return nil, errors.New("no public key found in DNS")
 	}
 	public, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
-		return nil, fmt.Errorf("reading the public key in DNS: %w", err)
+		return nil, fmt.Errorf("parse public key from DNS: %w", err)
 	}
 	key, ok := public.(*rsa.PublicKey)
 	if !ok {
-		return nil, errors.New("the key in DNS is not an RSA key")
+		return nil, errors.New("public key in DNS is not an RSA key")
 	}
 	return key, nil
 }

@@ -61,7 +61,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	app := ApplyRequest{Domain: zone, ID: d.ID, Suffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
 	var ok bool
 	if app.Host, ok = relativeName(base, zone); !ok {
-		return app, fmt.Errorf("making a template for %s: the customer would delegate all of %s", d.Domain, zone)
+		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Domain, zone)
 	}
 	app.Template = api.DomainConnectTemplate{
 		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
@@ -85,7 +85,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		target := strings.TrimSuffix(r.Value, ".")
 		pointsTo := strings.Replace(target, d.ID, "%"+idVariable+"%", 1)
 		if !ok || host == "" || pointsTo == target {
-			return app, fmt.Errorf("making a template for %s: the record %s %s %s is for this customer alone", d.Domain, r.Name, r.Type, r.Value)
+			return app, fmt.Errorf("build template for %s: record %s %s %s is specific to this customer", d.Domain, r.Name, r.Type, r.Value)
 		}
 		if app.Suffix != "" {
 			host = strings.Replace(host, "-"+app.Suffix, "-%"+suffixVariable+"%", 1)
@@ -94,7 +94,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		fmt.Fprintln(hash, r.Type, host, pointsTo)
 	}
 	if len(app.Template.Records) == 0 {
-		return app, fmt.Errorf("making a template for %s: it asks for no records", d.Domain)
+		return app, fmt.Errorf("build template for %s: no records to add", d.Domain)
 	}
 	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == "delegated"]
 	app.Template.ServiceID = prefix + strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil)[:5]))
@@ -134,7 +134,7 @@ func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func
 	var out []api.Record
 	for _, r := range t.Records {
 		if r.Host == "" || r.Host == "@" {
-			return nil, errors.New("a CNAME or NS record of the domain itself is not added")
+			return nil, errors.New("cannot add a CNAME or NS record at the base name")
 		}
 		pointsTo, err := expandVariables(r.PointsTo, values)
 		if err != nil {
@@ -158,7 +158,7 @@ func expandVariables(text string, values func(string) string) (string, error) {
 	for i := 1; i < len(parts); i += 2 {
 		value := values(parts[i])
 		if value == "" {
-			return "", fmt.Errorf("the variable %s has no value", parts[i])
+			return "", fmt.Errorf("variable %s has no value", parts[i])
 		}
 		parts[i] = value
 	}

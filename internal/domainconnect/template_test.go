@@ -50,6 +50,6 @@ func TestTemplateFollowsLinterRules(t *testing.T) {
 func TestTemplateOmitsWildcard(t *testing.T) {
 	got, want := mustNewApplication(t, withWildcard(cnameDomain("initech.example"))), mustNewApplication(t, cnameDomain("initech.example"))
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("Apply(with wildcard) = %+v, want %+v", got, want)
+		t.Errorf("NewApplyRequest(with wildcard) = %+v, want %+v", got, want)
 	}
 }
