@@ -19,7 +19,7 @@ import (
 
 // TestNodesGetAPublicCertificate has a real CA issue the certificate of all nodes. The CA finds the proof through a parent zone and a resolver, and
 // two thirds of a minute later it issues the next one.
-func TestNodesGetAPublicCertificate(t *testing.T) {
+func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
 		return
@@ -29,49 +29,51 @@ func TestNodesGetAPublicCertificate(t *testing.T) {
 		return
 	}
 	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem")) // so that the nodes trust the CA's own web server
-	w := startWorld(l.startDev(l.build("")))
-	w.resolve()
-	roots := w.startPebble(60)
-	w.serveWithResolver()
-	settings := func(change map[string]any) { w.call(1, "PATCH", "/v1/cluster/settings?wait=served", change, nil) }
-	const directory = "https://127.0.0.1:14000/dir"
-	if r, err := w.try(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme": directory}); err != nil || r.status != http.StatusUnprocessableEntity {
-		t.Errorf("authd dev asks a CA: %v %v", r, err)
+	env := startInternetEnv(l.startDev(l.buildAuthd("")))
+	env.startResolver()
+	roots := env.startPebble(60)
+	env.restartWithLabResolver()
+	patchSettings := func(change map[string]any) {
+		env.mustRequest(1, "PATCH", "/v1/cluster/settings?wait=served", change, nil)
 	}
-	w.call(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
-	began := time.Now()
-	settings(map[string]any{"acme": directory})
+	const directory = "https://127.0.0.1:14000/dir"
+	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
+		t.Errorf("authd dev asks a CA: %v %v", resp, err)
+	}
+	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	start := time.Now()
+	patchSettings(map[string]any{"acme": directory})
 
 	var first *x509.Certificate
-	w.eventually(2*time.Minute, "a public certificate", func() (err error) {
-		first, err = seen(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
+	env.eventually(2*time.Minute, "a public certificate", func() (err error) {
+		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
 		return err
 	})
-	t.Logf("%s after the settings, there is a certificate for %s", time.Since(began).Round(time.Second), strings.Join(first.DNSNames, " and "))
-	for i := 1; i <= labNodes; i++ {
-		at := strings.TrimPrefix(w.apiURL(i), "https://")
-		w.eventually(labSettle, fmt.Sprint("the certificate at node ", i), func() error {
-			c, err := seen(roots, at, "api.p-dns.test", "/health", "application/json")
-			if err == nil && !c.Equal(first) {
+	t.Logf("%s after the settings, there is a certificate for %s", time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
+	for i := 1; i <= numLabNodes; i++ {
+		addr := strings.TrimPrefix(env.apiURL(i), "https://")
+		env.eventually(labSettleTimeout, fmt.Sprint("the certificate at node ", i), func() error {
+			cert, err := fetchServedCertificate(roots, addr, "api.p-dns.test", "/health", "application/json")
+			if err == nil && !cert.Equal(first) {
 				err = errors.New("it is another one")
 			}
 			return err
 		})
-		w.call(i, "GET", "/health", nil, nil) // with ca.pem, as before
+		env.mustRequest(i, "GET", "/health", nil, nil) // with ca.pem, as before
 	}
-	if _, err := seen(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {
+	if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {
 		t.Error(err)
 	}
-	w.eventually(2*time.Minute, "the next certificate", func() error {
-		next, err := seen(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
+	env.eventually(2*time.Minute, "the next certificate", func() error {
+		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
 		if err == nil && next.Equal(first) {
 			err = errors.New("it is the same")
 		}
 		return err
 	})
-	settings(map[string]any{"acme": ""})
-	w.eventually(labSettle, "the certificate's end", func() error {
-		if _, err := seen(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html"); err == nil {
+	patchSettings(map[string]any{"acme": ""})
+	env.eventually(labSettleTimeout, "the certificate's end", func() error {
+		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html"); err == nil {
 			return errors.New("it is still there")
 		}
 		return nil
@@ -79,20 +81,20 @@ func TestNodesGetAPublicCertificate(t *testing.T) {
 }
 
 // seen opens a page of a host at an address, and gives the certificate that the host has there.
-func seen(roots *x509.CertPool, at, host, path, kind string) (*x509.Certificate, error) {
+func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType string) (*x509.Certificate, error) {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, network, at)
+			return new(net.Dialer).DialContext(ctx, network, addr)
 		},
 	}
-	r, err := (&http.Client{Timeout: labSettle, Transport: transport}).Get("https://" + host + path)
+	resp, err := (&http.Client{Timeout: labSettleTimeout, Transport: transport}).Get("https://" + host + path)
 	if err != nil {
 		return nil, err
 	}
-	defer r.Body.Close()
-	if got := r.Header.Get("Content-Type"); r.StatusCode != http.StatusOK || !strings.HasPrefix(got, kind) {
-		return nil, fmt.Errorf("%s%s at %s: %s, %s", host, path, at, r.Status, got)
+	defer resp.Body.Close()
+	if got := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || !strings.HasPrefix(got, contentType) {
+		return nil, fmt.Errorf("%s%s at %s: %s, %s", host, path, addr, resp.Status, got)
 	}
-	return r.TLS.PeerCertificates[0], nil
+	return resp.TLS.PeerCertificates[0], nil
 }

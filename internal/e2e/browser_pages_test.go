@@ -20,8 +20,8 @@ import (
 
 // site are the pages of a cluster, with a browser that opens them. The cluster plays the DNS of one
 // customer, Initech, whose records count only where they are.
-type site struct {
-	*liveCluster
+type browserEnv struct {
+	*devCluster
 	browser *chromium
 	admin   *api.Client
 }
@@ -30,239 +30,243 @@ const demoDomain = "send.initech.example"
 
 // TestPagesInABrowser does what customers and staff do, in a real browser. The customer mostly waits, and the staff
 // mostly reads, so both are at work at the same time.
-func TestPagesInABrowser(t *testing.T) {
-	long(t)
+func TestSetupPageAndConsoleInBrowser(t *testing.T) {
+	markLongParallel(t)
 	b := startChromium(t)
-	s := &site{liveCluster: startLive(t), browser: b}
-	s.admin = s.client(s.token())
-	type deed struct {
+	env := &browserEnv{devCluster: startDevCluster(t), browser: b}
+	env.admin = env.newAPIClient(env.adminToken())
+	type scenario struct {
 		name string
-		do   func(*site, *testing.T)
+		run  func(*browserEnv, *testing.T)
 	}
-	run := func(t *testing.T, d deed) { t.Run(d.name, func(t *testing.T) { d.do(s.in(t), t) }) }
+	runScenario := func(t *testing.T, sc scenario) { t.Run(sc.name, func(t *testing.T) { sc.run(env.forSubtest(t), t) }) }
 	t.Run("people", func(t *testing.T) {
-		for who, deeds := range map[string][]deed{
+		for role, scenarios := range map[string][]scenario{
 			"customer": {
-				{"links that no longer work", (*site).badLinks},
-				{"without the script", (*site).withoutScript},
-				{"one click is declined", (*site).decline},
-				{"a customer adds records", (*site).addRecords},
-				{"a key with quotation marks", (*site).quotedKey},
+				{"links that no longer work", (*browserEnv).testInvalidLinks},
+				{"without the script", (*browserEnv).testWithoutJavaScript},
+				{"one click is declined", (*browserEnv).testDeclineOneClick},
+				{"a customer adds records", (*browserEnv).testAddRecords},
+				{"a key with quotation marks", (*browserEnv).testQuotedKey},
 				// Last, because links then open tabs of their own.
-				{"the set-up page within the platform's", (*site).framed},
+				{"the set-up page within the platform's", (*browserEnv).checkEmbeddedSetupPage},
 			},
 			"staff": {
-				{"the console with every scope", (*site).everyPage},
-				{"a tenant by its name", (*site).findTenant},
-				{"forged forms", (*site).forgedForms},
+				{"the console with every scope", (*browserEnv).testAllConsolePages},
+				{"a tenant by its name", (*browserEnv).testTenantSearch},
+				{"forged forms", (*browserEnv).testCSRFProtection},
 			},
 		} {
-			t.Run(who, func(t *testing.T) {
+			t.Run(role, func(t *testing.T) {
 				t.Parallel()
-				for _, d := range deeds {
-					run(t, d)
+				for _, sc := range scenarios {
+					runScenario(t, sc)
 				}
 			})
 		}
 	})
-	run(t, deed{"guessed tokens", (*site).guesses})
+	runScenario(t, scenario{"guessed tokens", (*browserEnv).testInvalidTokens})
 }
 
 // in is the same site for a part of the test, which fails alone.
-func (s *site) in(t *testing.T) *site {
-	c := *s.liveCluster
+func (env *browserEnv) forSubtest(t *testing.T) *browserEnv {
+	c := *env.devCluster
 	c.T = t
-	return &site{liveCluster: &c, browser: s.browser, admin: s.admin}
+	return &browserEnv{devCluster: &c, browser: env.browser, admin: env.admin}
 }
 
-func (s *site) token() string {
-	s.Helper()
-	text, err := os.ReadFile(filepath.Join(s.dir, "admin.token"))
+func (env *browserEnv) adminToken() string {
+	env.Helper()
+	text, err := os.ReadFile(filepath.Join(env.dir, "admin.token"))
 	if err != nil {
-		s.Fatal(err)
+		env.Fatal(err)
 	}
 	return strings.TrimSpace(string(text))
 }
 
-func (s *site) client(token string) *api.Client {
-	s.Helper()
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://" + loopback(s.apiPort)}, Token: token, RetryTimeout: scriptWait})
+func (env *browserEnv) newAPIClient(token string) *api.Client {
+	env.Helper()
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://" + loopbackAddr(env.apiPort)}, Token: token, RetryTimeout: scriptTimeout})
 	if err != nil {
-		s.Fatal(err)
+		env.Fatal(err)
 	}
 	return c
 }
 
 // at is where a node has its pages.
-func (s *site) at(i int) string { return "http://" + loopback(s.apiPort+pagesAbove+i-1) }
+func (env *browserEnv) pagesURL(i int) string {
+	return "http://" + loopbackAddr(env.apiPort+pagesPortOffset+i-1)
+}
 
 // front is where links lead, and where DNS providers send customers back.
-func (s *site) front() string { return "http://" + loopback(s.apiPort+frontAbove) }
+func (env *browserEnv) setupLinkURL() string {
+	return "http://" + loopbackAddr(env.apiPort+setupLinkPortOffset)
+}
 
 // panel changes the customer's DNS at their provider.
-func (s *site) panel(t *testing.T, change string, record ...string) {
+func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string) {
 	t.Helper()
 	form := url.Values{}
 	if len(record) == 3 {
 		form = url.Values{"type": {record[0]}, "name": {record[1]}, "value": {record[2]}}
 	}
-	r, err := http.PostForm("http://"+loopback(s.apiPort+panelAbove)+"/"+change, form)
+	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+panelPortOffset)+"/"+action, form)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Body.Close()
-	if r.StatusCode != http.StatusOK {
-		t.Fatalf("changing the customer's DNS: %s", r.Status)
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		t.Fatalf("changing the customer's DNS: %s", resp.Status)
 	}
 }
 
 // link makes a set-up link, and gives its path.
-func (s *site) link(t *testing.T, l api.NewSetupLink) string {
+func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) string {
 	t.Helper()
-	made, err := s.admin.AddSetupLink(t.Context(), demoDomain, l)
+	created, err := env.admin.AddSetupLink(t.Context(), demoDomain, spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return "/s/" + string(made.Secret)
+	return "/s/" + string(created.Secret)
 }
 
 // badLinks opens links that must show nothing of the customer.
-func (s *site) badLinks(t *testing.T) {
-	p := s.browser.open(t, s.at(1))
+func (env *browserEnv) testInvalidLinks(t *testing.T) {
+	p := env.browser.newPage(t, env.pagesURL(1))
 	// Without a webhook that hears of it, the page has no button to ask for a new link.
-	if _, err := s.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
+	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
 		t.Fatal(err)
 	}
-	revoked := s.link(t, api.NewSetupLink{})
-	for life := 2 * time.Second; ; life *= 2 { // a busy node may take longer than the link lives
-		soon := time.Now().Add(life)
-		made, err := s.admin.AddSetupLink(t.Context(), demoDomain, api.NewSetupLink{ExpiresAt: &soon})
-		if err != nil && time.Now().After(soon) {
+	revoked := env.newSetupLinkPath(t, api.NewSetupLink{})
+	for ttl := 2 * time.Second; ; ttl *= 2 { // a busy node may take longer than the link lives
+		expiresAt := time.Now().Add(ttl)
+		created, err := env.admin.AddSetupLink(t.Context(), demoDomain, api.NewSetupLink{ExpiresAt: &expiresAt})
+		if err != nil && time.Now().After(expiresAt) {
 			continue
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Until(soon.Add(time.Second)))
-		p.visit("/s/" + string(made.Secret))
+		time.Sleep(time.Until(expiresAt.Add(time.Second)))
+		p.navigate("/s/" + string(created.Secret))
 		break
 	}
-	p.says("This link has expired")
-	p.check()
-	ended := eval[string](p, `location.pathname`)
-	p.press("Ask Mailer for a new link")
-	p.says("You asked for a new link")
-	p.check()
-	p.inEachLanguage(ended)
-	p.inEachLanguage(ended + "?wanted")
-	if err := s.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
+	p.waitForText("This link has expired")
+	p.checkDefects()
+	expiredPath := evalJS[string](p, `location.pathname`)
+	p.click("Ask Mailer for a new link")
+	p.waitForText("You asked for a new link")
+	p.checkDefects()
+	p.checkAllLanguages(expiredPath)
+	p.checkAllLanguages(expiredPath + "?wanted")
+	if err := env.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(time.Second) // links of the same second end too
-	good := s.link(t, api.NewSetupLink{})
-	if status := p.visit(good); status != http.StatusOK {
+	valid := env.newSetupLinkPath(t, api.NewSetupLink{})
+	if status := p.navigate(valid); status != http.StatusOK {
 		t.Fatalf("a new link after revoked ones: %d", status)
 	}
-	middle := len(good) / 2
-	forged := good[:middle] + string('a'+(good[middle]+1)%26) + good[middle+1:]
-	for name, path := range map[string]string{"revoked": revoked, "forged": forged, "guessed": "/s/" + strings.Repeat("a", len(good)-3), "cut off": good[:middle]} {
-		if status := p.visit(path); status != http.StatusNotFound {
+	middle := len(valid) / 2
+	forged := valid[:middle] + string('a'+(valid[middle]+1)%26) + valid[middle+1:]
+	for name, path := range map[string]string{"revoked": revoked, "forged": forged, "guessed": "/s/" + strings.Repeat("a", len(valid)-3), "cut off": valid[:middle]} {
+		if status := p.navigate(path); status != http.StatusNotFound {
 			t.Errorf("%s: the page answers %d", name, status)
 		}
-		p.says("This link does not work")
-		if text := p.words(); strings.Contains(text, "initech") {
+		p.waitForText("This link does not work")
+		if text := p.visibleText(); strings.Contains(text, "initech") {
 			t.Errorf("%s: the page tells whose it was: %s", name, text)
 		}
 	}
-	p.check()
+	p.checkDefects()
 }
 
 // addRecords is the customer's hour: the page says what is missing, then what is wrong, and then that all is
 // set. Nobody loads it again meanwhile.
-func (s *site) addRecords(t *testing.T) {
-	d, err := s.admin.Domain(t.Context(), demoDomain)
+func (env *browserEnv) testAddRecords(t *testing.T) {
+	d, err := env.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, phone, link := s.browser.open(t, s.at(2)), s.browser.open(t, s.at(3)), s.link(t, api.NewSetupLink{})
-	p.visit(link)
-	if first := p.words(); !strings.Contains(first, "Set it up at Example DNS") {
+	p, phone, link := env.browser.newPage(t, env.pagesURL(2)), env.browser.newPage(t, env.pagesURL(3)), env.newSetupLinkPath(t, api.NewSetupLink{})
+	p.navigate(link)
+	if first := p.visibleText(); !strings.Contains(first, "Set it up at Example DNS") {
 		t.Errorf("the first page does not offer one click:\n%s", first)
 	}
-	p.says("send mail as", "initech.example", "for its customer Initech", "Set it up at Example DNS")
-	p.byHand()
-	p.says("Not there yet")
-	p.check()
-	eval[bool](p, `window.stayed = true`)
-	phone.inEachLanguage(link)
-	phone.inEachLanguage(link[:len(link)-1]) // which is no link
+	p.waitForText("send mail as", "initech.example", "for its customer Initech", "Set it up at Example DNS")
+	p.showManualRecords()
+	p.waitForText("Not there yet")
+	p.checkDefects()
+	evalJS[bool](p, `window.stayed = true`)
+	phone.checkAllLanguages(link)
+	phone.checkAllLanguages(link[:len(link)-1]) // which is no link
 
 	// The page says for five seconds that something is copied, or until there is other news. A busy browser may check later.
 	// News are read out, and cover nothing: the page shows them.
-	eval[bool](p, `(window.heard = [], window.covers = [], new MutationObserver(() => {
+	evalJS[bool](p, `(window.heard = [], window.covers = [], new MutationObserver(() => {
 		const line = document.querySelector(".says"), text = line?.textContent ?? "";
 		heard.push(text);
 		if (text && !text.startsWith("Copied: ") && line.getBoundingClientRect().height > 1) covers.push(text);
 	}).observe(document.body, {subtree: true, childList: true}), true)`)
-	p.press("Copy the value of record 1")
-	p.until("the word that a value is copied", `heard.some(text => text.startsWith("Copied: "))`)
-	if got, want := p.copied(), strings.TrimSuffix(d.Records[0].Value, "."); strings.TrimSuffix(got, ".") != want {
+	p.click("Copy the value of record 1")
+	p.waitForJS("the word that a value is copied", `heard.some(text => text.startsWith("Copied: "))`)
+	if got, want := p.clipboardText(), strings.TrimSuffix(d.Records[0].Value, "."); strings.TrimSuffix(got, ".") != want {
 		t.Errorf("copied %q, want %q", got, want)
 	}
-	p.tabTo("Copy the name of record 2")
-	p.enter()
-	p.until("the word that a name is copied", `heard.includes("Copied: send")`)
-	p.tabTo("Check now")
-	p.enter()
+	p.focusWithTabKey("Copy the name of record 2")
+	p.pressEnter()
+	p.waitForJS("the word that a name is copied", `heard.includes("Copied: send")`)
+	p.focusWithTabKey("Check now")
+	p.pressEnter()
 
 	// Most panels add the domain to what people type.
-	s.panel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
-	s.panel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
-	p.says("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS", "for its customer Initech")
-	p.check()
-	phone.inEachLanguage(link)
-	s.panel(t, "all")
-	p.says("All set. Leave these records in place.")
-	if covers := eval[[]string](p, `covers`); len(covers) > 0 {
+	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
+	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
+	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS", "for its customer Initech")
+	p.checkDefects()
+	phone.checkAllLanguages(link)
+	env.postToPanel(t, "all")
+	p.waitForText("All set. Leave these records in place.")
+	if covers := evalJS[[]string](p, `covers`); len(covers) > 0 {
 		t.Errorf("news for screen readers cover the page: %q", covers)
 	}
-	if !eval[bool](p, `window.stayed === true`) {
+	if !evalJS[bool](p, `window.stayed === true`) {
 		t.Error("the page was loaded again")
 	}
-	p.check()
-	phone.inEachLanguage(link)
-	phone.check()
+	p.checkDefects()
+	phone.checkAllLanguages(link)
+	phone.checkDefects()
 }
 
 // quotedKey opens the page of a customer who pasted a key with quotation marks. The page shows that key, and has room for the right one.
-func (s *site) quotedKey(t *testing.T) {
-	made, err := s.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{}) // authd dev has it
+func (env *browserEnv) testQuotedKey(t *testing.T) {
+	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{}) // authd dev has it
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := s.browser.open(t, s.at(1))
-	p.visit("/s/" + string(made.Secret))
-	p.says("The key contains extra characters")
-	p.check()
-	if room := eval[float64](p, `document.querySelector("table.records code.text").getBoundingClientRect().width`); room < 200 {
-		t.Errorf("the column with the key is %.0f px wide", room)
+	p := env.browser.newPage(t, env.pagesURL(1))
+	p.navigate("/s/" + string(created.Secret))
+	p.waitForText("The key contains extra characters")
+	p.checkDefects()
+	if width := evalJS[float64](p, `document.querySelector("table.records code.text").getBoundingClientRect().width`); width < 200 {
+		t.Errorf("the column with the key is %.0f px wide", width)
 	}
 }
 
 // inEachLanguage opens a page on the smallest phone: no language's words may be too long for it.
-func (p *tab) inEachLanguage(link string) {
+func (p *browserPage) checkAllLanguages(link string) {
 	p.Helper()
-	const smallest = 320
+	const minPhoneWidth = 320
 	for _, tag := range []string{"de", "es", "fr", "pt-BR", "en", "ja"} {
-		p.visit(link + map[bool]string{true: "&", false: "?"}[strings.Contains(link, "?")] + "language=" + tag)
-		p.resize(smallest, false)
-		if is := eval[string](p, `document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`); is != tag {
-			p.Errorf("the page in %s says that it is in %s", tag, is)
+		p.navigate(link + map[bool]string{true: "&", false: "?"}[strings.Contains(link, "?")] + "language=" + tag)
+		p.setViewport(minPhoneWidth, false)
+		if lang := evalJS[string](p, `document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`); lang != tag {
+			p.Errorf("the page in %s says that it is in %s", tag, lang)
 		}
-		if wide := eval[int](p, `document.documentElement.scrollWidth`); wide > smallest {
-			p.Errorf("in %s, the page scrolls sideways, to %d px: %s", tag, wide, eval[string](p, beyond))
+		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > minPhoneWidth {
+			p.Errorf("in %s, the page scrolls sideways, to %d px: %s", tag, contentWidth, evalJS[string](p, findOverflowJS))
 		}
-		if small := eval[[]string](p, `[...document.querySelectorAll("button, summary, a")].filter(e => {
+		if small := evalJS[[]string](p, `[...document.querySelectorAll("button, summary, a")].filter(e => {
 			const at = e.getBoundingClientRect();
 			return e.checkVisibility() && (at.height < 44 || at.width < 44);
 		}).map(e => e.outerHTML.slice(0, 100))`); len(small) > 0 {
@@ -272,164 +276,164 @@ func (p *tab) inEachLanguage(link string) {
 }
 
 // byHand opens the records. The page first offers that the DNS provider adds them.
-func (p *tab) byHand() {
+func (p *browserPage) showManualRecords() {
 	p.Helper()
-	if words := "Add the records yourself"; p.has(words) {
-		p.press(words)
+	if label := "Add the records yourself"; p.hasClickable(label) {
+		p.click(label)
 	}
 }
 
 // decline goes to the DNS provider, sees the change, and comes back without it.
-func (s *site) decline(t *testing.T) {
-	p := s.browser.open(t, s.front())
-	p.visit(s.link(t, api.NewSetupLink{}))
-	p.says("You sign in at Example DNS (127.0.0.1)")
-	p.press("Set it up at Example DNS")
-	p.says("asks to change initech.example", "Cancel")
-	p.press("Cancel")
-	p.says("You did not agree at Example DNS, so nothing has changed.")
-	p.told() // the provider's pages are another origin's
-	p.check()
+func (env *browserEnv) testDeclineOneClick(t *testing.T) {
+	p := env.browser.newPage(t, env.setupLinkURL())
+	p.navigate(env.newSetupLinkPath(t, api.NewSetupLink{}))
+	p.waitForText("You sign in at Example DNS (127.0.0.1)")
+	p.click("Set it up at Example DNS")
+	p.waitForText("asks to change initech.example", "Cancel")
+	p.click("Cancel")
+	p.waitForText("You did not agree at Example DNS, so nothing has changed.")
+	p.takeRecordedDefects() // the provider's pages are another origin's
+	p.checkDefects()
 }
 
 // withoutScript chooses other records, and checks now, in a browser that runs no scripts.
-func (s *site) withoutScript(t *testing.T) {
-	p := s.browser.open(t, s.at(3))
-	p.noScript()
-	link := s.link(t, api.NewSetupLink{})
-	p.visit(link)
-	p.byHand()
-	p.says("Not there yet")
-	if p.has("Copy the link") {
+func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
+	p := env.browser.newPage(t, env.pagesURL(3))
+	p.disableScripts()
+	link := env.newSetupLinkPath(t, api.NewSetupLink{})
+	p.navigate(link)
+	p.showManualRecords()
+	p.waitForText("Not there yet")
+	if p.hasClickable("Copy the link") {
 		t.Error("a button that needs the script is shown")
 	}
-	for _, way := range []struct{ press, has string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
+	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
 		// A key is made first, by a process that gets only the time that others leave. Who changes too often has to wait.
-		s.within(3*time.Minute, way.press, func() error {
-			p.visit(link)
-			p.byHand()
-			if !p.has(way.press) {
-				p.press("Choose another kind of records")
+		env.waitForWithin(3*time.Minute, mode.label, func() error {
+			p.navigate(link)
+			p.showManualRecords()
+			if !p.hasClickable(mode.label) {
+				p.click("Choose another kind of records")
 			}
-			p.turn(func() { p.press(way.press) })
-			p.byHand()
-			if text := p.words(); !strings.Contains(text, way.has) {
-				return fmt.Errorf("the page has no %q:\n%s", way.has, text)
+			p.waitForNavigation(func() { p.click(mode.label) })
+			p.showManualRecords()
+			if text := p.visibleText(); !strings.Contains(text, mode.wantText) {
+				return fmt.Errorf("the page has no %q:\n%s", mode.wantText, text)
 			}
 			return nil
 		})
-		p.check()
+		p.checkDefects()
 	}
-	p.press("Check now")
-	p.says("Last check")
+	p.click("Check now")
+	p.waitForText("Last check")
 }
 
 // signIn opens the console.
-func (s *site) signIn(t *testing.T, node int, token string) *tab {
+func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage {
 	t.Helper()
-	p := s.browser.open(t, s.at(node))
-	p.visit("/")
-	p.write("Your token", token)
-	p.press("Sign in")
-	p.says("Sign out")
+	p := env.browser.newPage(t, env.pagesURL(node))
+	p.navigate("/")
+	p.fillField("Your token", token)
+	p.click("Sign in")
+	p.waitForText("Sign out")
 	return p
 }
 
 // mostPages is how many kinds of pages a console may have.
-const mostPages = 60
+const maxPageKinds = 60
 
 // everyPage follows all links of the console, with every scope. No page leads to one that fails.
-func (s *site) everyPage(t *testing.T) {
-	if _, err := s.admin.StartRotation(t.Context(), api.NewBulkRotation{Scope: api.RotationScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
+func (env *browserEnv) testAllConsolePages(t *testing.T) {
+	if _, err := env.admin.StartRotation(t.Context(), api.NewBulkRotation{Scope: api.RotationScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
 		t.Fatal(err)
 	}
-	judged := map[string]bool{}
+	checked := map[string]bool{}
 	for _, scope := range []string{"admin", "read", "tenant:acme", "signer", "backup", "edge"} {
 		t.Run(scope, func(t *testing.T) {
-			made, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
+			created, err := env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
 			for err != nil && strings.Contains(err.Error(), "its secret was in that reply alone") { // which came too late
-				made, err = s.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
+				created, err = env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			p := s.signIn(t, 1, string(made.Token))
-			seen := map[string]bool{}
-			next := append(p.links(), "/")
-			if p.has("Domains") {
-				next = append([]string{"/domains/send.acme.example"}, next...) // it has keys, whatever Initech does meanwhile
+			p := env.signIn(t, 1, string(created.Token))
+			visited := map[string]bool{}
+			queue := append(p.sameOriginLinks(), "/")
+			if p.hasClickable("Domains") {
+				queue = append([]string{"/domains/send.acme.example"}, queue...) // it has keys, whatever Initech does meanwhile
 			}
-			for ; len(next) > 0 && len(seen) < mostPages; next = next[1:] {
-				kind := pageKind(next[0])
-				if seen[kind] {
+			for ; len(queue) > 0 && len(visited) < maxPageKinds; queue = queue[1:] {
+				kind := pageKind(queue[0])
+				if visited[kind] {
 					continue
 				}
-				seen[kind] = true
-				if status := p.visit(next[0]); status != http.StatusOK {
-					t.Errorf("%s answers %d:\n%s", next[0], status, p.words())
+				visited[kind] = true
+				if status := p.navigate(queue[0]); status != http.StatusOK {
+					t.Errorf("%s answers %d:\n%s", queue[0], status, p.visibleText())
 				}
-				if !judged[kind] {
-					p.check()
+				if !checked[kind] {
+					p.checkDefects()
 				}
-				judged[kind] = true
-				next = append(next, p.links()...)
+				checked[kind] = true
+				queue = append(queue, p.sameOriginLinks()...)
 			}
-			p.noted()
-			t.Logf("%d kinds of pages", len(seen))
+			p.checkRecordedDefects()
+			t.Logf("%d kinds of pages", len(visited))
 		})
 	}
 }
 
 // one is what differs between pages of one kind: a domain, a number, an ID.
-var one = regexp.MustCompile(`[^/?&=]*[.0-9][^/?&=]*|=[^&]*`)
+var variablePathPart = regexp.MustCompile(`[^/?&=]*[.0-9][^/?&=]*|=[^&]*`)
 
-func pageKind(path string) string { return one.ReplaceAllString(path, "*") }
+func pageKind(path string) string { return variablePathPart.ReplaceAllString(path, "*") }
 
 // findTenant types a part of a tenant's name, in a browser that is in Japan.
-func (s *site) findTenant(t *testing.T) {
-	if _, err := s.admin.AddTenant(t.Context(), api.NewTenant{ID: "7731", Name: "Corner Bakery"}); err != nil {
+func (env *browserEnv) testTenantSearch(t *testing.T) {
+	if _, err := env.admin.AddTenant(t.Context(), api.NewTenant{ID: "7731", Name: "Corner Bakery"}); err != nil {
 		t.Fatal(err)
 	}
-	p := s.signIn(t, 2, s.token())
-	call(p, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
-	p.visit("/new/domain")
-	p.write("Tenant", "er bak")
-	p.until("the tenant", `[...document.querySelectorAll("#tenant-list option")].map(o => o.value).join() === "7731"`)
-	p.visit("/audit")
-	p.says("Times are local (Asia/Tokyo)")
-	p.noted()
+	p := env.signIn(t, 2, env.adminToken())
+	callCDP(p, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
+	p.navigate("/new/domain")
+	p.fillField("Tenant", "er bak")
+	p.waitForJS("the tenant", `[...document.querySelectorAll("#tenant-list option")].map(o => o.value).join() === "7731"`)
+	p.navigate("/audit")
+	p.waitForText("Times are local (Asia/Tokyo)")
+	p.checkRecordedDefects()
 }
 
 // forgedForms sends forms that an operator never saw.
-func (s *site) forgedForms(t *testing.T) {
-	p := s.signIn(t, 2, s.token())
-	p.visit("/new/tenant")
-	eval[string](p, `document.querySelector("main [name=csrf]").value = "x"`)
-	p.write("Id", "forged")
-	p.enter()
-	p.says("This form did not come from this page")
+func (env *browserEnv) testCSRFProtection(t *testing.T) {
+	p := env.signIn(t, 2, env.adminToken())
+	p.navigate("/new/tenant")
+	evalJS[string](p, `document.querySelector("main [name=csrf]").value = "x"`)
+	p.fillField("Id", "forged")
+	p.pressEnter()
+	p.waitForText("This form did not come from this page")
 
-	elsewhere := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	attacker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		fmt.Fprintf(w, `<form method="post" action="%s/new/tenant"><input name="id" value="forged"><button>A prize</button></form>`, s.at(2))
+		fmt.Fprintf(w, `<form method="post" action="%s/new/tenant"><input name="id" value="forged"><button>A prize</button></form>`, env.pagesURL(2))
 	}))
-	defer elsewhere.Close()
-	inTab(p, chromedp.Navigate(strings.Replace(elsewhere.URL, "127.0.0.1", "localhost", 1)))
-	p.press("A prize")
-	p.says("Sign in")
-	if _, err := s.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
+	defer attacker.Close()
+	runAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
+	p.click("A prize")
+	p.waitForText("Sign in")
+	if _, err := env.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
 		t.Errorf("the forged tenant: %v", err)
 	}
 }
 
 // guesses tries wrong tokens. Nobody has to wait for that.
-func (s *site) guesses(t *testing.T) {
-	p := s.browser.open(t, s.at(3))
-	p.visit("/login")
+func (env *browserEnv) testInvalidTokens(t *testing.T) {
+	p := env.browser.newPage(t, env.pagesURL(3))
+	p.navigate("/login")
 	for i := range 10 {
-		p.write("Your token", "authd_wrong")
-		if p.turn(p.enter); !strings.Contains(p.words(), "This token is not valid here") {
-			t.Fatalf("after %d wrong tokens:\n%s", i+1, p.words())
+		p.fillField("Your token", "authd_wrong")
+		if p.waitForNavigation(p.pressEnter); !strings.Contains(p.visibleText(), "This token is not valid here") {
+			t.Fatalf("after %d wrong tokens:\n%s", i+1, p.visibleText())
 		}
 	}
 }

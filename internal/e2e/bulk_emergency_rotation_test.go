@@ -23,115 +23,115 @@ import (
 // Bounds of the emergency of a fleet. Without AUTHD_FLEET, as in make test-all, only
 // that everything switches is asserted: how fast says nothing on a busy machine.
 const (
-	fleetShort    = 1000
-	fleetSampled  = 100
-	fleetEvery    = 10 * time.Millisecond
-	fleetSources  = 64 // of /24 each, so that no rate limit is reached
-	fleetSettle   = 3 * time.Minute
-	fleetBound    = time.Second
-	fleetFactor   = 3
-	fleetP99      = 2
-	fleetIdleTime = 3 * time.Second
+	defaultBulkDomains        = 1000
+	numSampledNames           = 100
+	sampleInterval            = 10 * time.Millisecond
+	numSourceSubnets          = 64 // of /24 each, so that no rate limit is reached
+	bulkSettleTimeout         = 3 * time.Minute
+	maxBulkSwitchDuration     = time.Second
+	maxBulkSwitchToApplyRatio = 3
+	maxBulkP99Ratio           = 2
+	idleSampleDuration        = 3 * time.Second
 	// fleetReady is for how long caches may not know the standbys of an import, and a little more.
-	fleetReady = 70 * time.Minute
+	standbyReadyDelay = 70 * time.Minute
 )
 
 // fleetEnv is the number of domains of the long form:
 //
 //	AUTHD_FLEET=10000 go test ./internal/e2e -run TestEmergencyOfAFleet -v
-const fleetEnv = "AUTHD_FLEET"
+const bulkDomainsEnvVar = "AUTHD_FLEET"
 
 // TestEmergencyOfAFleetIsSeenOnEveryNode switches every domain of a pool while
 // three nodes are asked for a sample of names every 10 ms, and then for all.
-func TestEmergencyOfAFleetIsSeenOnEveryNode(t *testing.T) {
+func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	domains, long := fleetShort, false
-	if text := os.Getenv(fleetEnv); text != "" {
+	domains, checkTiming := defaultBulkDomains, false
+	if text := os.Getenv(bulkDomainsEnvVar); text != "" {
 		var err error
 		if domains, err = strconv.Atoi(text); err != nil {
 			t.Fatal(err)
 		}
-		long = true
+		checkTiming = true
 	}
-	c := l.startDev(l.build("lab"))
-	tokens := c.fleet(domains)
-	c.later(fleetReady)
-	before := c.snapshot()
+	c := l.startDev(l.buildAuthd("lab"))
+	domainIDs := c.importCNAMEDomains(domains)
+	c.restartWithClockOffset(standbyReadyDelay)
+	before := c.fetchSnapshot()
 
-	var samplers []*sampler
-	for node := 1; node <= labNodes; node++ {
-		samplers = append(samplers, newSampler(l, c.dns(node), tokens))
+	var samplers []*revocationSampler
+	for node := 1; node <= numLabNodes; node++ {
+		samplers = append(samplers, startRevocationSampler(l, c.dnsAddr(node), domainIDs))
 	}
-	pause := fleetIdleTime
-	if !long {
-		pause /= 10
+	idleDuration := idleSampleDuration
+	if !checkTiming {
+		idleDuration /= 10
 	}
-	time.Sleep(pause) // the idle latency, with the same samplers asking
-	began := time.Now()
+	time.Sleep(idleDuration) // the idle latency, with the same samplers asking
+	start := time.Now()
 	for _, s := range samplers {
-		s.mark(began)
+		s.markRotationStart(start)
 	}
-	var r struct {
+	var rotation struct {
 		ID       string `json:"id"`
 		State    string `json:"state"`
 		Switched int    `json:"switched"`
 	}
-	c.call(1, "POST", "/v1/rotations", map[string]any{
+	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
-	}, &r)
-	c.eventually(fleetSettle, "all sampled names switched on every node", func() error {
+	}, &rotation)
+	c.eventually(bulkSettleTimeout, "all sampled names switched on every node", func() error {
 		for i, s := range samplers {
-			if left := s.left(); left > 0 {
-				return fmt.Errorf("node %d answers %d of the sampled names with the old key", i+1, left)
+			if n := s.numUnswitched(); n > 0 {
+				return fmt.Errorf("node %d answers %d of the sampled names with the old key", i+1, n)
 			}
 		}
 		return nil
 	})
-	seen, worst := time.Duration(0), time.Duration(0)
+	switchDuration, busyP99 := time.Duration(0), time.Duration(0)
 	var idle, busy []time.Duration
 	for _, s := range samplers {
 		s.stop()
-		seen = max(seen, s.last.Sub(began))
+		switchDuration = max(switchDuration, s.lastSwitchAt.Sub(start))
 		idle, busy = append(idle, s.idle...), append(busy, s.busy...)
 	}
-	c.eventually(fleetSettle, "the rotation done", func() error {
-		c.call(1, "GET", "/v1/rotations/"+r.ID, nil, &r)
-		if r.State != "done" || r.Switched != domains {
-			return fmt.Errorf("it is %s with %d domains", r.State, r.Switched)
+	c.eventually(bulkSettleTimeout, "the rotation done", func() error {
+		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
+		if rotation.State != "done" || rotation.Switched != domains {
+			return fmt.Errorf("it is %s with %d domains", rotation.State, rotation.Switched)
 		}
 		return nil
 	})
-	c.caughtUp(1, 2, 3)
-	for node := 1; node <= labNodes; node++ {
-		if wrong := c.sweepFleet(node, tokens); len(wrong) > 0 {
-			t.Errorf("node %d: %d of %d names are wrong, among them %s", node, len(wrong), 2*domains, strings.Join(wrong[:min(5, len(wrong))], ", "))
+	c.waitForReplication(1, 2, 3)
+	for node := 1; node <= numLabNodes; node++ {
+		if mismatches := c.checkRotatedKeys(node, domainIDs); len(mismatches) > 0 {
+			t.Errorf("node %d: %d of %d names are wrong, among them %s", node, len(mismatches), 2*domains, strings.Join(mismatches[:min(5, len(mismatches))], ", "))
 		}
 	}
-	pure := c.pureApply(before, domains)
-	worst = p99(busy)
+	applyDuration := c.timeBulkRotationApply(before, domains)
+	busyP99 = p99(busy)
 	t.Logf("%d domains, %d names at %d nodes every %s: all switched after %s; pure Apply %s (%.2f times); latency p99 idle %s, during %s (%.2f times); %d names swept, none wrong",
-		domains, fleetSampled, labNodes, fleetEvery, seen.Round(time.Millisecond), pure.Round(time.Millisecond), float64(seen)/float64(pure),
-		p99(idle), worst, float64(worst)/float64(p99(idle)), 2*domains*labNodes)
-	if !long {
+		domains, numSampledNames, numLabNodes, sampleInterval, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), float64(switchDuration)/float64(applyDuration),
+		p99(idle), busyP99, float64(busyP99)/float64(p99(idle)), 2*domains*numLabNodes)
+	if !checkTiming {
 		return
 	}
-	if seen > fleetBound || seen > fleetFactor*pure {
-		t.Errorf("switched after %s: want at most %s, and %d times the pure Apply of %s", seen, fleetBound, fleetFactor, pure)
+	if switchDuration > maxBulkSwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
+		t.Errorf("switched after %s: want at most %s, and %d times the pure Apply of %s", switchDuration, maxBulkSwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
 	}
-	if worst > fleetP99*p99(idle) {
-		t.Errorf("latency p99 %s during the emergency, %s idle", worst, p99(idle))
+	if busyP99 > maxBulkP99Ratio*p99(idle) {
+		t.Errorf("latency p99 %s during the emergency, %s idle", busyP99, p99(idle))
 	}
 }
 
 // fleet imports domains in CNAME mode and waits until all can switch.
-func (c *cluster) fleet(n int) (tokens []string) { return c.fleetOf(n, "cname") }
+func (c *cluster) importCNAMEDomains(n int) (domainIDs []string) { return c.importDomains(n, "cname") }
 
-func (c *cluster) fleetOf(n int, mode string) (tokens []string) {
+func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 	c.Helper()
-	c.platform("default")
+	c.createPoolsAndTenant("default")
 	var b strings.Builder
 	b.WriteString("tenant,domain,mode,pool,labels\n")
 	for i := range n {
@@ -141,91 +141,91 @@ func (c *cluster) fleetOf(n int, mode string) (tokens []string) {
 	if err := os.WriteFile(file, []byte(b.String()), 0o600); err != nil {
 		c.Fatal(err)
 	}
-	if out, err := c.cli(1, "domain", "import", file); err != nil {
+	if out, err := c.runCLI(1, "domain", "import", file); err != nil {
 		c.Fatalf("importing: %v\n%s", err, out)
 	}
-	c.settled(n)
-	for d := range c.machine(c.snapshot()).Domains(state.ID{}) {
-		tokens = append(tokens, d.ID.String())
+	c.waitForStandbyKeys(n)
+	for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
+		domainIDs = append(domainIDs, d.ID.String())
 	}
-	return tokens
+	return domainIDs
 }
 
 // settled waits until each domain has its next key, and all nodes are known to answer it. After that, the leader changes nothing by
 // itself for days.
-func (c *cluster) settled(domains int) {
+func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
-	c.eventually(max(fleetSettle, time.Duration(domains)*20*time.Millisecond), "every standby confirmed", func() error {
+	c.eventually(max(bulkSettleTimeout, time.Duration(domains)*20*time.Millisecond), "every standby confirmed", func() error {
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond) // to check costs more than to confirm
-		for d := range c.machine(c.snapshot()).Domains(state.ID{}) {
+		for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
 			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
 				return fmt.Errorf("%s has none yet", d.Name.Host())
 			}
 		}
 		return nil
 	})
-	c.caughtUp(1, 2, 3)
+	c.waitForReplication(1, 2, 3)
 }
 
 // image is the state of the cluster, and machine reads it.
-func (c *cluster) snapshot() []byte {
+func (c *cluster) fetchSnapshot() []byte {
 	c.Helper()
-	return c.call(1, "GET", "/v1/cluster/snapshot", nil, nil).body
+	return c.mustRequest(1, "GET", "/v1/cluster/snapshot", nil, nil).body
 }
 
-func (c *cluster) machine(image []byte) state.State {
+func (c *cluster) decodeSnapshot(data []byte) state.State {
 	c.Helper()
-	m, err := state.ReadSnapshot(backup.NewSealReader(bytes.NewReader(image)))
+	st, err := state.ReadSnapshot(backup.NewSealReader(bytes.NewReader(data)))
 	if err != nil {
 		c.Fatal(err)
 	}
-	return m
+	return st
 }
 
 // pureApply is how long the same commands take in a machine alone.
-func (c *cluster) pureApply(image []byte, domains int) time.Duration {
+func (c *cluster) timeBulkRotationApply(data []byte, domains int) time.Duration {
 	c.Helper()
-	m := c.machine(image)
+	st := c.decodeSnapshot(data)
 	id := state.ID{1}
-	at := time.Now().Add(fleetReady).Unix()
+	at := time.Now().Add(standbyReadyDelay).Unix()
 	apply := func(command state.Command) {
-		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: at, Actor: "admin-1", Command: command}})
+		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: at, Actor: "admin-1", Command: command}})
 	}
-	began := time.Now()
+	start := time.Now()
 	apply(state.StartRotation{ID: id, RotationSpec: state.RotationSpec{
 		Scope: state.RotationScope{Pool: "default"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: uint32(domains),
 	}})
-	for len(m.Rotations().DueIDs(at)) > 0 {
+	for len(st.Rotations().DueIDs(at)) > 0 {
 		apply(state.AdvanceRotation{ID: id})
 	}
-	spent := time.Since(began)
-	if r, ok := m.Rotations().Get(id); !ok || int(r.Switched) != domains {
+	elapsed := time.Since(start)
+	if r, ok := st.Rotations().Get(id); !ok || int(r.Switched) != domains {
 		c.Fatalf("the machine alone switched %+v", r)
 	}
-	return spent
+	return elapsed
 }
 
 // sweepFleet asks a node for the old and the new key of every domain.
-func (c *cluster) sweepFleet(node int, tokens []string) (wrong []string) {
+func (c *cluster) checkRotatedKeys(node int, domainIDs []string) (mismatches []string) {
 	c.Helper()
-	const perConnection = 100 // domains, far below what a server takes on one
-	for batch := range slices.Chunk(tokens, perConnection) {
-		wrong = append(wrong, c.sweepSome(node, batch)...)
+	const domainsPerConn = 100 // domains, far below what a server takes on one
+	for batch := range slices.Chunk(domainIDs, domainsPerConn) {
+		mismatches = append(mismatches, c.checkRotatedKeysBatch(node, batch)...)
 	}
-	return wrong
+	return mismatches
 }
 
-func (c *cluster) sweepSome(node int, tokens []string) (wrong []string) {
+func (c *cluster) checkRotatedKeysBatch(node int, domainIDs []string) (mismatches []string) {
 	c.Helper()
-	conn, err := dns.DialTimeout("tcp", c.dns(node), dnsPatience)
+	conn, err := dns.DialTimeout("tcp", c.dnsAddr(node), dnsTimeout)
 	if err != nil {
 		c.Fatal(err)
 	}
 	defer conn.Close()
-	for _, token := range tokens {
+	for _, domainID := range domainIDs {
 		for _, slot := range []string{"k1", "k2"} {
-			q := new(dns.Msg).SetQuestion(slot+"."+token+".dkim.p-dns.test.", dns.TypeTXT)
-			_ = conn.SetDeadline(time.Now().Add(dnsPatience))
+			q := new(dns.Msg).SetQuestion(slot+"."+domainID+".dkim.p-dns.test.", dns.TypeTXT)
+			_ = conn.SetDeadline(time.Now().Add(dnsTimeout))
 			if err := conn.WriteMsg(q); err != nil {
 				c.Fatal(err)
 			}
@@ -233,47 +233,47 @@ func (c *cluster) sweepSome(node int, tokens []string) (wrong []string) {
 			if err != nil {
 				c.Fatal(err)
 			}
-			if len(got.Answer) != 1 || (slot == "k1") != emptyKey(got.Answer[0]) || slot == "k2" && got.Answer[0].Header().Ttl != uint32(keys.TTLLong) {
-				wrong = append(wrong, fmt.Sprint(got.Answer))
+			if len(got.Answer) != 1 || (slot == "k1") != isRevokedKeyRecord(got.Answer[0]) || slot == "k2" && got.Answer[0].Header().Ttl != uint32(keys.TTLLong) {
+				mismatches = append(mismatches, fmt.Sprint(got.Answer))
 			}
 		}
 	}
-	return wrong
+	return mismatches
 }
 
-func emptyKey(rr dns.RR) bool {
+func isRevokedKeyRecord(rr dns.RR) bool {
 	txt, ok := rr.(*dns.TXT)
 	return ok && strings.HasSuffix(strings.Join(txt.Txt, ""), "p=")
 }
 
 // sampler asks one node for the old key of a sample of names, again and again,
 // until each is answered with an empty p=.
-type sampler struct {
-	questions [][]byte
-	sockets   []net.Conn
-	done      chan struct{}
-	ended     chan struct{}
+type revocationSampler struct {
+	queries [][]byte
+	sockets []net.Conn
+	quit    chan struct{}
+	stopped chan struct{}
 
-	mu         sync.Mutex // guards what follows
-	began      time.Time  // of the emergency; zero before
-	open       map[uint16]bool
-	last       time.Time // when the last name switched
-	idle, busy []time.Duration
+	mu            sync.Mutex // guards what follows
+	rotationStart time.Time  // of the emergency; zero before
+	unswitched    map[uint16]bool
+	lastSwitchAt  time.Time // when the last name switched
+	idle, busy    []time.Duration
 }
 
-func newSampler(l *lab, server string, tokens []string) *sampler {
+func startRevocationSampler(l *lab, server string, domainIDs []string) *revocationSampler {
 	l.Helper()
-	s := &sampler{done: make(chan struct{}), ended: make(chan struct{}), open: map[uint16]bool{}}
-	for i := range fleetSampled {
-		q := new(dns.Msg).SetQuestion("k1."+tokens[i*len(tokens)/fleetSampled]+".dkim.p-dns.test.", dns.TypeTXT)
+	s := &revocationSampler{quit: make(chan struct{}), stopped: make(chan struct{}), unswitched: map[uint16]bool{}}
+	for i := range numSampledNames {
+		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledNames]+".dkim.p-dns.test.", dns.TypeTXT)
 		q.Id = uint16(i)
 		wire, err := q.Pack()
 		if err != nil {
 			l.Fatal(err)
 		}
-		s.questions, s.open[q.Id] = append(s.questions, wire), true
+		s.queries, s.unswitched[q.Id] = append(s.queries, wire), true
 	}
-	for i := range fleetSources {
+	for i := range numSourceSubnets {
 		d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 9, byte(i), 1)}}
 		conn, err := d.Dial("udp", server)
 		if err != nil {
@@ -286,36 +286,36 @@ func newSampler(l *lab, server string, tokens []string) *sampler {
 	return s
 }
 
-func (s *sampler) mark(began time.Time) {
+func (s *revocationSampler) markRotationStart(start time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.began = began
+	s.rotationStart = start
 }
 
-func (s *sampler) left() int {
+func (s *revocationSampler) numUnswitched() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.open)
+	return len(s.unswitched)
 }
 
-func (s *sampler) stop() {
+func (s *revocationSampler) stop() {
 	select {
-	case <-s.done:
+	case <-s.quit:
 	default:
-		close(s.done)
+		close(s.quit)
 	}
-	<-s.ended
+	<-s.stopped
 }
 
-func (s *sampler) run() {
-	defer close(s.ended)
-	tick := time.NewTicker(fleetEvery)
+func (s *revocationSampler) run() {
+	defer close(s.stopped)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		select {
 		case <-tick.C:
 			s.sample(s.sockets[i%len(s.sockets)])
-		case <-s.done:
+		case <-s.quit:
 			for _, conn := range s.sockets {
 				conn.Close()
 			}
@@ -326,15 +326,15 @@ func (s *sampler) run() {
 
 // sample asks for every name once. Each reply's latency is counted from the write
 // of its own question.
-func (s *sampler) sample(conn net.Conn) {
-	var sent [fleetSampled]time.Time
-	for i, q := range s.questions {
+func (s *revocationSampler) sample(conn net.Conn) {
+	var sent [numSampledNames]time.Time
+	for i, q := range s.queries {
 		sent[i] = time.Now()
 		_, _ = conn.Write(q) // what is lost is asked for again
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
 	var b [1500]byte
-	for range s.questions {
+	for range s.queries {
 		n, err := conn.Read(b[:])
 		if err != nil {
 			return
@@ -345,20 +345,20 @@ func (s *sampler) sample(conn net.Conn) {
 			continue
 		}
 		s.mu.Lock()
-		if s.began.IsZero() {
+		if s.rotationStart.IsZero() {
 			s.idle = append(s.idle, now.Sub(sent[id]))
-		} else if s.busy = append(s.busy, now.Sub(sent[id])); s.open[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
-			delete(s.open, id)
-			s.last = now
+		} else if s.busy = append(s.busy, now.Sub(sent[id])); s.unswitched[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
+			delete(s.unswitched, id)
+			s.lastSwitchAt = now
 		}
 		s.mu.Unlock()
 	}
 }
 
-func p99(list []time.Duration) time.Duration {
-	if len(list) == 0 {
+func p99(latencies []time.Duration) time.Duration {
+	if len(latencies) == 0 {
 		return 0
 	}
-	slices.Sort(list)
-	return list[(len(list)-1)*99/100].Round(100 * time.Microsecond)
+	slices.Sort(latencies)
+	return latencies[(len(latencies)-1)*99/100].Round(100 * time.Microsecond)
 }

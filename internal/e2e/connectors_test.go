@@ -18,81 +18,81 @@ import (
 )
 
 // hired is a connector that an operator sets up as a document says, beside a node.
-type hired struct {
-	*operated
-	program string // the path of authd-connector
-	dir     string // where its files are, in place of /etc/authd-dns-connector
+type connectorEnv struct {
+	*singleNode
+	connectorBinary string // the path of authd-connector
+	dir             string // where its files are, in place of /etc/authd-dns-connector
 }
 
 // hire makes a connector's directory.
-func (o *operated) hire(t *testing.T) *hired {
+func (o *singleNode) newConnectorEnv(t *testing.T) *connectorEnv {
 	t.Helper()
-	own := *o
-	own.T = t
-	return &hired{&own, buildProgram(t, "authd-connector"), t.TempDir()}
+	clone := *o
+	clone.T = t
+	return &connectorEnv{&clone, buildProgram(t, "authd-connector"), t.TempDir()}
 }
 
-func (h *hired) write(name, text string) {
-	h.Helper()
-	if err := os.WriteFile(filepath.Join(h.dir, name), []byte(text), 0o600); err != nil {
-		h.Fatal(err)
+func (env *connectorEnv) writeFile(name, text string) {
+	env.Helper()
+	if err := os.WriteFile(filepath.Join(env.dir, name), []byte(text), 0o600); err != nil {
+		env.Fatal(err)
 	}
 }
 
 // configure writes connector.toml with the text of a document. Its paths become those of this connector, and further texts are replaced one by one.
-func (h *hired) configure(text string, further ...string) {
-	h.Helper()
-	paths := []string{"/run/authd-dns-connector", h.dir, "/var/lib/authd-dns-connector", h.dir}
-	for i := 0; i < len(further); i += 2 {
-		if !strings.Contains(text, further[i]) {
-			h.Fatalf("the document does not have %q any more:\n%s", further[i], text)
+func (env *connectorEnv) writeConfig(text string, replacements ...string) {
+	env.Helper()
+	paths := []string{"/run/authd-dns-connector", env.dir, "/var/lib/authd-dns-connector", env.dir}
+	for i := 0; i < len(replacements); i += 2 {
+		if !strings.Contains(text, replacements[i]) {
+			env.Fatalf("the document does not have %q any more:\n%s", replacements[i], text)
 		}
 	}
-	h.write("connector.toml", strings.NewReplacer(append(paths, further...)...).Replace(text))
+	env.writeFile("connector.toml", strings.NewReplacer(append(paths, replacements...)...).Replace(text))
 }
 
 // check is "authd-connector check".
-func (h *hired) check() (string, error) {
-	out, err := exec.Command(h.program, "check", "--config", filepath.Join(h.dir, "connector.toml")).CombinedOutput()
+func (env *connectorEnv) runCheck() (string, error) {
+	out, err := exec.Command(env.connectorBinary, "check", "--config", filepath.Join(env.dir, "connector.toml")).CombinedOutput()
 	return string(out), err
 }
 
 // start starts the connector, and ends it with the test.
-func (h *hired) start() (connector *exec.Cmd) {
-	h.Helper()
-	log, err := os.Create(filepath.Join(h.dir, "log"))
+func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
+	env.Helper()
+	log, err := os.Create(filepath.Join(env.dir, "log"))
 	if err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
 	defer log.Close()
-	connector = exec.Command(h.program, "--config", filepath.Join(h.dir, "connector.toml"))
+	connector = exec.Command(env.connectorBinary, "--config", filepath.Join(env.dir, "connector.toml"))
 	connector.Stdout, connector.Stderr, connector.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := connector.Start(); err != nil {
-		h.Fatal(err)
+		env.Fatal(err)
 	}
-	h.Cleanup(func() {
-		stop(connector)
-		if text, _ := os.ReadFile(log.Name()); h.Failed() {
-			h.Logf("the connector:\n%s", text)
+	env.Cleanup(func() {
+		stopProcess(connector)
+		if text, _ := os.ReadFile(log.Name()); env.Failed() {
+			env.Logf("the connector:\n%s", text)
 		}
 	})
 	return connector
 }
 
 // until waits for something that the connector or authd does.
-func (h *hired) until(what string, try func() error) {
-	h.Helper()
+func (env *connectorEnv) eventually(description string, condition func() error) {
+	env.Helper()
 	var err error
-	for end := time.Now().Add(scriptWait); time.Now().Before(end); time.Sleep(scriptPoll) {
-		if err = try(); err == nil {
+	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
+		if err = condition(); err == nil {
 			return
 		}
 	}
-	h.Fatalf("%s: %v", what, err)
+	env.Fatalf("%s: %v", description, err)
 }
 
 // documented is the part of an example in a document that has some text: a section of a file.
-func documented(t *testing.T, document, has string) string {
+func docConfigSection(t *testing.T, document, substr string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/" + document)
 	if err != nil {
@@ -100,74 +100,74 @@ func documented(t *testing.T, document, has string) string {
 	}
 	for _, example := range regexp.MustCompile(`(?m)(^(    .*)?\n)+`).FindAllString(string(text), -1) {
 		sections := strings.SplitAfter(strings.ReplaceAll("\n"+example, "\n    ", "\n"), "\n\n")
-		if i := slices.IndexFunc(sections, func(s string) bool { return strings.Contains(s, has) }); i >= 0 {
+		if i := slices.IndexFunc(sections, func(s string) bool { return strings.Contains(s, substr) }); i >= 0 {
 			return sections[i]
 		}
 	}
-	t.Fatalf("%s has no example with %s", document, has)
+	t.Fatalf("%s has no example with %s", document, substr)
 	return ""
 }
 
 // TestConnectorsWorkForMailgunAndPostmark sets up connectors as docs/vendors.md says, beside programs that keep the vendors' documented rules.
 // First, the access key is wrong.
-func TestConnectorsWorkForMailgunAndPostmark(t *testing.T) {
-	long(t)
-	binary := build(t)
-	o := operate(t, binary, "", func(*operated) string { return "[dns]\ncatch_up = \"1s\"\n" })
-	o.started()
-	o.must("server", "set", "ns1", "192.0.2.53", "--force")
-	o.must("zone", "set", "p-dns.test")
-	o.must("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	o.must("tenant", "set", "acme")
+func TestMailgunAndPostmarkConnectors(t *testing.T) {
+	markLongParallel(t)
+	binary := buildAuthd(t)
+	o := startSingleNode(t, binary, "", func(*singleNode) string { return "[dns]\ncatch_up = \"1s\"\n" })
+	o.waitReady()
+	o.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("zone", "set", "p-dns.test")
+	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	o.mustRunCLI("tenant", "set", "acme")
 	t.Run("Mailgun", func(t *testing.T) {
 		t.Parallel()
-		o.hire(t).worksForMailgun()
+		o.newConnectorEnv(t).testMailgun()
 	})
 	t.Run("Postmark", func(t *testing.T) {
 		t.Parallel()
-		o.hire(t).worksForPostmark()
+		o.newConnectorEnv(t).checkPostmarkConnector()
 	})
 }
 
-func (h *hired) worksForMailgun() {
+func (env *connectorEnv) testMailgun() {
 	const domain = "mail.customer.example"
-	txt, _ := h.lookups()
-	at := vendortest.NewMailgun("secret", txt)
-	at.NegativeTTL = 0
-	account := httptest.NewServer(at)
-	h.Cleanup(account.Close)
-	h.must("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
-	h.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(h.dir, "mailgun.token"))
-	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `vendor = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
-		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopback(h.api)),
-		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(h.operated.dir, "ca.pem")))
+	txt, _ := env.vendorLookupFuncs()
+	mailgun := vendortest.NewMailgun("secret", txt)
+	mailgun.NegativeTTL = 0
+	server := httptest.NewServer(mailgun)
+	env.Cleanup(server.Close)
+	env.mustRunCLI("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
+	env.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(env.dir, "mailgun.token"))
+	env.writeConfig(docConfigSection(env.T, "vendors.md", "nodes = [")+docConfigSection(env.T, "vendors.md", `vendor = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", server.URL),
+		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopbackAddr(env.apiPort)),
+		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(env.singleNode.dir, "ca.pem")))
 
-	h.write("mailgun.key", "another key\n")
-	if out, err := h.check(); err == nil || !strings.Contains(out, "refuses the access key") {
-		h.Errorf("with a wrong API key, the check says %v: %s", err, out)
+	env.writeFile("mailgun.key", "another key\n")
+	if out, err := env.runCheck(); err == nil || !strings.Contains(out, "refuses the access key") {
+		env.Errorf("with a wrong API key, the check says %v: %s", err, out)
 	}
-	connector := h.start()
-	h.must("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
-	h.until("staff read that Mailgun refuses the key", func() error {
-		if out := h.must("signer", "list"); !strings.Contains(out, "refuses the access key") {
+	connector := env.startConnector()
+	env.mustRunCLI("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
+	env.eventually("staff read that Mailgun refuses the key", func() error {
+		if out := env.mustRunCLI("signer", "list"); !strings.Contains(out, "refuses the access key") {
 			return errors.New(out)
 		}
 		return nil
 	})
-	h.write("mailgun.key", "secret\n")
-	stop(connector) // a connector that runs on takes the new key too, but only ten seconds later
-	h.start()
-	h.until("the domain is ready", func() error {
-		if d := h.domain(domain); !d.Mail.Ready() {
+	env.writeFile("mailgun.key", "secret\n")
+	stopProcess(connector) // a connector that runs on takes the new key too, but only ten seconds later
+	env.startConnector()
+	env.eventually("the domain is ready", func() error {
+		if d := env.showDomain(domain); !d.Mail.Ready() {
 			return fmt.Errorf("%+v", d.Mail)
 		}
 		return nil
 	})
-	sent, err := at.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n"))
-	if key := h.domain(domain).Keys[0].Selector; err != nil || !strings.Contains(string(sent), " s="+key+";") {
-		h.Errorf("authd's key is %s, and Mailgun sends %s, %v", key, sent, err)
+	sent, err := mailgun.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n"))
+	if selector := env.showDomain(domain).Keys[0].Selector; err != nil || !strings.Contains(string(sent), " s="+selector+";") {
+		env.Errorf("authd's key is %s, and Mailgun sends %s, %v", selector, sent, err)
 	}
-	if out, err := h.check(); err != nil {
-		h.Errorf("all is well, and the check says %v: %s", err, out)
+	if out, err := env.runCheck(); err != nil {
+		env.Errorf("all is well, and the check says %v: %s", err, out)
 	}
 }

@@ -18,14 +18,14 @@ import (
 )
 
 // staff is somebody who uses the console of an operated cluster in a browser.
-type staff struct {
-	*operated
+type consoleUser struct {
+	*singleNode
 	browser *http.Client
 }
 
-func (o *operated) console() string { return "https://" + loopback(o.api+pagesAbove) }
+func (o *singleNode) consoleURL() string { return "https://" + loopbackAddr(o.apiPort+pagesPortOffset) }
 
-func (o *operated) staff() *staff {
+func (o *singleNode) newConsoleUser() *consoleUser {
 	o.Helper()
 	ca, err := os.ReadFile(filepath.Join(o.dir, "ca.pem"))
 	if err != nil {
@@ -37,54 +37,54 @@ func (o *operated) staff() *staff {
 	if err != nil {
 		o.Fatal(err)
 	}
-	return &staff{o, &http.Client{Jar: jar, Timeout: scriptWait, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
+	return &consoleUser{o, &http.Client{Jar: jar, Timeout: scriptTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
 }
 
 // open gets a page, or sends it a form. address may be a path. to is where the page sends the browser; empty: nowhere.
-func (s *staff) open(address string, form url.Values) (status int, text, to string) {
-	s.Helper()
-	if strings.HasPrefix(address, "/") {
-		address = s.console() + address
+func (user *consoleUser) fetchPage(target string, form url.Values) (status int, text, redirect string) {
+	user.Helper()
+	if strings.HasPrefix(target, "/") {
+		target = user.consoleURL() + target
 	}
-	get := func() (*http.Response, error) { return s.browser.Get(address) }
+	send := func() (*http.Response, error) { return user.browser.Get(target) }
 	if form != nil {
-		get = func() (*http.Response, error) { return s.browser.PostForm(address, form) }
+		send = func() (*http.Response, error) { return user.browser.PostForm(target, form) }
 	}
-	reply, err := get()
+	resp, err := send()
 	if err != nil {
-		s.Fatal(err)
+		user.Fatal(err)
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		s.Fatal(err)
+		user.Fatal(err)
 	}
-	_, refresh, _ := strings.Cut(reply.Header.Get("Refresh"), "url=")
-	return reply.StatusCode, string(body), reply.Header.Get("Location") + refresh
+	_, refresh, _ := strings.Cut(resp.Header.Get("Refresh"), "url=")
+	return resp.StatusCode, string(body), resp.Header.Get("Location") + refresh
 }
 
 // mustRead opens a page, which must have a status and a text.
-func (s *staff) mustRead(address string, status int, want string) (text, to string) {
-	s.Helper()
-	got, text, to := s.open(address, nil)
+func (user *consoleUser) mustGetPage(target string, status int, want string) (text, redirect string) {
+	user.Helper()
+	got, text, redirect := user.fetchPage(target, nil)
 	if got != status || !strings.Contains(text, want) {
-		s.Fatalf("%s: %d, without %q:\n%s", address, got, want, text)
+		user.Fatalf("%s: %d, without %q:\n%s", target, got, want, text)
 	}
-	return text, to
+	return text, redirect
 }
 
-var formToken = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
+var csrfTokenPattern = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
 
 // TestStaffLogInWithTheirAccounts starts authd as docs/staff.md says, beside a real provider.
-func TestStaffLogInWithTheirAccounts(t *testing.T) {
-	long(t)
+func TestConsoleLoginWithOIDCProvider(t *testing.T) {
+	markLongParallel(t)
 	zonetest.RequirePrograms(t, "glewlwyd", "sqlite3")
-	binary := build(t)
-	var provider *glewlwyd
-	o := operate(t, binary, "", func(o *operated) string {
+	binary := buildAuthd(t)
+	var provider *glewlwydProvider
+	o := startSingleNode(t, binary, "", func(o *singleNode) string {
 		// Ada's group is written as Keycloak does.
-		provider = startGlewlwyd(t, o.console()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
+		provider = startGlewlwyd(t, o.consoleURL()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
 		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -95,52 +95,52 @@ client_id = "authd"
 client_secret_file = "provider.secret"
 address = %q
 groups = { dns-admins = "admin", helpdesk = "support" }
-`, provider.at, o.console())
+`, provider.baseURL, o.consoleURL())
 	})
-	o.started()
+	o.waitReady()
 
 	for name, scope := range map[string]string{"ada": "admin", "ben": "support"} {
-		s := o.staff()
-		s.mustRead("/login?next=/domains", http.StatusOK, "Sign in with your account")
-		_, address := s.mustRead("/login/account?next=/domains", http.StatusSeeOther, "")
-		back := provider.logIn(name, address)
-		if _, next := s.mustRead(back, http.StatusOK, ""); next != "/domains" {
+		user := o.newConsoleUser()
+		user.mustGetPage("/login?next=/domains", http.StatusOK, "Sign in with your account")
+		_, target := user.mustGetPage("/login/account?next=/domains", http.StatusSeeOther, "")
+		callbackURL := provider.logIn(name, target)
+		if _, next := user.mustGetPage(callbackURL, http.StatusOK, ""); next != "/domains" {
 			t.Errorf("%s is sent to %q", name, next)
 		}
-		page, _ := s.mustRead("/domains", http.StatusOK, "by their account")
-		if tokens := o.must("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*by their account`).MatchString(tokens) {
+		page, _ := user.mustGetPage("/domains", http.StatusOK, "by their account")
+		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*by their account`).MatchString(tokens) {
 			t.Errorf("%s has no token with the scope %s:\n%s", name, scope, tokens)
 		}
 		if name == "ada" { // an answer of the provider works once, and only in the browser that asked
-			o.staff().mustRead(back, http.StatusForbidden, "did not begin in this browser, or it took too long")
-			s.mustRead(back, http.StatusForbidden, "did not begin in this browser, or it took too long")
+			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
+			user.mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
 		}
-		at, _ := url.Parse(s.console())
-		copied := s.browser.Jar.Cookies(at)
-		if status, _, to := s.open("/logout", url.Values{"csrf": {formToken.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther || to != "/login" {
-			t.Errorf("%s signs out: %d, and is sent to %q", name, status, to)
+		base, _ := url.Parse(user.consoleURL())
+		stolenCookies := user.browser.Jar.Cookies(base)
+		if status, _, redirect := user.fetchPage("/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther || redirect != "/login" {
+			t.Errorf("%s signs out: %d, and is sent to %q", name, status, redirect)
 		}
-		if status, _, to := s.open("/domains", nil); status != http.StatusSeeOther || !strings.HasPrefix(to, "/login") {
-			t.Errorf("%s has signed out, and still gets the page: %d %q", name, status, to)
+		if status, _, redirect := user.fetchPage("/domains", nil); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
+			t.Errorf("%s has signed out, and still gets the page: %d %q", name, status, redirect)
 		}
-		s.browser.Jar.SetCookies(at, copied)
-		if status, _, to := s.open("/domains", nil); len(copied) == 0 || status != http.StatusSeeOther || !strings.HasPrefix(to, "/login") {
-			t.Errorf("%s has signed out, and a copy of the cookie still gets the page: %d %q", name, status, to)
+		user.browser.Jar.SetCookies(base, stolenCookies)
+		if status, _, redirect := user.fetchPage("/domains", nil); len(stolenCookies) == 0 || status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
+			t.Errorf("%s has signed out, and a copy of the cookie still gets the page: %d %q", name, status, redirect)
 		}
 	}
 
-	eve := o.staff()
-	_, address := eve.mustRead("/login/account", http.StatusSeeOther, "")
-	eve.mustRead(provider.logIn("eve", address), http.StatusForbidden, "you are in &#34;sales&#34;")
-	if said := o.said(); !strings.Contains(said, "somebody may not log in") || !strings.Contains(said, "pages.login.groups has only") {
+	eve := o.newConsoleUser()
+	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
+	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
+	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "somebody may not log in") || !strings.Contains(nodeLog, "pages.login.groups has only") {
 		t.Error("the log does not say why Eve may not log in")
 	}
 
-	_, address = eve.mustRead("/login/account", http.StatusSeeOther, "")
-	back := provider.logIn("ada", address)
+	_, target = eve.mustGetPage("/login/account", http.StatusSeeOther, "")
+	callbackURL := provider.logIn("ada", target)
 	provider.stop()
-	eve.mustRead(back, http.StatusBadGateway, "sign in with a token")
-	if status, _, to := eve.open("/login", url.Values{"token": {o.token}, "next": {"/domains"}}); status != http.StatusSeeOther || !strings.HasPrefix(to, "/domains") {
-		t.Errorf("without the provider, a token does not log in: %d, %q", status, to)
+	eve.mustGetPage(callbackURL, http.StatusBadGateway, "sign in with a token")
+	if status, _, redirect := eve.fetchPage("/login", url.Values{"token": {o.token}, "next": {"/domains"}}); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/domains") {
+		t.Errorf("without the provider, a token does not log in: %d, %q", status, redirect)
 	}
 }

@@ -13,71 +13,73 @@ import (
 )
 
 // TestLoggingOutEndsTheSessionOnAllNodes uses a cookie that somebody copied before its owner logged out.
-func TestLoggingOutEndsTheSessionOnAllNodes(t *testing.T) {
-	long(t)
-	c := startLive(t)
+func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
+	markLongParallel(t)
+	c := startDevCluster(t)
 	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := func(node int, path string) string { return "http://" + loopback(c.apiPort+pagesAbove+node-1) + path }
+	pageURL := func(node int, path string) string {
+		return "http://" + loopbackAddr(c.apiPort+pagesPortOffset+node-1) + path
+	}
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	owner := &http.Client{Jar: jar, Timeout: scriptWait}
+	owner := &http.Client{Jar: jar, Timeout: scriptTimeout}
 	logIn := func() (page string, cookie *http.Cookie) {
 		t.Helper()
-		reply, err := owner.PostForm(at(1, "/login"), url.Values{"token": {strings.TrimSpace(string(token))}, "next": {"/domains"}})
+		resp, err := owner.PostForm(pageURL(1, "/login"), url.Values{"token": {strings.TrimSpace(string(token))}, "next": {"/domains"}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer reply.Body.Close()
-		text, err := io.ReadAll(reply.Body)
-		if err != nil || len(jar.Cookies(reply.Request.URL)) != 1 || !formToken.Match(text) {
-			t.Fatalf("logging in: %s, %v", reply.Status, err)
+		defer resp.Body.Close()
+		text, err := io.ReadAll(resp.Body)
+		if err != nil || len(jar.Cookies(resp.Request.URL)) != 1 || !csrfTokenPattern.Match(text) {
+			t.Fatalf("logging in: %s, %v", resp.Status, err)
 		}
-		return string(text), jar.Cookies(reply.Request.URL)[0]
+		return string(text), jar.Cookies(resp.Request.URL)[0]
 	}
 	// as asks a node with a cookie, whoever has it.
-	as := func(cookie *http.Cookie, node int, path string, form url.Values) (status int) {
+	statusWithCookie := func(cookie *http.Cookie, node int, path string, form url.Values) (status int) {
 		t.Helper()
 		method := http.MethodGet
 		if form != nil {
 			method = http.MethodPost
 		}
-		r, err := http.NewRequestWithContext(t.Context(), method, at(node, path), strings.NewReader(form.Encode()))
+		req, err := http.NewRequestWithContext(t.Context(), method, pageURL(node, path), strings.NewReader(form.Encode()))
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		r.AddCookie(cookie)
-		reply, err := http.DefaultTransport.RoundTrip(r) // it follows no redirect
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		req.AddCookie(cookie)
+		resp, err := http.DefaultTransport.RoundTrip(req) // it follows no redirect
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply.Body.Close()
-		return reply.StatusCode
+		resp.Body.Close()
+		return resp.StatusCode
 	}
 
 	page, copied := logIn()
 	_, other := logIn() // the same person in another browser
-	for node := 1; node <= scriptNodes; node++ {
-		if as(copied, node, "/domains", nil) != http.StatusOK || as(other, node, "/domains", nil) != http.StatusOK {
+	for node := 1; node <= numDevNodes; node++ {
+		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK || statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
 			t.Fatalf("%s refuses the session before the log-out", nodeName(node))
 		}
 	}
-	if status := as(copied, 1, "/logout", url.Values{"csrf": {formToken.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
+	if status := statusWithCookie(copied, 1, "/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
 		t.Fatalf("logging out: %d", status)
 	}
-	for node := 1; node <= scriptNodes; node++ {
-		c.until(nodeName(node)+" to refuse the copied cookie", func() error {
-			if status := as(copied, node, "/domains", nil); status != http.StatusSeeOther {
+	for node := 1; node <= numDevNodes; node++ {
+		c.waitFor(nodeName(node)+" to refuse the copied cookie", func() error {
+			if status := statusWithCookie(copied, node, "/domains", nil); status != http.StatusSeeOther {
 				return fmt.Errorf("it answers %d", status)
 			}
 			return nil
 		})
-		if status := as(other, node, "/domains", nil); status != http.StatusOK {
+		if status := statusWithCookie(other, node, "/domains", nil); status != http.StatusOK {
 			t.Errorf("%s refuses the session of another browser: %d", nodeName(node), status)
 		}
 	}

@@ -24,53 +24,53 @@ type container struct {
 }
 
 // A container ends with its process 1. The node goes on through all that replaces its process.
-func TestContainerRunsThroughReloadFenceAndUpgrade(t *testing.T) {
+func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
 	c := newContainer(l)
 	c.start()
-	c.awaitReady(1)
-	if out := c.exec("/usr/bin/authd", "tenant", "set", "acme"); !strings.Contains(out, "acme") {
+	c.waitForReady(1)
+	if out := c.mustExec("/usr/bin/authd", "tenant", "set", "acme"); !strings.Contains(out, "acme") {
 		t.Errorf("a command in the container printed %q", out)
 	}
 
-	c.exec("/bin/kill", "-HUP", "1")
-	c.awaitReady(2)
-	c.exec("/bin/kill", "-HUP", "1") // now process 1 has to find the successor
-	c.awaitReady(3)
+	c.mustExec("/bin/kill", "-HUP", "1")
+	c.waitForReady(2)
+	c.mustExec("/bin/kill", "-HUP", "1") // now process 1 has to find the successor
+	c.waitForReady(3)
 
-	c.fence()
-	c.awaitReady(4)
+	c.fenceByFillingDisk()
+	c.waitForReady(4)
 
 	// An upgrade is a new container with the old data.
-	c.exec("/bin/kill", "-TERM", "1")
+	c.mustExec("/bin/kill", "-TERM", "1")
 	<-c.process.Done
 	if c.process.Err != nil {
 		t.Errorf("the container ended with %v", c.process.Err)
 	}
 	c.start()
-	c.awaitReady(1)
-	if out := c.exec("/usr/bin/authd", "tenant", "list"); !strings.Contains(out, "acme") {
+	c.waitForReady(1)
+	if out := c.mustExec("/usr/bin/authd", "tenant", "list"); !strings.Contains(out, "acme") {
 		t.Errorf("after the upgrade, the tenants are %q", out)
 	}
-	if out := c.exec("/bin/sh", "-c", "cat "+c.root+"/proc/[0-9]*/stat"); strings.Contains(out, ") Z ") {
+	if out := c.mustExec("/bin/sh", "-c", "cat "+c.root+"/proc/[0-9]*/stat"); strings.Contains(out, ") Z ") {
 		t.Errorf("nobody collects ended processes:\n%s", out)
 	}
 }
 
 // fence fills the disk until the node can't write any more, and then makes room. The node checks each second whether there is
 // room, and refuses changes if there is none. So the changes must come at once.
-func (c *container) fence() {
+func (c *container) fenceByFillingDisk() {
 	c.Helper()
 	filler, written := filepath.Join(c.dir, "data/filler"), 0
 	write := func() error {
 		written++
-		_, err := c.try("/usr/bin/authd", "tenant", "set", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
+		_, err := c.tryExec("/usr/bin/authd", "tenant", "set", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
 		return err
 	}
-	c.eventually(labStart, "a fenced node", func() error {
+	c.eventually(labStartTimeout, "a fenced node", func() error {
 		if err := write(); err != nil {
 			return fmt.Errorf("the node does not know yet that there is room: %w", err)
 		}
@@ -79,8 +79,8 @@ func (c *container) fence() {
 		}
 		for i := 0; i < 100 && write() == nil; i++ {
 		}
-		said := c.said("fenced off", 1)
-		return errors.Join(said, os.Remove(filler))
+		logErr := c.checkLogContains("fenced off", 1)
+		return errors.Join(logErr, os.Remove(filler))
 	})
 }
 
@@ -94,40 +94,40 @@ func newContainer(l *lab) *container {
 	}
 	image := filepath.Join(l.dir, "image")
 	c := &container{lab: l, root: filepath.Join(l.dir, "root")}
-	l.run("mkdir", "-p", image, c.root)
-	l.run("tar", "-xf", images[0], "-C", image)
+	l.runProgram("mkdir", "-p", image, c.root)
+	l.runProgram("tar", "-xf", images[0], "-C", image)
 	var manifests []struct {
 		Config string
 		Layers []string
 	}
-	var description struct {
+	var imageConfig struct {
 		Config struct {
 			User            string
 			Entrypoint, Cmd []string
 		}
 	}
-	c.read(filepath.Join(image, "manifest.json"), &manifests)
-	c.read(filepath.Join(image, manifests[0].Config), &description)
-	l.run("tar", "-xzf", filepath.Join(image, manifests[0].Layers[0]), "-C", c.root)
-	c.user, c.command = description.Config.User, append(description.Config.Entrypoint, description.Config.Cmd...)
+	c.readJSON(filepath.Join(image, "manifest.json"), &manifests)
+	c.readJSON(filepath.Join(image, manifests[0].Config), &imageConfig)
+	l.runProgram("tar", "-xzf", filepath.Join(image, manifests[0].Layers[0]), "-C", c.root)
+	c.user, c.command = imageConfig.Config.User, append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
-	l.run(binary, "start", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
+	l.runProgram(binary, "start", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
 	// The node notices a full disk only when a write fails.
-	l.run("sed", "-i", `1i disk_reserve = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
-	l.run("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))
-	l.run("mkdir", filepath.Join(l.dir, "data"))
-	l.run("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
-	l.Cleanup(func() { l.run("umount", "--lazy", filepath.Join(l.dir, "data")) })
+	l.runProgram("sed", "-i", `1i disk_reserve = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
+	l.runProgram("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))
+	l.runProgram("mkdir", filepath.Join(l.dir, "data"))
+	l.runProgram("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
+	l.Cleanup(func() { l.runProgram("umount", "--lazy", filepath.Join(l.dir, "data")) })
 	// As Docker has it: a user without rights may open port 53.
-	l.run("sysctl", "-qw", "net.ipv4.ip_unprivileged_port_start=0")
+	l.runProgram("sysctl", "-qw", "net.ipv4.ip_unprivileged_port_start=0")
 	return c
 }
 
-func (c *container) read(path string, into any) {
+func (c *container) readJSON(path string, result any) {
 	c.Helper()
 	text, err := os.ReadFile(path)
 	if err == nil {
-		err = json.Unmarshal(text, into)
+		err = json.Unmarshal(text, result)
 	}
 	if err != nil {
 		c.Fatal(err)
@@ -147,26 +147,26 @@ mount --bind $lab/cluster/node-1 etc/authd-dns; mount --bind $lab/data var/lib/a
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root "$@"`
 	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation", "private", "bash", "-c", setup, "container", c.dir, c.root, c.user}, c.command...)
-	c.process = c.lab.start("container", exec.Command(c.program("unshare"), args...))
+	c.process = c.lab.startProcess("container", exec.Command(c.programPath("unshare"), args...))
 }
 
 // try runs a program in the container's namespaces, as "docker exec" does. Only authd is of the image.
-func (c *container) try(command ...string) (string, error) {
+func (c *container) tryExec(command ...string) (string, error) {
 	pid, err := os.ReadFile(filepath.Join(c.dir, "container"))
 	if err != nil {
 		return "", err
 	}
-	in := []string{"--target=" + strings.TrimSpace(string(pid)), "--pid", "--mount"}
+	args := []string{"--target=" + strings.TrimSpace(string(pid)), "--pid", "--mount"}
 	if command[0] == "/usr/bin/authd" {
-		in = append(in, "--root", "--setuid", strings.Split(c.user, ":")[0], "--setgid", strings.Split(c.user, ":")[1])
+		args = append(args, "--root", "--setuid", strings.Split(c.user, ":")[0], "--setgid", strings.Split(c.user, ":")[1])
 	}
-	out, err := exec.Command(c.program("nsenter"), append(in, command...)...).CombinedOutput()
+	out, err := exec.Command(c.programPath("nsenter"), append(args, command...)...).CombinedOutput()
 	return string(out), err
 }
 
-func (c *container) exec(command ...string) string {
+func (c *container) mustExec(command ...string) string {
 	c.Helper()
-	out, err := c.try(command...)
+	out, err := c.tryExec(command...)
 	if err != nil {
 		c.Fatalf("%s: %v\n%s", strings.Join(command, " "), err, out)
 	}
@@ -174,22 +174,22 @@ func (c *container) exec(command ...string) string {
 }
 
 // said wants words so many times in the container's log.
-func (c *container) said(words string, times int) error {
+func (c *container) checkLogContains(substr string, minCount int) error {
 	if !c.process.IsRunning() {
 		return fmt.Errorf("the container ended: %w", zonetest.ErrStopWaiting)
 	}
 	text, err := os.ReadFile(c.process.LogFile)
-	if err == nil && strings.Count(string(text), words) < times {
+	if err == nil && strings.Count(string(text), substr) < minCount {
 		err = errors.New("the log does not say so")
 	}
 	return err
 }
 
 // awaitReady waits until so many processes were ready, one after the other, and the last one answers.
-func (c *container) awaitReady(processes int) {
+func (c *container) waitForReady(generation int) {
 	c.Helper()
-	c.eventually(labStart, fmt.Sprintf("process %d of the node", processes), func() error {
-		if err := c.said("msg=ready", processes); err != nil {
+	c.eventually(labStartTimeout, fmt.Sprintf("process %d of the node", generation), func() error {
+		if err := c.checkLogContains("msg=ready", generation); err != nil {
 			return err
 		}
 		_, err := zonetest.Query("127.0.0.1:53", "x.test.", 6)

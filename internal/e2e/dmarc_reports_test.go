@@ -24,7 +24,7 @@ import (
 const receiverDomain = "receiver.test"
 
 // eximReceiver sends each message to the mail server that DNS names, over TLS, and signs it.
-const eximReceiver = `primary_hostname = mx.receiver.test
+const reportingEximConfig = `primary_hostname = mx.receiver.test
 local_interfaces = %s
 tls_advertise_hosts =
 begin routers
@@ -46,7 +46,7 @@ begin retry
 
 // TestReceiversSendReportsByMail configures the nodes as docs/reports.md says. Debian's Exim finds them in DNS, and sends
 // them reports as large receivers do. The operator reads the totals.
-func TestReceiversSendReportsByMail(t *testing.T) {
+func TestDMARCReportsArriveByMail(t *testing.T) {
 	if !requireMailServers(t) {
 		return
 	}
@@ -54,55 +54,55 @@ func TestReceiversSendReportsByMail(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build("")), "receiver")
-	saved := filepath.Join(l.dir, "reports")
+	env := startInternetEnv(l.startDev(l.buildAuthd("")), "receiver")
+	savedReportsDir := filepath.Join(l.dir, "reports")
 	for i := 1; i <= 2; i++ { // those behind the public name servers
-		path := filepath.Join(w.dir, fmt.Sprintf("node-%d.toml", i))
+		path := filepath.Join(env.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		text = append(text, fmt.Sprintf("\n[reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave = %q\n", i, saved)...)
+		text = append(text, fmt.Sprintf("\n[reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave = %q\n", i, savedReportsDir)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.serveWithResolver()
-	w.call(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
-	w.must("settings", "--reports", "reports.p-dns.test")
-	d := w.add(cnameDomain, "cname")
-	h := w.newMailHost("receiver", "127.0.0.53", "Debian-exim")
-	w.customerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", receiverDomain + ".": h.receiverKey()})
-	w.resolve()
-	w.verifyDomain(d.ID, "verified")
-	w.mayReport(cnameDomain)
-	w.fetchKeys(cnameDomain)
-	selector := strings.TrimSuffix(w.keyName(cnameDomain), "._domainkey."+cnameDomain+".")
+	env.restartWithLabResolver()
+	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	env.mustRunCLI("settings", "--reports", "reports.p-dns.test")
+	d := env.addDomain(cnameDomain, "cname")
+	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
+	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", receiverDomain + ".": h.installReceiverKey()})
+	env.startResolver()
+	env.verifyDomain(d.ID, "verified")
+	env.checkReportAuthorization(cnameDomain)
+	env.fetchKeysAsSigner(cnameDomain)
+	selector := strings.TrimSuffix(env.activeKeyName(cnameDomain), "._domainkey."+cnameDomain+".")
 
-	h.put("/etc/exim4/exim4.conf", fmt.Sprintf(eximReceiver, h.address))
-	h.shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4; chown Debian-exim /etc/exim4/dkim.key`)
-	h.start("exim", h.command("exim4", "-bdf", "-q1s"))
-	h.report("gz", selector, 12000)
-	h.report("zip", selector, 345)
-	w.counted("12,345 messages passed and none failed", selector)
+	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(reportingEximConfig, h.address))
+	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4; chown Debian-exim /etc/exim4/dkim.key`)
+	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
+	h.sendDMARCReport("gz", selector, 12000)
+	h.sendDMARCReport("zip", selector, 345)
+	env.waitForReportTotals("12,345 messages passed and none failed", selector)
 
-	files, err := filepath.Glob(filepath.Join(saved, "*.eml"))
+	files, err := filepath.Glob(filepath.Join(savedReportsDir, "*.eml"))
 	if err != nil || len(files) != 2 {
 		t.Fatalf("%v: %v", err, files)
 	}
 	// Another mail server passes the same report on. A node checks it, and does not count it again.
 	token := filepath.Join(l.dir, "signer.token")
-	w.must("token", "create", "--scope", "signer", "--save", token, "--wait")
-	pass := h.command("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
+	env.mustRunCLI("token", "create", "--scope", "signer", "--save", token, "--wait")
+	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
-	pass.Env = append(os.Environ(), "TOKEN="+token, "CA="+w.ca(), "REPORT="+files[0], "NODE="+w.apiURL(2))
-	if out, err := pass.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), receiverDomain) {
+	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
+	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), receiverDomain) {
 		t.Errorf("a report that came by HTTP: %v\n%s", err, out)
 	}
 }
 
 // receiverKey makes the key with which the receiver signs, and gives its record.
-func (h *mailHost) receiverKey() (record string) {
+func (h *mailHost) installReceiverKey() (record string) {
 	h.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -112,41 +112,41 @@ func (h *mailHost) receiverKey() (record string) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.put("/etc/exim4/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+	h.writeHostFile("/etc/exim4/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	text := base64.StdEncoding.EncodeToString(public)
 	return fmt.Sprintf("mail._domainkey TXT \"v=DKIM1; k=rsa; p=%s\" %q\n", text[:200], text[200:])
 }
 
 // fetchKeys is a mail server of the platform, which gets the keys of a domain.
-func (w *world) fetchKeys(domain string) {
-	w.Helper()
-	var made struct{ Token string }
-	w.call(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "signer", "checks_from": true}, &made)
-	server := *w.cluster
-	server.token = made.Token
-	if out, err := server.cli(1, "key", "fetch", domain); err != nil {
-		w.Fatalf("%v: %s", err, out)
+func (env *internetEnv) fetchKeysAsSigner(domain string) {
+	env.Helper()
+	var created struct{ Token string }
+	env.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "signer", "checks_from": true}, &created)
+	signer := *env.cluster
+	signer.token = created.Token
+	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {
+		env.Fatalf("%v: %s", err, out)
 	}
 }
 
 // mayReport asks, as receivers do before they send a report about another domain, whether the host wants it (RFC 7489 section 7.1).
-func (w *world) mayReport(domain string) {
-	w.Helper()
-	w.eventually(labSettle, "the record that allows reports", func() error {
+func (env *internetEnv) checkReportAuthorization(domain string) {
+	env.Helper()
+	env.eventually(labSettleTimeout, "the record that allows reports", func() error {
 		texts, err := lookupTXT(domain + "._report._dmarc.reports.p-dns.test")
 		if err == nil && (len(texts) != 1 || texts[0] != "v=DMARC1") {
 			err = fmt.Errorf("it is %q", texts)
 		}
 		return err
 	})
-	r, err := ask("udp", resolverAddress, "_dmarc."+domain, dns.TypeTXT)
+	r, err := queryDNS("udp", resolverAddress, "_dmarc."+domain, dns.TypeTXT)
 	if err != nil || !strings.Contains(fmt.Sprint(r.Answer), "rua=mailto:dmarc@reports.p-dns.test") {
-		w.Errorf("the customer's DMARC record: %v %v", err, r)
+		env.Errorf("the customer's DMARC record: %v %v", err, r)
 	}
 }
 
 // report sends a report in a packed attachment.
-func (h *mailHost) report(packed, selector string, messages int) {
+func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	h.Helper()
 	end := time.Now().Unix()
 	name := fmt.Sprintf("%s!%s!%d!%d.xml", receiverDomain, cnameDomain, end-86400, end)
@@ -158,71 +158,71 @@ func (h *mailHost) report(packed, selector string, messages int) {
 <policy_evaluated><disposition>none</disposition><dkim>pass</dkim><spf>pass</spf></policy_evaluated></row>
 <identifiers><header_from>%[4]s</header_from></identifiers>
 <auth_results><dkim><domain>%[4]s</domain><selector>%[6]s</selector><result>pass</result></dkim></auth_results></record></feedback>
-`, packed, end-86400, end, cnameDomain, messages, selector)
+`, compression, end-86400, end, cnameDomain, messages, selector)
 	var file bytes.Buffer
-	kind := "application/gzip"
+	contentType := "application/gzip"
 	var err error
-	if packed == "gz" {
-		to := gzip.NewWriter(&file)
-		_, err = to.Write([]byte(text))
-		err = errors.Join(err, to.Close())
+	if compression == "gz" {
+		zw := gzip.NewWriter(&file)
+		_, err = zw.Write([]byte(text))
+		err = errors.Join(err, zw.Close())
 		name += ".gz"
 	} else {
-		kind = "application/zip"
-		to := zip.NewWriter(&file)
-		entry, failed := to.Create(name)
-		if failed != nil {
-			h.Fatal(failed)
+		contentType = "application/zip"
+		zw := zip.NewWriter(&file)
+		entry, createErr := zw.Create(name)
+		if createErr != nil {
+			h.Fatal(createErr)
 		}
 		_, err = entry.Write([]byte(text))
-		err = errors.Join(err, to.Close())
+		err = errors.Join(err, zw.Close())
 		name = strings.TrimSuffix(name, ".xml") + ".zip"
 	}
 	if err != nil {
 		h.Fatal(err)
 	}
-	send := h.command("exim4", "-f", "dmarc@"+receiverDomain, "dmarc@reports.p-dns.test")
+	send := h.hostCommand("exim4", "-f", "dmarc@"+receiverDomain, "dmarc@reports.p-dns.test")
 	send.Stdin = strings.NewReader(fmt.Sprintf("From: DMARC reports <dmarc@%[1]s>\nTo: dmarc@reports.p-dns.test\nSubject: Report Domain: %[2]s Submitter: %[1]s Report-ID: <%[3]s>\n"+
 		"MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary=part\n\n--part\nContent-Type: text/plain\n\nThis is a DMARC report.\n"+
 		"--part\nContent-Type: %[4]s\nContent-Transfer-Encoding: base64\nContent-Disposition: attachment; filename=%[5]q\n\n%[6]s\n--part--\n",
-		receiverDomain, cnameDomain, packed, kind, name, lines(base64.StdEncoding.EncodeToString(file.Bytes()))))
+		receiverDomain, cnameDomain, compression, contentType, name, wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
 	if out, err := send.CombinedOutput(); err != nil {
 		h.Fatalf("exim4: %v\n%s", err, out)
 	}
 }
 
 // lines breaks a text where mail programs do (RFC 2045 section 6.8).
-func lines(text string) string {
-	var broken strings.Builder
+func wrapBase64(text string) string {
+	var wrapped strings.Builder
 	for len(text) > 76 {
-		broken.WriteString(text[:76] + "\n")
+		wrapped.WriteString(text[:76] + "\n")
 		text = text[76:]
 	}
-	return broken.String() + text
+	return wrapped.String() + text
 }
 
 // counted waits until all places where an operator looks say how much mail passed.
-func (w *world) counted(says, selector string) {
-	w.Helper()
+func (env *internetEnv) waitForReportTotals(want, selector string) {
+	env.Helper()
 	for _, command := range [][]string{{"key", "show", cnameDomain, selector}, {"check", "news@" + cnameDomain}, {"show", cnameDomain}} {
-		w.eventually(labSettle, "the reports in authd "+strings.Join(command, " "), func() error {
-			out, err := w.cli(3, command...) // which took none itself
-			if err != nil || !strings.Contains(out, says) {
-				return fmt.Errorf("%v, and it does not say %q:\n%s", err, says, out)
+		env.eventually(labSettleTimeout, "the reports in authd "+strings.Join(command, " "), func() error {
+			out, err := env.runCLI(3, command...) // which took none itself
+			if err != nil || !strings.Contains(out, want) {
+				return fmt.Errorf("%v, and it does not say %q:\n%s", err, want, out)
 			}
 			return nil
 		})
 	}
 	results := ""
 	for i := 1; i <= 2; i++ {
-		r := w.call(i, "GET", "/metrics", nil, nil)
+		r := env.mustRequest(i, "GET", "/metrics", nil, nil)
 		for line := range strings.Lines(string(r.body)) {
 			if strings.HasPrefix(line, "authd_reports_total{") && !strings.HasSuffix(line, " 0\n") {
 				results += line
 			}
 		}
 	}
-	if one := "authd_reports_total{result=\"counted\"} 1\n"; results != one+one && results != strings.Replace(one, " 1", " 2", 1) {
-		w.Errorf("the metrics say\n%s", results)
+	if countedOnce := "authd_reports_total{result=\"counted\"} 1\n"; results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
+		env.Errorf("the metrics say\n%s", results)
 	}
 }

@@ -8,57 +8,57 @@ import (
 
 // TestAnotherProgramSignsWithOtherKeys follows docs/dnssec.md after the server that signs is lost with its keys: DNSSEC ends, and begins
 // again with another program. Resolvers have answers all the time. With AUTHD_SIGNER=bind, BIND is lost, and Knot takes its place.
-func TestAnotherProgramSignsWithOtherKeys(t *testing.T) {
+func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	first, next := "knot", "bind"
 	if os.Getenv("AUTHD_SIGNER") == "bind" {
 		first, next = next, first
 	}
-	s := startSigned(t, first, "bind")
-	if s == nil {
+	env := startDNSSECEnv(t, first, "bind")
+	if env == nil {
 		return
 	}
-	old := s.enterDS()
-	signer, face := s.secondaries[0], s.secondaries[1]
+	old := env.publishDS()
+	signer, replica := env.secondaries[0], env.secondaries[1]
 	signer.Stop()
-	s.validated("the server that signs is lost")
+	env.checkValidated("the server that signs is lost")
 
-	s.endSigning()
-	s.resolves("the DS record is gone", false)
-	face.Reconfigure(s.config(face))
-	s.unsigned(face, "a copy without signatures")
-	s.change()
-	s.unsigned(face, "a change after it")
+	env.disableDNSSEC()
+	env.checkResolves("the DS record is gone", false)
+	replica.Reconfigure(env.secondaryConfig(replica))
+	env.waitForUnsignedZones(replica, "a copy without signatures")
+	env.makeRandomChange()
+	env.waitForUnsignedZones(replica, "a change after it")
 
-	s.signer = "192.0.2.63"
-	s.must("server", "set", "signer1", s.signer, "--signs")
+	env.signerAddr = "192.0.2.63"
+	env.mustRunCLI("server", "set", "signer1", env.signerAddr, "--signs")
 	signer.software = next
-	signer.Secondary = s.in().StartSecondary(next, s.signer, s.config(signer))
-	face.Reconfigure(s.config(face))
-	s.resolves("another program signs", false)
-	s.change()
-	s.delegate()
-	if ds := s.enterDS(); ds == old {
+	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signerAddr, env.secondaryConfig(signer))
+	replica.Reconfigure(env.secondaryConfig(replica))
+	env.checkResolves("another program signs", false)
+	env.makeRandomChange()
+	env.updateDelegation()
+	if ds := env.publishDS(); ds == old {
 		t.Errorf("the DS record is still %s", ds)
 	}
-	s.copiedWhole()
+	env.waitForIdenticalCopy()
 
-	s.endSigning()
-	for _, one := range s.secondaries {
-		one.Reconfigure(s.config(one))
-		s.unsigned(one, "the end of DNSSEC")
+	env.disableDNSSEC()
+	for _, secondary := range env.secondaries {
+		secondary.Reconfigure(env.secondaryConfig(secondary))
+		env.waitForUnsignedZones(secondary, "the end of DNSSEC")
 	}
 }
 
 // unsigned waits until a secondary has the zones as the nodes have them, without signatures.
-func (s *signedLab) unsigned(f *follower, what string) {
-	s.Helper()
-	for _, apex := range followedZones {
-		s.eventually(labSettle, what+": "+apex, func() error {
-			if err := s.same(1, f, apex); err != nil {
+func (env *dnssecEnv) waitForUnsignedZones(f *labSecondary, phase string) {
+	env.Helper()
+	for _, apex := range transferredZones {
+		env.eventually(labSettleTimeout, phase+": "+apex, func() error {
+			if err := env.compareZone(1, f, apex); err != nil {
 				return errors.New(err.Error()) // also if the serial is the same: it copies the zone whole
 			}
 			return nil
 		})
 	}
-	s.resolves(what, false)
+	env.checkResolves(phase, false)
 }

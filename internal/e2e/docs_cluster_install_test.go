@@ -15,141 +15,141 @@ import (
 )
 
 // clusterPage is what an operator follows who starts with three machines.
-const clusterPage = "../../docs/cluster.md"
+const clusterDocPath = "../../docs/cluster.md"
 
 // freshDebian is the file system of a machine on which nothing was installed yet. "make programs" makes it.
-const freshDebian = "../../.tools/debian"
+const freshDebianDir = "../../.tools/debian"
 
 // installer is the operator's machine and the three fresh ones. What happens on them stays in a layer of each machine.
 // The nodes have networks of their own too.
-type installer struct {
+type installEnv struct {
 	*lab
-	source string            // where the operator types: the source of authd
-	hosts  map[string]string // an address: the process that keeps the machine's namespaces
-	page   string            // that the operator follows
-	blocks []string          // of the page, that were not typed yet
+	sourceDir     string            // where the operator types: the source of authd
+	hostPIDs      map[string]string // an address: the process that keeps the machine's namespaces
+	docPath       string            // that the operator follows
+	pendingBlocks []string          // of the page, that were not typed yet
 }
 
 // TestClusterPageLeadsToTheFirstCustomer types every command of docs/cluster.md, in order and
 // as it stands there, on machines that have never seen authd. What others do on that day is
 // done here: the registrars enter the glue that authd prints, the customer his records.
-func TestClusterPageLeadsToTheFirstCustomer(t *testing.T) {
+func TestClusterGuideCommands(t *testing.T) {
 	l := enterLab(t)
-	if l == nil || !needsPrograms(t) {
+	if l == nil || !requireInstallPrograms(t) {
 		return
 	}
-	i := newInstaller(l)
-	began := time.Now()
-	i.installs()
-	i.backsUp()
-	i.types("--scope metrics", "metrics.token")
-	i.types("promtool", "SUCCESS")
-	i.certifies("/etc/haproxy/api.pem")
-	i.types("haproxy.cfg")
-	i.eventually(labSettle, "the API behind the balancer", func() error {
-		out, err := i.shell(`curl -sSk https://192.0.2.1:8443/ready`)
+	env := newInstallEnv(l)
+	start := time.Now()
+	env.runInstallSteps()
+	env.runBackupSteps()
+	env.runNextBlock("--scope metrics", "metrics.token")
+	env.runNextBlock("promtool", "SUCCESS")
+	env.createSelfSignedCert("/etc/haproxy/api.pem")
+	env.runNextBlock("haproxy.cfg")
+	env.eventually(labSettleTimeout, "the API behind the balancer", func() error {
+		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1:8443/ready`)
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
 			err = fmt.Errorf("%s", out)
 		}
 		return err
 	})
-	i.eventually(labSettle, "the pages behind the balancer", func() error {
-		out, err := i.shell(`curl -sSk https://192.0.2.1/static/pages.css`)
+	env.eventually(labSettleTimeout, "the pages behind the balancer", func() error {
+		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1/static/pages.css`)
 		if err == nil && !strings.Contains(out, "--accent") {
 			err = fmt.Errorf("%s", out)
 		}
 		return err
 	})
-	if len(i.blocks) > 0 {
-		t.Errorf("nobody typed:\n%s", strings.Join(i.blocks, "\n"))
+	if len(env.pendingBlocks) > 0 {
+		t.Errorf("nobody typed:\n%s", strings.Join(env.pendingBlocks, "\n"))
 	}
-	t.Logf("from make release to the balancer in %v", time.Since(began).Round(time.Second))
-	i.upgrades("192.0.2.13")
-	i.removes("192.0.2.13")
+	t.Logf("from make release to the balancer in %v", time.Since(start).Round(time.Second))
+	env.testPackageUpgrade("192.0.2.13")
+	env.testPackageRemoval("192.0.2.13")
 }
 
 // secondDomain is one that the page does not tell of. Its records are CNAMEs.
 const secondDomain = "shop.customer.test"
 
 // installs types the page until the first customer is answered.
-func (i *installer) installs() {
-	i.Helper()
-	i.types("authd start --files", "node-3: mail-dns/node-3 prepared")
-	i.types("apt-get install -y /root/authd-dns.deb")
-	i.types("DNSStubListener")
-	i.types("nft -f")
-	i.types("enable --now authd")
-	i.types("authd node list", "leader", "192.0.2.13:7301")
+func (env *installEnv) runInstallSteps() {
+	env.Helper()
+	env.runNextBlock("authd start --files", "node-3: mail-dns/node-3 prepared")
+	env.runNextBlock("apt-get install -y /root/authd-dns.deb")
+	env.runNextBlock("DNSStubListener")
+	env.runNextBlock("nft -f")
+	env.runNextBlock("enable --now authd")
+	env.runNextBlock("authd node list", "leader", "192.0.2.13:7301")
 
-	parents := i.types("zone show", "ns1.p-dns.test.", "192.0.2.13")
-	i.registers(parents)
-	i.types("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
-	i.types("pool set", "pool default set")
-	i.types("authd add", "The customer adds these records")
-	second, err := i.shell("authd add --mode cname --tenant acme " + secondDomain)
+	zoneShowOutput := env.runNextBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
+	env.registerDelegations(zoneShowOutput)
+	env.runNextBlock("dig +short ns1", "its parent test has the same", "its parent example has the same", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.runNextBlock("pool set", "pool default set")
+	env.runNextBlock("authd add", "The customer adds these records")
+	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + secondDomain)
 	if err != nil {
-		i.Fatalf("%v\n%s", err, second)
+		env.Fatalf("%v\n%s", err, second)
 	}
-	shown, err := i.shell("authd show send.customer.test; authd show " + secondDomain)
+	shown, err := env.runOperatorShell("authd show send.customer.test; authd show " + secondDomain)
 	if err != nil {
-		i.Fatalf("%v\n%s", err, shown)
+		env.Fatalf("%v\n%s", err, shown)
 	}
-	i.customerAdds(shown)
-	i.types("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
-	i.types("--scope signer", "signer.token")
+	env.publishCustomerRecords(shown)
+	env.runNextBlock("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
+	env.runNextBlock("--scope signer", "signer.token")
 }
 
 // backsUp types what the page says about backups, and writes the store's address and key where it says.
-func (i *installer) backsUp() {
-	i.Helper()
-	if out, err := i.shell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3Key + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
-		i.Fatalf("%v\n%s", err, out)
+func (env *installEnv) runBackupSteps() {
+	env.Helper()
+	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3Key + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
+		env.Fatalf("%v\n%s", err, out)
 	}
-	i.types("authd-dns-backup.timer", "backup.token")
-	i.types("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
+	env.runNextBlock("authd-dns-backup.timer", "backup.token")
+	env.runNextBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
 }
 
 // on types a command on a node, and wants some words in what is printed.
-func (i *installer) on(address, command string, want ...string) string {
-	i.Helper()
-	out, err := i.shell("ssh root@" + address + " '" + command + "'")
-	i.Logf("on %s: %s\n%s", address, command, out)
+func (env *installEnv) runOnNode(address, command string, want ...string) string {
+	env.Helper()
+	out, err := env.runOperatorShell("ssh root@" + address + " '" + command + "'")
+	env.Logf("on %s: %s\n%s", address, command, out)
 	if err != nil {
-		i.Fatal(err)
+		env.Fatal(err)
 	}
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			i.Fatalf("it did not print %q", w)
+			env.Fatalf("it did not print %q", w)
 		}
 	}
 	return out
 }
 
 // upgrades installs a newer package. The node goes on as it was, until the operator does what the package says.
-func (i *installer) upgrades(address string) {
-	i.Helper()
-	if out, err := i.shell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
+func (env *installEnv) testPackageUpgrade(address string) {
+	env.Helper()
+	if out, err := env.runOperatorShell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
 sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
 dpkg-deb --build -Znone newer newer.deb
 scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
-		i.Fatalf("%v\n%s", err, out)
+		env.Fatalf("%v\n%s", err, out)
 	}
-	const process = "cat /var/lib/authd-dns/lock"
-	before := i.on(address, process)
-	i.on(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl reload authd-dns")
-	if now := i.on(address, process); now != before {
-		i.Errorf("the package replaced process %s by %s", before, now)
+	const printPID = "cat /var/lib/authd-dns/lock"
+	before := env.runOnNode(address, printPID)
+	env.runOnNode(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl reload authd-dns")
+	if after := env.runOnNode(address, printPID); after != before {
+		env.Errorf("the package replaced process %s by %s", before, after)
 	}
-	i.on(address, "systemctl reload authd-dns")
-	i.eventually(labSettle, "a new process", func() error {
-		now, err := i.shell("ssh root@" + address + " " + process)
-		if err == nil && now == before {
+	env.runOnNode(address, "systemctl reload authd-dns")
+	env.eventually(labSettleTimeout, "a new process", func() error {
+		after, err := env.runOperatorShell("ssh root@" + address + " " + printPID)
+		if err == nil && after == before {
 			err = errors.New("the old one runs the node")
 		}
 		return err
 	})
-	i.eventually(labSettle, "the new process in the cluster", func() error {
-		out, err := i.shell("ssh root@" + address + " curl -s --unix-socket /var/lib/authd-dns/api.sock http://localhost/ready")
+	env.eventually(labSettleTimeout, "the new process in the cluster", func() error {
+		out, err := env.runOperatorShell("ssh root@" + address + " curl -s --unix-socket /var/lib/authd-dns/api.sock http://localhost/ready")
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
 			err = errors.New(out)
 		}
@@ -158,63 +158,63 @@ scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
 }
 
 // removes removes the package. The data stay until somebody says otherwise.
-func (i *installer) removes(address string) {
-	i.Helper()
-	const there, gone = "ls /etc/authd-dns/kek /var/lib/authd-dns/lock", "! ls -d /etc/authd-dns /var/lib/authd-dns /usr/bin/authd"
-	i.on(address, "apt-get remove -y authd-dns; "+there+"; ! systemctl --quiet is-active authd-dns")
-	i.on(address, "apt-get purge -y authd-dns; "+there)
-	i.on(address, `apt-get install -y /root/authd-dns.deb; echo "authd-dns authd-dns/delete-data boolean true" | debconf-set-selections; apt-get purge -y authd-dns; `+gone)
+func (env *installEnv) testPackageRemoval(address string) {
+	env.Helper()
+	const filesExist, filesRemoved = "ls /etc/authd-dns/kek /var/lib/authd-dns/lock", "! ls -d /etc/authd-dns /var/lib/authd-dns /usr/bin/authd"
+	env.runOnNode(address, "apt-get remove -y authd-dns; "+filesExist+"; ! systemctl --quiet is-active authd-dns")
+	env.runOnNode(address, "apt-get purge -y authd-dns; "+filesExist)
+	env.runOnNode(address, `apt-get install -y /root/authd-dns.deb; echo "authd-dns authd-dns/delete-data boolean true" | debconf-set-selections; apt-get purge -y authd-dns; `+filesRemoved)
 }
 
-func newInstaller(l *lab) *installer {
+func newInstallEnv(l *lab) *installEnv {
 	l.Helper()
-	page, err := os.ReadFile(clusterPage)
+	text, err := os.ReadFile(clusterDocPath)
 	if err != nil {
 		l.Fatal(err)
 	}
-	i := &installer{lab: l, source: filepath.Join(l.dir, "source"), hosts: map[string]string{}, page: clusterPage}
-	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
-		i.blocks = append(i.blocks, m[1])
+	env := &installEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), hostPIDs: map[string]string{}, docPath: clusterDocPath}
+	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+		env.pendingBlocks = append(env.pendingBlocks, m[1])
 	}
 	l.makeRelease("packages")
-	i.write("source/env", "")
-	l.run("cp", "-r", "../../deploy", i.source)
-	i.write("bin/make", "#!/bin/sh\ncp -r "+l.dir+"/dist dist\n")
-	i.write("bin/ssh", "#!/bin/sh\nhost=${1#root@}; shift\n"+
+	env.writeFile("source/env", "")
+	l.runProgram("cp", "-r", "../../deploy", env.sourceDir)
+	env.writeFile("bin/make", "#!/bin/sh\ncp -r "+l.dir+"/dist dist\n")
+	env.writeFile("bin/ssh", "#!/bin/sh\nhost=${1#root@}; shift\n"+
 		"exec nsenter --target=$(cat "+l.dir+"/$host) --net --mount --root --wd bash -c \"unset \\${!AUTHD_*}; cd /root; export PATH=$PATH:/usr/sbin:/sbin; $*\"\n")
-	i.write("bin/scp", "#!/bin/bash\nto=${@: -1}; host=${to%%:*}; host=${host#root@}\n"+
+	env.writeFile("bin/scp", "#!/bin/bash\nto=${@: -1}; host=${to%%:*}; host=${host#root@}\n"+
 		"cp \"${@:1:$#-1}\" /proc/$(cat "+l.dir+"/$host)/root/${to#*:}\n")
-	i.write("bin/systemctl", systemctl)
-	i.network()
-	i.machine("192.0.2.1")
-	i.storesBackups()
-	for n := range labNodes {
-		i.machine(fmt.Sprintf("192.0.2.%d", 11+n))
+	env.writeFile("bin/systemctl", fakeSystemctlScript)
+	env.createNetwork()
+	env.startMachine("192.0.2.1")
+	env.startBackupStore()
+	for n := range numLabNodes {
+		env.startMachine(fmt.Sprintf("192.0.2.%d", 11+n))
 	}
-	return i
+	return env
 }
 
 // network makes one for the machines. The lab's network is theirs too, so it is not all on this machine.
-func (i *installer) network() {
-	i.Helper()
-	i.run("ip", "addr", "del", zonetest.Network, "dev", "lo")
-	i.run("ip", "link", "add", "lan", "type", "bridge")
-	i.run("ip", "link", "set", "lan", "up")
-	for _, own := range []string{zonetest.Network, "192.0.2.10/32", "192.0.2.21/32", "192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {
-		i.run("ip", "addr", "add", own, "dev", "lan")
+func (env *installEnv) createNetwork() {
+	env.Helper()
+	env.runProgram("ip", "addr", "del", zonetest.Network, "dev", "lo")
+	env.runProgram("ip", "link", "add", "lan", "type", "bridge")
+	env.runProgram("ip", "link", "set", "lan", "up")
+	for _, addr := range []string{zonetest.Network, "192.0.2.10/32", "192.0.2.21/32", "192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {
+		env.runProgram("ip", "addr", "add", addr, "dev", "lan")
 	}
 }
 
 // machine starts one. The operator's has the programs of this machine, and the nodes are fresh.
-func (i *installer) machine(address string) {
-	i.Helper()
-	below, err := filepath.Abs(freshDebian)
+func (env *installEnv) startMachine(address string) {
+	env.Helper()
+	lowerDir, err := filepath.Abs(freshDebianDir)
 	if err != nil {
-		i.Fatal(err)
+		env.Fatal(err)
 	}
 	flags := []string{"--net"}
 	if address == "192.0.2.1" {
-		below, flags = "/", nil
+		lowerDir, flags = "/", nil
 	}
 	setup := `set -e
 lab=$1 below=$2 address=$3
@@ -233,14 +233,14 @@ fi
 read -r pid rest </proc/self/stat; echo $pid >$lab/$address.new
 mv $lab/$address.new $lab/$address
 exec chroot . sleep infinity`
-	flags = append(flags, "--mount", "--propagation", "private", "bash", "-c", setup, "machine", i.dir, below, address)
-	p := i.start("machine-"+address, exec.Command(i.program("unshare"), flags...))
-	i.eventually(labSettle, "the machine "+address, func() error {
-		pid, err := os.ReadFile(filepath.Join(i.dir, address))
+	flags = append(flags, "--mount", "--propagation", "private", "bash", "-c", setup, "machine", env.dir, lowerDir, address)
+	p := env.startProcess("machine-"+address, exec.Command(env.programPath("unshare"), flags...))
+	env.eventually(labSettleTimeout, "the machine "+address, func() error {
+		pid, err := os.ReadFile(filepath.Join(env.dir, address))
 		if err != nil && !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
-		i.hosts[address] = strings.TrimSpace(string(pid))
+		env.hostPIDs[address] = strings.TrimSpace(string(pid))
 		return err
 	})
 	if address == "192.0.2.1" {
@@ -249,14 +249,14 @@ exec chroot . sleep infinity`
 	// The lab is the first process of its namespace.
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
 	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1", "link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
-		i.run("nsenter", append([]string{"--net=/proc/" + i.hosts[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
+		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.hostPIDs[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
 	}
-	i.run("ip", "link", "set", port, "master", "lan", "up")
+	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
 }
 
 // systemctl does what the page and the packages ask of systemd, with what the unit files say. A node is of the lab, so
 // it may ask customers' servers there.
-const systemctl = `#!/bin/bash
+const fakeSystemctlScript = `#!/bin/bash
 set -e
 verb=$1; unit=${@: -1}; unit=${unit%.service}; file=/usr/lib/systemd/system/$unit.service
 field() { sed -n "s/^$1=//p" "$file" | sed 's/%%/%/g'; }
@@ -306,37 +306,37 @@ tail /var/log/$unit.log; exit 1
 
 // shell runs commands on the operator's machine, as he types them one after the other: what
 // one exports the next one has.
-func (i *installer) shell(commands string) (string, error) {
-	script := "set -e; cd " + i.source + "; . ./env\n" + commands + "\nexport -p >env\n"
-	c := exec.Command(i.program("nsenter"), "--target="+i.hosts["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
-	out, err := c.CombinedOutput()
+func (env *installEnv) runOperatorShell(commands string) (string, error) {
+	script := "set -e; cd " + env.sourceDir + "; . ./env\n" + commands + "\nexport -p >env\n"
+	cmd := exec.Command(env.programPath("nsenter"), "--target="+env.hostPIDs["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
 // types runs the next block of the page, which has some words in it, and wants some in what
 // is printed.
-func (i *installer) types(words string, want ...string) string {
-	i.Helper()
-	if len(i.blocks) == 0 || !strings.Contains(i.blocks[0], words) {
-		i.Fatalf("the next block of %s is not the one with %q: %q", i.page, words, i.blocks)
+func (env *installEnv) runNextBlock(substr string, want ...string) string {
+	env.Helper()
+	if len(env.pendingBlocks) == 0 || !strings.Contains(env.pendingBlocks[0], substr) {
+		env.Fatalf("the next block of %s is not the one with %q: %q", env.docPath, substr, env.pendingBlocks)
 	}
-	began := time.Now()
-	out, err := i.shell(i.blocks[0])
-	i.Logf("%s(%v)\n%s", i.blocks[0], time.Since(began).Round(10*time.Millisecond), out)
+	start := time.Now()
+	out, err := env.runOperatorShell(env.pendingBlocks[0])
+	env.Logf("%s(%v)\n%s", env.pendingBlocks[0], time.Since(start).Round(10*time.Millisecond), out)
 	if err != nil {
-		i.Fatal(err)
+		env.Fatal(err)
 	}
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			i.Fatalf("it did not print %q", w)
+			env.Fatalf("it did not print %q", w)
 		}
 	}
-	i.blocks = i.blocks[1:]
+	env.pendingBlocks = env.pendingBlocks[1:]
 	return out
 }
 
 // recordsIn are the records of a command's output.
-func recordsIn(output string) (text string) {
+func extractRecords(output string) (text string) {
 	for line := range strings.Lines(output) {
 		if f := strings.Fields(line); len(f) >= 5 && f[2] == "IN" {
 			text += strings.Join(f[:5], " ") + "\n"
@@ -347,35 +347,35 @@ func recordsIn(output string) (text string) {
 
 // registers enters what authd printed with both registries, and lets the time pass until
 // resolvers see it: they start now.
-func (i *installer) registers(parents string) {
-	i.Helper()
+func (env *installEnv) registerDelegations(zoneShowOutput string) {
+	env.Helper()
 	root := "@ NS a.root.example.\na.root.example. A 192.0.2.10\n" +
 		"test. NS a.nic.test.\na.nic.test. A 192.0.2.41\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"
 	zones := map[string]string{
-		"test.":    soa + "@ NS a.nic\na.nic A 192.0.2.41\ncustomer NS ns1.customer\nns1.customer A 192.0.2.21\n",
-		"example.": soa + "@ NS a.nic\na.nic A 192.0.2.42\n",
+		"test.":    soaRecord + "@ NS a.nic\na.nic A 192.0.2.41\ncustomer NS ns1.customer\nns1.customer A 192.0.2.21\n",
+		"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\n",
 	}
-	for line := range strings.Lines(recordsIn(parents)) {
+	for line := range strings.Lines(extractRecords(zoneShowOutput)) {
 		_, registry, _ := strings.Cut(strings.Fields(line)[0], "p-dns.")
 		zones[registry] += line
 	}
-	i.knot("root", "192.0.2.10:53", map[string]string{".": soa + root})
-	i.knot("registry-test", "192.0.2.41:53", map[string]string{"test.": zones["test."]})
-	i.knot("registry-example", "192.0.2.42:53", map[string]string{"example.": zones["example."]})
-	i.unbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2") // the customer's name server starts after somebody asked for it
+	env.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + root})
+	env.startKnot("registry-test", "192.0.2.41:53", map[string]string{"test.": zones["test."]})
+	env.startKnot("registry-example", "192.0.2.42:53", map[string]string{"example.": zones["example."]})
+	env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2") // the customer's name server starts after somebody asked for it
 }
 
 // customerAdds puts the records that authd printed into the customer's own zone.
-func (i *installer) customerAdds(output string) {
-	i.Helper()
-	records := recordsIn(output)
+func (env *installEnv) publishCustomerRecords(output string) {
+	env.Helper()
+	records := extractRecords(output)
 	if strings.Count(records, " NS ") != 2 {
-		i.Fatalf("the customer was given %q", records)
+		env.Fatalf("the customer was given %q", records)
 	}
-	i.knot("customer", "192.0.2.21:53", map[string]string{"customer.test.": soa + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
+	env.startKnot("customer", "192.0.2.21:53", map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
 	// Unbound remembers for some seconds that nobody answered.
-	i.eventually(labSettle, "the customer's name server, as the resolver finds it", func() error {
-		out, err := i.shell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
+	env.eventually(labSettleTimeout, "the customer's name server, as the resolver finds it", func() error {
+		out, err := env.runOperatorShell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
 		if strings.Count(out, "\n") != 3 {
 			return fmt.Errorf("%q (%v)", out, err)
 		}
@@ -384,10 +384,10 @@ func (i *installer) customerAdds(output string) {
 }
 
 // certifies makes the balancer's certificate, which its owner has from elsewhere.
-func (i *installer) certifies(path string) {
-	i.Helper()
-	out, err := i.shell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
+func (env *installEnv) createSelfSignedCert(path string) {
+	env.Helper()
+	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
 	if err != nil {
-		i.Fatalf("%v\n%s", err, out)
+		env.Fatalf("%v\n%s", err, out)
 	}
 }

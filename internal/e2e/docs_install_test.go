@@ -16,129 +16,131 @@ import (
 )
 
 // startPage is what an operator follows on the first day.
-const startPage = "../../docs/install.md"
+const installDocPath = "../../docs/install.md"
 
 // maxTyped is how many lines somebody types until a customer's first mail is signed.
-const maxTyped = 8
+const maxInstallCommands = 8
 
 // firstMachine is a machine that has never seen authd. Its owner has the domain acme.example at a DNS provider.
-type firstMachine struct {
-	*installer
-	address  string
-	provider *zonetest.Process
-	records  string // that the owner entered at the provider
+type freshHostEnv struct {
+	*installEnv
+	address         string
+	provider        *zonetest.Process
+	providerRecords string // that the owner entered at the provider
 }
 
 // TestStartPageLeadsToSignedMail types what stands in docs/install.md on a fresh machine, and compares what is printed. The DNS provider
 // gets the printed records. Then a customer's mail leaves Postfix, and others verify it, from the root servers on.
-func TestStartPageLeadsToSignedMail(t *testing.T) {
-	if !requirePython(t) || !requireMailServers(t) {
+func TestInstallGuideLeadsToSignedMail(t *testing.T) {
+	if !requireDKIMPy(t) || !requireMailServers(t) {
 		return
 	}
 	l := enterLab(t)
-	if l == nil || !needsPrograms(t) {
+	if l == nil || !requireInstallPrograms(t) {
 		return
 	}
-	m := newFirstMachine(l)
-	lines := transcript(l, startPage)
-	if len(lines) > maxTyped {
-		t.Errorf("%s has %d lines to type, more than %d", startPage, len(lines), maxTyped)
+	env := newFreshHostEnv(l)
+	lines := readRootTranscript(l, installDocPath)
+	if len(lines) > maxInstallCommands {
+		t.Errorf("%s has %d lines to type, more than %d", installDocPath, len(lines), maxInstallCommands)
 	}
-	var took time.Duration
+	var elapsed time.Duration
 	for _, line := range lines {
-		_, spent := m.types(line)
-		t.Logf("%v: %s", spent.Round(10*time.Millisecond), line.command)
+		_, duration := env.runTranscriptLine(line)
+		t.Logf("%v: %s", duration.Round(10*time.Millisecond), line.command)
 		if strings.HasPrefix(line.command, "authd") {
-			took += spent
+			elapsed += duration
 		}
 	}
-	t.Logf("authd itself needed %v", took.Round(10*time.Millisecond))
-	if took > labStart {
-		t.Errorf("authd itself needed %v", took)
+	t.Logf("authd itself needed %v", elapsed.Round(10*time.Millisecond))
+	if elapsed > labStartTimeout {
+		t.Errorf("authd itself needed %v", elapsed)
 	}
-	message := m.sends("hello@news.acme.example")
-	if err := l.verify("the first mail", message); err != nil {
+	message := env.sendAndCaptureMail("hello@news.acme.example")
+	if err := l.verifyDKIM("the first mail", message); err != nil {
 		t.Errorf("%v\n%s", err, message)
 	}
-	m.onMachine(checkMilterScript)
-	m.startsAgain()
+	env.runOnMachine(checkMilterScript)
+	env.checkStartIsIdempotent()
 }
 
 // typedLine is a line of a transcript, with what is printed then.
-type typedLine struct{ command, prints string }
+type transcriptLine struct{ command, output string }
 
 // transcript are the lines that somebody types on a page, as root.
-func transcript(l *lab, page string) (all []typedLine) {
+func readRootTranscript(l *lab, path string) (lines []transcriptLine) {
 	l.Helper()
-	text, err := os.ReadFile(page)
+	text, err := os.ReadFile(path)
 	if err != nil {
 		l.Fatal(err)
 	}
 	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 		for line := range strings.Lines(block[1]) {
-			if command, typed := strings.CutPrefix(line, "# "); typed {
-				all = append(all, typedLine{command: strings.TrimSpace(command)})
-			} else if len(all) > 0 {
-				all[len(all)-1].prints += line
+			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
+				lines = append(lines, transcriptLine{command: strings.TrimSpace(command)})
+			} else if len(lines) > 0 {
+				lines[len(lines)-1].output += line
 			}
 		}
 	}
-	if len(all) == 0 {
-		l.Fatalf("%s has no transcript", page)
+	if len(lines) == 0 {
+		l.Fatalf("%s has no transcript", path)
 	}
-	return all
+	return lines
 }
 
 // differs stands on a page for what differs each time, perhaps with its beginning.
-var differs = regexp.MustCompile(`[A-Z0-9]*…`)
+var ellipsisPattern = regexp.MustCompile(`[A-Z0-9]*…`)
 
 // pattern matches what is printed.
-func (t typedLine) pattern() *regexp.Regexp {
-	words := strings.Join(strings.Fields(strings.ReplaceAll(t.prints, "(y/n) y", "(y/n)")), " ")
-	return regexp.MustCompile("(?s)^" + differs.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
+func (t transcriptLine) outputPattern() *regexp.Regexp {
+	words := strings.Join(strings.Fields(strings.ReplaceAll(t.output, "(y/n) y", "(y/n)")), " ")
+	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
 }
 
-func newFirstMachine(l *lab) *firstMachine {
+func newFreshHostEnv(l *lab) *freshHostEnv {
 	l.Helper()
-	i := &installer{lab: l, source: filepath.Join(l.dir, "source"), hosts: map[string]string{}, page: startPage}
-	l.release("packages", "")
-	i.write("bin/systemctl", systemctl)
-	i.network()
-	m := &firstMachine{installer: i, address: "192.0.2.11"}
-	m.fresh(m.address)
-	m.installsPostfix()
-	i.knot("root", "192.0.2.10:53", map[string]string{".": soa + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
-	i.knot("registry", "192.0.2.42:53", map[string]string{"example.": soa + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
-	m.enters("")
-	i.unbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
-	return m
+	base := &installEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), hostPIDs: map[string]string{}, docPath: installDocPath}
+	l.makeReleaseWithTags("packages", "")
+	base.writeFile("bin/systemctl", fakeSystemctlScript)
+	base.createNetwork()
+	env := &freshHostEnv{installEnv: base, address: "192.0.2.11"}
+	env.startFreshMachine(env.address)
+	env.installPostfix()
+	base.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
+	base.startKnot("registry", "192.0.2.42:53", map[string]string{"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
+	env.publishAtProvider("")
+	base.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
+	return env
 }
 
 // fresh is a machine with the package.
-func (m *firstMachine) fresh(address string) {
-	m.Helper()
-	m.machine(address)
-	packages, err := filepath.Glob(filepath.Join(m.dir, "dist", "authd-dns_*_amd64.deb"))
+func (env *freshHostEnv) startFreshMachine(address string) {
+	env.Helper()
+	env.startMachine(address)
+	packages, err := filepath.Glob(filepath.Join(env.dir, "dist", "authd-dns_*_amd64.deb"))
 	if err != nil || len(packages) != 1 {
-		m.Fatal(packages, err)
+		env.Fatal(packages, err)
 	}
-	m.run("cp", packages[0], m.root(address))
+	env.runProgram("cp", packages[0], env.rootHomeDir(address))
 }
 
 // root is the directory of root on a machine, as the lab reaches it.
-func (m *firstMachine) root(address string) string { return "/proc/" + m.hosts[address] + "/root/root" }
+func (env *freshHostEnv) rootHomeDir(address string) string {
+	return "/proc/" + env.hostPIDs[address] + "/root/root"
+}
 
 // installsPostfix gives the machine Debian's Postfix, as its owner has it. It keeps what it would send.
-func (m *firstMachine) installsPostfix() {
-	m.Helper()
-	packages, err := filepath.Abs(mailPackages)
+func (env *freshHostEnv) installPostfix() {
+	env.Helper()
+	packages, err := filepath.Abs(mailPackagesDir)
 	if err != nil {
-		m.Fatal(err)
+		env.Fatal(err)
 	}
-	root := "/proc/" + m.hosts[m.address] + "/root"
-	m.run("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
+	root := "/proc/" + env.hostPIDs[env.address] + "/root"
+	env.runProgram("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
 cp -an /usr/lib/x86_64-linux-gnu/lib*.so.* usr/lib/x86_64-linux-gnu/`, "sh", root, packages)
-	m.onMachine(`for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
+	env.runOnMachine(`for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
 cat >/etc/postfix/main.cf <<'END'
 compatibility_level = 3.6
 myhostname = mail.acme.example
@@ -153,112 +155,112 @@ mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid p
 chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
 chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
 chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace`)
-	m.start("postfix", m.command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
+	env.startProcess("postfix", env.machineCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 }
 
 // command is a program on the machine.
-func (m *firstMachine) command(args ...string) *exec.Cmd {
-	return exec.Command(m.program("nsenter"), append([]string{"--target=" + m.hosts[m.address], "--net", "--mount", "--root", "--wd"}, args...)...)
+func (env *freshHostEnv) machineCommand(args ...string) *exec.Cmd {
+	return exec.Command(env.programPath("nsenter"), append([]string{"--target=" + env.hostPIDs[env.address], "--net", "--mount", "--root", "--wd"}, args...)...)
 }
 
 // onMachine runs commands that the page leaves to the owner.
-func (m *firstMachine) onMachine(commands string) string {
-	m.Helper()
-	out, err := m.command("bash", "-ec", commands).CombinedOutput()
+func (env *freshHostEnv) runOnMachine(commands string) string {
+	env.Helper()
+	out, err := env.machineCommand("bash", "-ec", commands).CombinedOutput()
 	if err != nil {
-		m.Fatalf("%s: %v\n%s", commands, err, out)
+		env.Fatalf("%s: %v\n%s", commands, err, out)
 	}
 	return string(out)
 }
 
 // screen is what a command has printed so far.
-type screen struct {
+type syncBuffer struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer
 }
 
-func (s *screen) Write(p []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.Write(p)
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
 }
 
-func (s *screen) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.String()
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
 }
 
 // types types a line of the page, and answers yes to its question. Records that it prints go to the DNS provider. It gives what the
 // command printed, and the time that it took without the provider.
-func (m *firstMachine) types(line typedLine) (string, time.Duration) {
-	m.Helper()
-	out, entered := &screen{}, false
-	c := m.command("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
-	c.Stdin, c.Stdout, c.Stderr = strings.NewReader("y\n"), out, out
-	began, others := time.Now(), time.Duration(0)
-	if err := c.Start(); err != nil {
-		m.Fatal(err)
+func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Duration) {
+	env.Helper()
+	out, published := &syncBuffer{}, false
+	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader("y\n"), out, out
+	start, providerTime := time.Now(), time.Duration(0)
+	if err := cmd.Start(); err != nil {
+		env.Fatal(err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- c.Wait() }()
+	done := make(chan error, 1)
+	go func() { done <- cmd.Wait() }()
 	for running := true; running; {
 		select {
-		case err := <-ended:
+		case err := <-done:
 			if err != nil {
-				m.Fatalf("%s: %v\n%s", line.command, err, out)
+				env.Fatalf("%s: %v\n%s", line.command, err, out)
 			}
 			running = false
 		case <-time.After(20 * time.Millisecond):
-		case <-time.After(labStart):
-			m.Fatalf("%s has not ended:\n%s", line.command, out)
+		case <-time.After(labStartTimeout):
+			env.Fatalf("%s has not ended:\n%s", line.command, out)
 		}
-		if found := printedRecords(out.String()); found != "" && !entered && (!running || strings.Contains(out.String(), "Waiting for them")) {
-			entered = true
-			from := time.Now()
-			m.enters(found)
-			others += time.Since(from)
+		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for them")) {
+			published = true
+			providerStart := time.Now()
+			env.publishAtProvider(found)
+			providerTime += time.Since(providerStart)
 		}
 	}
-	took := time.Since(began) - others
-	if printed := strings.Join(strings.Fields(out.String()), " "); !line.pattern().MatchString(printed) {
-		m.Errorf("%s has for %q:\n%s\nIt prints:\n%s", m.page, line.command, line.prints, out)
+	elapsed := time.Since(start) - providerTime
+	if printed := strings.Join(strings.Fields(out.String()), " "); !line.outputPattern().MatchString(printed) {
+		env.Errorf("%s has for %q:\n%s\nIt prints:\n%s", env.docPath, line.command, line.output, out)
 	}
-	return out.String(), took
+	return out.String(), elapsed
 }
 
-var printedRecord = regexp.MustCompile(`(?m)^  (\S+\.) +(NS|A|AAAA|CNAME) +(\S+)(?: +\(was .*)?$`)
+var printedRecordPattern = regexp.MustCompile(`(?m)^  (\S+\.) +(NS|A|AAAA|CNAME) +(\S+)(?: +\(was .*)?$`)
 
 // printedRecords are those that a command wants at the DNS provider.
-func printedRecords(text string) (all string) {
-	for _, r := range printedRecord.FindAllStringSubmatch(text, -1) {
-		all += strings.Join(r[1:], " ") + "\n"
+func parsePrintedRecords(text string) (records string) {
+	for _, r := range printedRecordPattern.FindAllStringSubmatch(text, -1) {
+		records += strings.Join(r[1:], " ") + "\n"
 	}
-	return all
+	return records
 }
 
 // enters adds records at the DNS provider of acme.example. They replace those with the same names and types.
-func (m *firstMachine) enters(records string) {
-	m.Helper()
-	if m.provider != nil {
-		m.provider.SignalAndWait(syscall.SIGKILL)
+func (env *freshHostEnv) publishAtProvider(records string) {
+	env.Helper()
+	if env.provider != nil {
+		env.provider.SignalAndWait(syscall.SIGKILL)
 	}
 	kept := ""
-	for old := range strings.Lines(m.records) {
-		if set := old[:strings.LastIndex(old, " ")+1]; !strings.Contains("\n"+records, "\n"+set) {
+	for old := range strings.Lines(env.providerRecords) {
+		if rrsetPrefix := old[:strings.LastIndex(old, " ")+1]; !strings.Contains("\n"+records, "\n"+rrsetPrefix) {
 			kept += old
 		}
 	}
-	m.records = kept + records
-	m.provider = m.knot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soa + "@ NS ns\nns A 192.0.2.21\n" + m.records})
+	env.providerRecords = kept + records
+	env.provider = env.startKnot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
 }
 
 // sends sends mail from a customer's address, and gives the message as Postfix would send it.
-func (m *firstMachine) sends(from string) (message []byte) {
-	m.Helper()
-	m.onMachine("printf 'From: " + from + "\\nTo: " + recipient + "\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipient)
-	m.eventually(labSettle, "the message in Postfix's queue", func() error {
-		out, err := m.command("bash", "-ec", `id=$(/usr/sbin/postqueue -j | sed -n 's/.*"queue_name": "deferred", "queue_id": "\([^"]*\)".*/\1/p'); [ -n "$id" ]; /usr/sbin/postcat -hb -q $id`).Output()
+func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
+	env.Helper()
+	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress + "\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
+	env.eventually(labSettleTimeout, "the message in Postfix's queue", func() error {
+		out, err := env.machineCommand("bash", "-ec", `id=$(/usr/sbin/postqueue -j | sed -n 's/.*"queue_name": "deferred", "queue_id": "\([^"]*\)".*/\1/p'); [ -n "$id" ]; /usr/sbin/postcat -hb -q $id`).Output()
 		message = bytes.ReplaceAll(out, []byte("\n"), []byte("\r\n"))
 		return err
 	})
@@ -266,13 +268,13 @@ func (m *firstMachine) sends(from string) (message []byte) {
 }
 
 // startsAgain types "authd start" again. It changes nothing, and refuses another zone.
-func (m *firstMachine) startsAgain() {
-	m.Helper()
-	if out := m.onMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
-		m.Error(out)
+func (env *freshHostEnv) checkStartIsIdempotent() {
+	env.Helper()
+	if out := env.runOnMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
+		env.Error(out)
 	}
-	out, err := m.command("bash", "-c", "authd start other.example --yes").CombinedOutput()
+	out, err := env.machineCommand("bash", "-c", "authd start other.example --yes").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "has started with p.acme.example already") {
-		m.Errorf("%v %s", err, out)
+		env.Errorf("%v %s", err, out)
 	}
 }

@@ -15,7 +15,7 @@ import (
 // curl and dig.
 func TestREADMETranscript(t *testing.T) {
 	tools := t.TempDir()
-	putPrograms(t, tools)
+	installFakePrograms(t, tools)
 	runREADMETranscript(t, tools)
 }
 
@@ -37,18 +37,18 @@ var modulusStart = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
 // runREADMETranscript runs the transcript with the curl and dig in the directory tools. It changes
 // only the port numbers, and does not put authd on the PATH.
 func runREADMETranscript(t *testing.T, tools string) {
-	n := arrive(t, filepath.Dir(build(t)))
+	n := startTourSession(t, filepath.Dir(buildAuthd(t)))
 	var shownKeys, servedKeys []string
-	for _, step := range typedIn(t, "../../README.md", "authd") {
+	for _, step := range readDocCommands(t, "../../README.md", "authd") {
 		var got string
 		// On a busy machine, the next key may not have been generated yet. The timeout is far
 		// shorter than the wait for caches that the demo skips.
-		n.awaits(step.command+" is not too early", func() bool {
+		n.waitUntil(step.command+" is not too early", func() bool {
 			got = runInShell(t, n.dir, tools, n.ports.Replace(step.command))
 			return !strings.Contains(got, `"code":"too_early"`)
 		})
 		got = strings.TrimSpace(got)
-		want := strings.TrimSpace(step.prints)
+		want := strings.TrimSpace(step.output)
 		if !transcriptPattern(want).MatchString(got) {
 			t.Fatalf("%s printed\n%s\nwant\n%s", step.command, got, want)
 		}
@@ -65,7 +65,7 @@ func runREADMETranscript(t *testing.T, tools string) {
 	}
 	// The demo's receiver confirms that the second key is the one that now signs.
 	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* mailer2-\w+, and verified`)
-	n.awaits("mail is verified with the second key", func() bool { return signed.MatchString(n.screen()) })
+	n.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(n.devOutput()) })
 }
 
 // runInShell runs command in dir, with tools first on the PATH, and returns its standard output.

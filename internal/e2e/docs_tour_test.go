@@ -19,153 +19,153 @@ import (
 )
 
 // newcomer is somebody who starts authd dev, and tries what it lists. docs/tour.md has a section for each item.
-type newcomer struct {
+type tourSession struct {
 	*testing.T
-	dir     string
-	env     []string
-	ports   *strings.Replacer // the usual ports may be taken
-	browser *http.Client
-	list    map[string]string // what authd dev prints, by the name of the item
-	killed  bool              // a node was, so nobody can say who has older keys
+	dir        string
+	env        []string
+	ports      *strings.Replacer // the usual ports may be taken
+	browser    *http.Client
+	menu       map[string]string // what authd dev prints, by the name of the item
+	nodeKilled bool              // a node was, so nobody can say who has older keys
 }
 
 // item is one of the list, with what a newcomer does and sees.
-type item struct {
+type tourStep struct {
 	name string
-	try  func(n *newcomer, at string)
+	run  func(s *tourSession, target string)
 }
 
 // items are those of the list, in its order.
-var items = []item{
-	{"Change a key", func(n *newcomer, _ string) {
-		n.follows("Change a key")
-		n.reads("acme.example: mail is signed with a new key, …, and verified. The customer did nothing")
+var tourSteps = []tourStep{
+	{"Change a key", func(s *tourSession, _ string) {
+		s.runDocSection("Change a key")
+		s.waitForDevLine("acme.example: mail is signed with a new key, …, and verified. The customer did nothing")
 	}},
-	{"Steal a key", func(n *newcomer, _ string) {
-		said := n.follows("Steal a key")
-		_, command, _ := strings.Cut(said, "Replace the key:\n")
-		n.types(command)
-		n.reads("hooli.example: receivers believe the thief until authd revokes the stolen key: … at the latest")
-		if !n.killed {
-			n.reads("hooli.example: receivers refuse the thief's mail from now on")
+	{"Steal a key", func(s *tourSession, _ string) {
+		out := s.runDocSection("Steal a key")
+		_, command, _ := strings.Cut(out, "Replace the key:\n")
+		s.runCommand(command)
+		s.waitForDevLine("hooli.example: receivers believe the thief until authd revokes the stolen key: … at the latest")
+		if !s.nodeKilled {
+			s.waitForDevLine("hooli.example: receivers refuse the thief's mail from now on")
 		}
 	}},
-	{"Kill the leader", func(n *newcomer, _ string) {
-		n.follows("Kill the leader")
-		n.killed = true
-		n.reads("… leads now")
-		n.opens(n.list["Be a new customer"])
-		n.types(regexp.MustCompile(`authd serve .* &`).FindString(n.reads("… ended … Start it again:  authd serve … &")))
-		n.awaits("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
-			problems, _, _ := strings.Cut(n.types("authd status"), "\n\n")
+	{"Kill the leader", func(s *tourSession, _ string) {
+		s.runDocSection("Kill the leader")
+		s.nodeKilled = true
+		s.waitForDevLine("… leads now")
+		s.getPage(s.menu["Be a new customer"])
+		s.runCommand(regexp.MustCompile(`authd serve .* &`).FindString(s.waitForDevLine("… ended … Start it again:  authd serve … &")))
+		s.waitUntil("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
+			problems, _, _ := strings.Cut(s.runCommand("authd status"), "\n\n")
 			lines := strings.Split(problems, "\n")
 			return problems == "Nothing is wrong." || len(lines) == 2 && strings.Contains(lines[1], "compromised keys of 1 domain")
 		})
 	}},
-	{"Delete a record", func(n *newcomer, at string) {
-		page, _ := n.opens(at)
+	{"Delete a record", func(s *tourSession, target string) {
+		page, _ := s.getPage(target)
 		deleteCNAME := func(name string) {
 			value := regexp.MustCompile(`name="name" value="` + regexp.QuoteMeta(name) + `"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
 			if value == nil {
-				n.Fatalf("there is no %s to delete on %s", name, page)
+				s.Fatalf("there is no %s to delete on %s", name, page)
 			}
-			n.presses("/delete", at, url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
+			s.submitForm("/delete", target, url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
 		}
 		mailFails := func() bool {
-			news := regexp.MustCompile(`globex\.example: .*`).FindAllString(n.screen(), -1)
-			return len(news) > 0 && strings.Contains(news[len(news)-1], "receivers cannot verify the mail")
+			lines := regexp.MustCompile(`globex\.example: .*`).FindAllString(s.devOutput(), -1)
+			return len(lines) > 0 && strings.Contains(lines[len(lines)-1], "receivers cannot verify the mail")
 		}
 		deleteCNAME("mailer1-iegg._domainkey")
-		n.reads("globex.example: mail is signed with a new key, …, and verified")
+		s.waitForDevLine("globex.example: mail is signed with a new key, …, and verified")
 		deleteCNAME("mailer3-iegg._domainkey")
 		deleteCNAME("mailer2-iegg._domainkey")
-		n.awaits("mail fails", mailFails)
-		n.follows("Delete a record")
-		n.presses("/all", at, url.Values{"domain": {"globex.example"}})
-		n.awaits("mail is verified again", func() bool { return !mailFails() })
+		s.waitUntil("mail fails", mailFails)
+		s.runDocSection("Delete a record")
+		s.submitForm("/all", target, url.Values{"domain": {"globex.example"}})
+		s.waitUntil("mail is verified again", func() bool { return !mailFails() })
 	}},
-	{"Be a new customer", func(n *newcomer, at string) {
-		page, setup := n.opens(at)
+	{"Be a new customer", func(s *tourSession, target string) {
+		page, setup := s.getPage(target)
 		button := regexp.MustCompile(`href="([^"]+)">Set it up at Example DNS<`).FindStringSubmatch(page)
 		if button == nil {
-			n.Fatalf("%s has no such button:\n%s", setup, page)
+			s.Fatalf("%s has no such button:\n%s", setup, page)
 		}
 		provider := html.UnescapeString(button[1])
-		n.opens(provider)
-		n.presses("", provider, url.Values{"agree": {"yes"}})
-		n.awaits("the page turns green", func() bool {
-			page, _ = n.opens(setup)
+		s.getPage(provider)
+		s.submitForm("", provider, url.Values{"agree": {"yes"}})
+		s.waitUntil("the page turns green", func() bool {
+			page, _ = s.getPage(setup)
 			return strings.Contains(page, "All set")
 		})
-		n.reads("initech.example: mail is signed with the key …, and verified")
-		n.follows("Be a new customer")
-		n.reads("soylent.example: mail is signed with the key …, and verified")
+		s.waitForDevLine("initech.example: mail is signed with the key …, and verified")
+		s.runDocSection("Be a new customer")
+		s.waitForDevLine("soylent.example: mail is signed with the key …, and verified")
 	}},
-	{"Open the console", func(n *newcomer, at string) {
-		if page, _ := n.opens(at); !strings.Contains(page, "Signed in") {
-			n.Errorf("%s does not log in:\n%s", at, page)
+	{"Open the console", func(s *tourSession, target string) {
+		if page, _ := s.getPage(target); !strings.Contains(page, "Signed in") {
+			s.Errorf("%s does not log in:\n%s", target, page)
 		}
-		n.browser = newBrowser(n.T)
-		if page, _ := n.opens(at); !strings.Contains(page, "it works only once") {
-			n.Errorf("%s logs in twice:\n%s", at, page)
+		s.browser = newCookieClient(s.T)
+		if page, _ := s.getPage(target); !strings.Contains(page, "it works only once") {
+			s.Errorf("%s logs in twice:\n%s", target, page)
 		}
 	}},
 }
 
 // TestTheFirstTenMinutes types what "authd dev" and docs/tour.md say, word for word. People also begin at the end.
-func TestTheFirstTenMinutes(t *testing.T) {
-	long(t)
-	bin := filepath.Dir(build(t))
-	putPrograms(t, bin)
+func TestDevTourCommands(t *testing.T) {
+	markLongParallel(t)
+	bin := filepath.Dir(buildAuthd(t))
+	installFakePrograms(t, bin)
 	t.Run("in order", func(t *testing.T) {
 		t.Parallel()
-		n := arrive(t, bin)
-		n.follows("Ask a node")
-		for _, i := range items {
-			n.tries(i)
+		s := startTourSession(t, bin)
+		s.runDocSection("Ask a node")
+		for _, step := range tourSteps {
+			s.runStep(step)
 		}
 	})
 	t.Run("from the end", func(t *testing.T) {
 		t.Parallel()
-		n := arrive(t, bin)
-		for _, i := range slices.Backward(items) {
-			if i.name == "Delete a record" { // until now, no key has changed
-				n.reads("umbrella.example: authd dev has changed this customer's key by itself")
+		s := startTourSession(t, bin)
+		for _, step := range slices.Backward(tourSteps) {
+			if step.name == "Delete a record" { // until now, no key has changed
+				s.waitForDevLine("umbrella.example: authd dev has changed this customer's key by itself")
 			}
-			n.tries(i)
+			s.runStep(step)
 		}
-		n.follows("Ask a node")
+		s.runDocSection("Ask a node")
 	})
 }
 
 // arrive types the first command of README.md.
-func arrive(t *testing.T, bin string) *newcomer {
+func startTourSession(t *testing.T, bin string) *tourSession {
 	t.Helper()
 	readme, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	command := regexp.MustCompile(`(?m)^go run \./cmd/authd dev\b`).Find(readme)
-	dns, api, err := testPorts.take()
+	dns, api, err := testPorts.allocate()
 	if command == nil || err != nil {
 		t.Fatalf("README.md says %q, %v", command, err)
 	}
-	n := &newcomer{T: t, dir: t.TempDir(), browser: newBrowser(t), list: map[string]string{}}
-	n.ports = strings.NewReplacer(
-		"127.0.0.1:8301", loopback(api), "127.0.0.1:8310", loopback(api+panelAbove),
-		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+panelAbove),
+	s := &tourSession{T: t, dir: t.TempDir(), browser: newCookieClient(t), menu: map[string]string{}}
+	s.ports = strings.NewReplacer(
+		"127.0.0.1:8301", loopbackAddr(api), "127.0.0.1:8310", loopbackAddr(api+panelPortOffset),
+		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+panelPortOffset),
 	)
-	compiled := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
-	if err := os.WriteFile(filepath.Join(n.dir, "go"), []byte(compiled), 0o700); err != nil {
+	fakeGo := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
+	if err := os.WriteFile(filepath.Join(s.dir, "go"), []byte(fakeGo), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	n.env = append(os.Environ(), "PATH="+n.dir+":"+bin+":"+os.Getenv("PATH"))
-	screen, err := os.Create(filepath.Join(n.dir, "screen"))
+	s.env = append(os.Environ(), "PATH="+s.dir+":"+bin+":"+os.Getenv("PATH"))
+	output, err := os.Create(filepath.Join(s.dir, "screen"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer screen.Close()
-	dev := n.shell("exec "+string(command), screen)
+	defer output.Close()
+	dev := s.shellCommand("exec "+string(command), output)
 	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := dev.Start(); err != nil {
 		t.Fatal(err)
@@ -176,111 +176,111 @@ func arrive(t *testing.T, bin string) *newcomer {
 			err = dev.Wait()
 		}
 		if err != nil || t.Failed() {
-			t.Errorf("authd dev: %v\n%s", err, n.screen())
+			t.Errorf("authd dev: %v\n%s", err, s.devOutput())
 		}
 	})
-	n.reads("acme.example: mail is signed with the key …, and verified")
-	for _, item := range regexp.MustCompile(`(?m)^  (\S.*?)  +(.+)$`).FindAllStringSubmatch(n.screen(), -1) {
-		n.list[item[1]] = item[2]
+	s.waitForDevLine("acme.example: mail is signed with the key …, and verified")
+	for _, match := range regexp.MustCompile(`(?m)^  (\S.*?)  +(.+)$`).FindAllStringSubmatch(s.devOutput(), -1) {
+		s.menu[match[1]] = match[2]
 	}
-	if missing := lacks(n.screen(), typedIn(t, "../../docs/tour.md", "A tour in the terminal")[0].prints); missing != "" || len(n.list) != len(items)+1 {
+	if missing := firstMissingLine(s.devOutput(), readDocCommands(t, "../../docs/tour.md", "A tour in the terminal")[0].output); missing != "" || len(s.menu) != len(tourSteps)+1 {
 		t.Fatalf("docs/tour.md shows %q, and authd dev prints another list", missing)
 	}
-	return n
+	return s
 }
 
-func (n *newcomer) tries(i item) {
-	n.Helper()
-	began := time.Now()
-	i.try(n, n.list[i.name])
-	n.Logf("%5.1f s: %s", time.Since(began).Seconds(), i.name)
+func (s *tourSession) runStep(step tourStep) {
+	s.Helper()
+	start := time.Now()
+	step.run(s, s.menu[step.name])
+	s.Logf("%5.1f s: %s", time.Since(start).Seconds(), step.name)
 }
 
-func newBrowser(t *testing.T) *http.Client {
+func newCookieClient(t *testing.T) *http.Client {
 	t.Helper()
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &http.Client{Jar: jar, Timeout: scriptWait}
+	return &http.Client{Jar: jar, Timeout: scriptTimeout}
 }
 
 // shell runs a command, which may leave a program behind.
-func (n *newcomer) shell(command string, out *os.File) *exec.Cmd {
-	c := exec.Command("sh", "-c", command)
-	c.Dir, c.Env, c.Stdout, c.Stderr = n.dir, n.env, out, out
-	return c
+func (s *tourSession) shellCommand(command string, out *os.File) *exec.Cmd {
+	cmd := exec.Command("sh", "-c", command)
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.dir, s.env, out, out
+	return cmd
 }
 
 // types gives what a command prints in the second terminal.
-func (n *newcomer) types(command string) string {
-	n.Helper()
-	out, err := os.Create(filepath.Join(n.dir, "printed"))
+func (s *tourSession) runCommand(command string) string {
+	s.Helper()
+	out, err := os.Create(filepath.Join(s.dir, "printed"))
 	if err != nil {
-		n.Fatal(err)
+		s.Fatal(err)
 	}
 	defer out.Close()
-	_ = n.shell(n.list["First"]+"\n"+n.ports.Replace(command), out).Run() // what it prints says more
-	return n.file("printed")
+	_ = s.shellCommand(s.menu["First"]+"\n"+s.ports.Replace(command), out).Run() // what it prints says more
+	return s.readFile("printed")
 }
 
-func (n *newcomer) file(name string) string {
-	n.Helper()
-	text, err := os.ReadFile(filepath.Join(n.dir, name))
+func (s *tourSession) readFile(name string) string {
+	s.Helper()
+	text, err := os.ReadFile(filepath.Join(s.dir, name))
 	if err != nil {
-		n.Fatal(err)
+		s.Fatal(err)
 	}
 	return string(text)
 }
 
 // screen is what authd dev has printed.
-func (n *newcomer) screen() string { return n.file("screen") }
+func (s *tourSession) devOutput() string { return s.readFile("screen") }
 
 // reads waits until authd dev has printed a line.
-func (n *newcomer) reads(line string) (found string) {
-	n.Helper()
-	n.awaits(line, func() bool {
-		found = asShown(line).FindString(n.screen())
+func (s *tourSession) waitForDevLine(line string) (found string) {
+	s.Helper()
+	s.waitUntil(line, func() bool {
+		found = docLinePattern(line).FindString(s.devOutput())
 		return found != ""
 	})
 	return found
 }
 
 // prints types a command that changes nothing, until it prints what a document shows.
-func (n *newcomer) prints(command, shown string) {
-	n.Helper()
+func (s *tourSession) waitForCommandOutput(command, shown string) {
+	s.Helper()
 	var text string
 	defer func() {
-		if n.Failed() {
-			n.Logf("the last time, it printed:\n%s", text)
+		if s.Failed() {
+			s.Logf("the last time, it printed:\n%s", text)
 		}
 	}()
-	n.awaits(command+" prints\n"+shown, func() bool { text = n.types(command); return lacks(text, shown) == "" })
+	s.waitUntil(command+" prints\n"+shown, func() bool { text = s.runCommand(command); return firstMissingLine(text, shown) == "" })
 }
 
-func (n *newcomer) awaits(what string, isTrue func() bool) {
-	n.Helper()
-	for until := time.Now().Add(scriptWait); !isTrue(); time.Sleep(scriptPoll) {
-		if time.Now().After(until) {
-			n.Fatalf("still not true after %v: %s", scriptWait, what)
+func (s *tourSession) waitUntil(description string, condition func() bool) {
+	s.Helper()
+	for deadline := time.Now().Add(scriptTimeout); !condition(); time.Sleep(scriptPollInterval) {
+		if time.Now().After(deadline) {
+			s.Fatalf("still not true after %v: %s", scriptTimeout, description)
 		}
 	}
 }
 
 // follows types the commands in a section of docs/tour.md, and compares what they print. It gives what the first one printed.
-func (n *newcomer) follows(section string) (first string) {
-	n.Helper()
-	for i, step := range typedIn(n.T, "../../docs/tour.md", section) {
-		if at, listed := n.list[section]; listed && i == 0 && !strings.HasPrefix(at, "http") && at != n.ports.Replace(step.command) {
-			n.Errorf("authd dev lists %q, and docs/tour.md says %q", at, step.command)
+func (s *tourSession) runDocSection(section string) (first string) {
+	s.Helper()
+	for i, step := range readDocCommands(s.T, "../../docs/tour.md", section) {
+		if entry, listed := s.menu[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.ports.Replace(step.command) {
+			s.Errorf("authd dev lists %q, and docs/tour.md says %q", entry, step.command)
 		}
 		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd check") {
-			n.prints(step.command, step.prints)
+			s.waitForCommandOutput(step.command, step.output)
 			continue
 		}
-		text := n.types(step.command)
-		if missing := lacks(text, step.prints); missing != "" {
-			n.Errorf("%s does not print %q:\n%s", step.command, missing, text)
+		text := s.runCommand(step.command)
+		if missing := firstMissingLine(text, step.output); missing != "" {
+			s.Errorf("%s does not print %q:\n%s", step.command, missing, text)
 		}
 		if i == 0 {
 			first = text
@@ -290,42 +290,42 @@ func (n *newcomer) follows(section string) (first string) {
 }
 
 // opens gives the text of a page, and where it is.
-func (n *newcomer) opens(address string) (text, at string) {
-	n.Helper()
-	return n.page(n.browser.Get(address))
+func (s *tourSession) getPage(address string) (text, finalURL string) {
+	s.Helper()
+	return s.readPage(s.browser.Get(address))
 }
 
 // presses sends a form of a page. An empty path is the page itself.
-func (n *newcomer) presses(path, page string, form url.Values) {
-	n.Helper()
-	to, err := url.Parse(page)
+func (s *tourSession) submitForm(path, pageURL string, form url.Values) {
+	s.Helper()
+	target, err := url.Parse(pageURL)
 	if err != nil {
-		n.Fatal(err)
+		s.Fatal(err)
 	}
 	if path != "" {
-		to = to.ResolveReference(&url.URL{Path: path})
+		target = target.ResolveReference(&url.URL{Path: path})
 	}
-	n.page(n.browser.PostForm(to.String(), form))
+	s.readPage(s.browser.PostForm(target.String(), form))
 }
 
-func (n *newcomer) page(reply *http.Response, err error) (text, at string) {
-	n.Helper()
+func (s *tourSession) readPage(resp *http.Response, err error) (text, finalURL string) {
+	s.Helper()
 	if err != nil {
-		n.Fatal(err)
+		s.Fatal(err)
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
-	if err != nil || reply.StatusCode != http.StatusOK {
-		n.Fatalf("%s: %s, %v\n%s", reply.Request.URL, reply.Status, err, body)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		s.Fatalf("%s: %s, %v\n%s", resp.Request.URL, resp.Status, err, body)
 	}
-	return string(body), reply.Request.URL.String()
+	return string(body), resp.Request.URL.String()
 }
 
 // typed is a command in a document, with what it prints there.
-type typed struct{ command, prints string }
+type docCommand struct{ command, output string }
 
 // typedIn are the commands that a document shows below a heading. What stands before the first one has an empty command.
-func typedIn(t *testing.T, path, heading string) (all []typed) {
+func readDocCommands(t *testing.T, path, heading string) (commands []docCommand) {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -340,20 +340,20 @@ func typedIn(t *testing.T, path, heading string) (all []typed) {
 				command, prints, _ = strings.Cut(step, "\n")
 			}
 			if command+strings.TrimSpace(prints) != "" {
-				all = append(all, typed{command, prints})
+				commands = append(commands, docCommand{command, prints})
 			}
 		}
 	}
-	if len(all) == 0 {
+	if len(commands) == 0 {
 		t.Fatalf("%s shows no command below %q", path, heading)
 	}
-	return all
+	return commands
 }
 
 // lacks gives a line that a document shows, and that was not printed. Empty: there is none.
-func lacks(text, shown string) string {
+func firstMissingLine(text, shown string) string {
 	for line := range strings.Lines(shown) {
-		if !asShown(line).MatchString(text) {
+		if !docLinePattern(line).MatchString(text) {
 			return line
 		}
 	}
@@ -361,16 +361,16 @@ func lacks(text, shown string) string {
 }
 
 // varies is what differs each time: whatever has a digit.
-var varies = regexp.MustCompile(`\S*\d\S*|…`)
+var variableTextPattern = regexp.MustCompile(`\S*\d\S*|…`)
 
 // asShown matches a line that a document shows. Only a zero that stands alone is the same each time.
-func asShown(line string) *regexp.Regexp {
+func docLinePattern(line string) *regexp.Regexp {
 	words := strings.Fields(line)
 	for i, word := range words {
 		if word == "0" {
 			continue
 		}
-		parts := varies.Split(word, -1)
+		parts := variableTextPattern.Split(word, -1)
 		for j := range parts {
 			parts[j] = regexp.QuoteMeta(parts[j])
 		}

@@ -13,10 +13,10 @@ import (
 
 // serveWithResolver stops authd dev and starts its nodes with "authd serve",
 // their configuration naming the lab's resolver.
-func (c *cluster) serveWithResolver() {
+func (c *cluster) restartWithLabResolver() {
 	c.Helper()
 	c.dev.SignalAndWait(syscall.SIGTERM)
-	for i := 1; i <= labNodes; i++ {
+	for i := 1; i <= numLabNodes; i++ {
 		path := filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -30,121 +30,121 @@ func (c *cluster) serveWithResolver() {
 			c.Fatal(err)
 		}
 	}
-	for i := 1; i <= labNodes; i++ {
-		c.serve(i)
+	for i := 1; i <= numLabNodes; i++ {
+		c.serveNode(i)
 	}
-	c.leader(1, 2, 3)
+	c.waitForLeader(1, 2, 3)
 }
 
 // TestVerifyThroughParent verifies domains by what the customer's own name servers say, and no others.
 // An unproven zone is refused. Of two domains in mode cname, only the one signs to which the customer's
 // CNAMEs lead.
-func TestVerifyThroughParent(t *testing.T) {
+func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build("")))
-	w.serveWithResolver()
-	w.call(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
-	domain := w.add(delegatedDomain, "delegated")
+	env := startInternetEnv(l.startDev(l.buildAuthd("")))
+	env.restartWithLabResolver()
+	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	domain := env.addDomain(delegatedDomain, "delegated")
 	if domain.State != "pending" {
 		l.Fatalf("a domain that nobody proved is %s, not pending", domain.State)
 	}
-	w.call(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "rival", "name": "Rival"}, nil)
-	var rival domainReply
-	w.call(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
-	var squatter domainReply
-	w.call(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
-	aliased := w.add(cnameDomain, "cname")
-	w.customers(domain.customerRecords(), aliased.customerRecords())
-	w.resolve()
+	env.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "rival", "name": "Rival"}, nil)
+	var rival domainResponse
+	env.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
+	var squatter domainResponse
+	env.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "rival", "domain": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
+	cname := env.addDomain(cnameDomain, "cname")
+	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
+	env.startResolver()
 
-	w.mustRefuse(delegatedDomain)
-	w.verifyDomain(rival.ID, "pending") // the parent does not show its ID
-	w.mustRefuse(delegatedDomain)
-	w.verifyDomain(domain.ID, "verified")
-	w.caughtUp(1, 2, 3)
-	all := w.answersOf(domain.ID)
-	l.mustAnswer("proven by its parent", all, w.dns(1), w.dns(2), w.dns(3))
-	w.verifyDomain(rival.ID, "pending") // another owns its name
+	env.requireRefused(delegatedDomain)
+	env.verifyDomain(rival.ID, "pending") // the parent does not show its ID
+	env.requireRefused(delegatedDomain)
+	env.verifyDomain(domain.ID, "verified")
+	env.waitForReplication(1, 2, 3)
+	answers := env.expectedDomainAnswers(domain.ID)
+	l.requireAnswers("proven by its parent", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
+	env.verifyDomain(rival.ID, "pending") // another owns its name
 
-	w.verifyDomain(squatter.ID, "pending") // no CNAME leads to its keys
-	w.verifyDomain(aliased.ID, "verified")
-	w.keyName(aliased.ID) // it has one
-	w.caughtUp(1, 2, 3)
-	mine := strings.TrimSuffix(aliased.Records[0].Name, "._domainkey."+cnameDomain)
-	if keys := w.signingKeys(2, cnameDomain); len(keys) != 1 || keys[0].Selector != mine {
-		l.Fatalf("%s is signed for with %d keys, not with %s alone", cnameDomain, len(keys), mine)
+	env.verifyDomain(squatter.ID, "pending") // no CNAME leads to its keys
+	env.verifyDomain(cname.ID, "verified")
+	env.activeKeyName(cname.ID) // it has one
+	env.waitForReplication(1, 2, 3)
+	selector := strings.TrimSuffix(cname.Records[0].Name, "._domainkey."+cnameDomain)
+	if keys := env.fetchSigningKeys(2, cnameDomain); len(keys) != 1 || keys[0].Selector != selector {
+		l.Fatalf("%s is signed for with %d keys, not with %s alone", cnameDomain, len(keys), selector)
 	}
 }
 
 // verifyDomain asks node 3 to check the customer's DNS, and wants the domain to have a state then. On a busy machine, name servers may
 // answer too late: then it checks again.
-func (w *world) verifyDomain(id, want string) {
-	w.Helper()
+func (env *internetEnv) verifyDomain(id, want string) {
+	env.Helper()
 	type result struct {
-		Detail string      `json:"detail"`
-		Silent []string    `json:"silent"`
-		Domain domainReply `json:"domain"`
+		Detail string         `json:"detail"`
+		Silent []string       `json:"silent"`
+		Domain domainResponse `json:"domain"`
 	}
-	var said result
-	w.eventually(labSettle, "a DNS check of "+id, func() error {
-		said = result{}
-		w.call(3, "POST", "/v1/domains/"+id+"/verify?wait=served", nil, &said)
-		if said.Domain.State != want && len(said.Silent) > 0 {
-			return fmt.Errorf("%q were silent", said.Silent)
+	var got result
+	env.eventually(labSettleTimeout, "a DNS check of "+id, func() error {
+		got = result{}
+		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=served", nil, &got)
+		if got.Domain.State != want && len(got.Silent) > 0 {
+			return fmt.Errorf("%q were silent", got.Silent)
 		}
 		return nil
 	})
-	w.Logf("verify: %s: %s", said.Domain.State, said.Detail)
-	if said.Domain.State != want {
-		w.Fatalf("%s is %s, want %s", said.Domain.Domain, said.Domain.State, want)
+	env.Logf("verify: %s: %s", got.Domain.State, got.Detail)
+	if got.Domain.State != want {
+		env.Fatalf("%s is %s, want %s", got.Domain.Domain, got.Domain.State, want)
 	}
 }
 
 // mustRefuse checks that every node refuses a zone.
-func (w *world) mustRefuse(apex string) {
-	w.Helper()
-	for i := 1; i <= labNodes; i++ {
-		r, err := ask("udp", w.dns(i), apex, dns.TypeSOA)
+func (env *internetEnv) requireRefused(apex string) {
+	env.Helper()
+	for i := 1; i <= numLabNodes; i++ {
+		r, err := queryDNS("udp", env.dnsAddr(i), apex, dns.TypeSOA)
 		if err != nil || r.Rcode != dns.RcodeRefused {
-			w.Fatalf("node %d on the unproven zone %s: %v %v, not REFUSED", i, apex, r, err)
+			env.Fatalf("node %d on the unproven zone %s: %v %v, not REFUSED", i, apex, r, err)
 		}
 	}
 }
 
 // answersOf is what a domain must be answered with.
-func (w *world) answersOf(token string) []answer {
-	w.Helper()
-	return w.answers(1, "/v1/domains/"+token+"/records?served=true")
+func (env *internetEnv) expectedDomainAnswers(id string) []expectedAnswer {
+	env.Helper()
+	return env.servedRRsets(1, "/v1/domains/"+id+"/records?served=true")
 }
 
 // TestResolverFollowsBothModes asks a strictly minimising resolver for every kind
 // of name of both modes, by the names that mail receivers ask for.
-func TestResolverFollowsBothModes(t *testing.T) {
+func TestResolverResolvesBothModes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build("lab")))
-	delegated, cname := w.add(delegatedDomain, "delegated"), w.add(cnameDomain, "cname")
-	w.call(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)
-	cname = w.domain(1, cnameDomain)
-	w.call(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=served", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
-	w.customers(delegated.customerRecords(), cname.customerRecords())
-	w.resolve()
+	env := startInternetEnv(l.startDev(l.buildAuthd("lab")))
+	delegated, cname := env.addDomain(delegatedDomain, "delegated"), env.addDomain(cnameDomain, "cname")
+	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)
+	cname = env.getDomain(1, cnameDomain)
+	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=served", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)
+	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
+	env.startResolver()
 
-	asked := 0
-	w.settled(2)
-	all := w.answersOf(delegated.ID)
-	platform := w.answers(1, "/v1/zones/p-dns.test/records?served=true")
-	for _, a := range append(all, platform...) {
-		w.resolves(a.owner, a.qtype, a.wanted)
-		asked++
+	numQueries := 0
+	env.waitForStandbyKeys(2)
+	answers := env.expectedDomainAnswers(delegated.ID)
+	platform := env.servedRRsets(1, "/v1/zones/p-dns.test/records?served=true")
+	for _, a := range append(answers, platform...) {
+		env.requireResolves(a.owner, a.qtype, a.records)
+		numQueries++
 	}
 	// In CNAME mode the receiver asks for the customer's names.
-	targets := w.answersOf(cname.ID)
+	targets := env.expectedDomainAnswers(cname.ID)
 	for _, record := range cname.Records {
 		if record.Type != "CNAME" {
 			l.Fatalf("a customer in CNAME mode is asked for a record of type %s", record.Type)
@@ -153,8 +153,8 @@ func TestResolverFollowsBothModes(t *testing.T) {
 		for _, a := range targets {
 			if a.owner == dns.CanonicalName(record.Value) {
 				found = true
-				w.resolves(record.Name, a.qtype, a.wanted)
-				asked++
+				env.requireResolves(record.Name, a.qtype, a.records)
+				numQueries++
 			}
 		}
 		if !found {
@@ -169,23 +169,23 @@ func TestResolverFollowsBothModes(t *testing.T) {
 		"nobody.dkim.p-dns.test":                       dns.RcodeNameError, //
 		strings.ToLower(cname.ID) + ".dkim.p-dns.test": dns.RcodeSuccess,
 	} {
-		r, err := ask("udp", resolverAddress, name, dns.TypeTXT)
+		r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
 		if err != nil || r.Rcode != want || len(r.Answer) != 0 {
 			l.Fatalf("%s TXT through unbound: %v %v, not an empty %s", name, r, err, dns.RcodeToString[want])
 		}
-		asked++
+		numQueries++
 	}
-	t.Logf("unbound with strict QNAME minimisation got %d names of both modes right", asked)
+	t.Logf("unbound with strict QNAME minimisation got %d names of both modes right", numQueries)
 }
 
 // resolves checks what the resolver finds at a name; TTLs may have gone down.
-func (w *world) resolves(name string, qtype uint16, wanted string) {
-	w.Helper()
+func (env *internetEnv) requireResolves(name string, qtype uint16, records string) {
+	env.Helper()
 	network := "udp"
 	for {
-		r, err := ask(network, resolverAddress, name, qtype)
+		r, err := queryDNS(network, resolverAddress, name, qtype)
 		if err != nil {
-			w.Fatalf("%s %s through unbound: %v", name, dns.TypeToString[qtype], err)
+			env.Fatalf("%s %s through unbound: %v", name, dns.TypeToString[qtype], err)
 		}
 		if r.Truncated {
 			network = "tcp"
@@ -197,8 +197,8 @@ func (w *world) resolves(name string, qtype uint16, wanted string) {
 				rrs = append(rrs, rr)
 			}
 		}
-		if got, want := withoutTTL(canonical(rrs)), withoutTTL(wanted); r.Rcode != dns.RcodeSuccess || got != want {
-			w.Fatalf("%s %s through unbound: %s\n got %s\nwant %s", name, dns.TypeToString[qtype], dns.RcodeToString[r.Rcode], got, want)
+		if got, want := withoutTTL(canonicalRRset(rrs)), withoutTTL(records); r.Rcode != dns.RcodeSuccess || got != want {
+			env.Fatalf("%s %s through unbound: %s\n got %s\nwant %s", name, dns.TypeToString[qtype], dns.RcodeToString[r.Rcode], got, want)
 		}
 		return
 	}

@@ -12,42 +12,42 @@ import (
 
 // A node's files hold customers' names, who changed what, and sealed keys. Libraries create
 // some of them for everybody, and only the umask takes that away: this one takes nothing.
-func TestNothingANodeWritesIsForOthersWhateverTheUmask(t *testing.T) {
-	long(t)
+func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
+	markLongParallel(t)
 	dir := t.TempDir()
-	binary, loose := build(t), filepath.Join(dir, "loose")
-	if err := os.WriteFile(loose, []byte("#!/bin/sh\numask 0\nexec "+binary+" \"$@\"\n"), 0o700); err != nil {
+	binary, zeroUmaskAuthd := buildAuthd(t), filepath.Join(dir, "loose")
+	if err := os.WriteFile(zeroUmaskAuthd, []byte("#!/bin/sh\numask 0\nexec "+binary+" \"$@\"\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	made := filepath.Join(dir, "made")
-	if err := os.Mkdir(made, 0o700); err != nil {
+	outDir := filepath.Join(dir, "made")
+	if err := os.Mkdir(outDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	t.Run("cluster", func(t *testing.T) { // which has ended behind it, and written all that it writes then
-		startDev(t, loose, filepath.Join(made, "dev"))
-		socket := "unix:" + filepath.Join(made, "dev", "node-1", "api.sock")
+		startAuthdDev(t, zeroUmaskAuthd, filepath.Join(outDir, "dev"))
+		socket := "unix:" + filepath.Join(outDir, "dev", "node-1", "api.sock")
 		for _, args := range [][]string{
 			{"key", "fetch", "send.acme.example"}, // which the journal of reads has
-			{"backup", "save", filepath.Join(made, "state.snapshot")},
-			{"backup", "restore", "--yes", filepath.Join(made, "state.snapshot")}, // which each node keeps
-			{"token", "create", "--scope", "backup", "--save", filepath.Join(made, "backup.token")},
-			{"start", "--files", filepath.Join(made, "prepared"), "--node", "node-1=192.0.2.11:7301"},
+			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
+			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // which each node keeps
+			{"token", "create", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
+			{"start", "--files", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
 		} {
-			command := exec.Command(loose, args...)
+			command := exec.Command(zeroUmaskAuthd, args...)
 			command.Env = append(os.Environ(), "AUTHD_ADDR="+socket)
 			if out, err := command.CombinedOutput(); err != nil {
 				t.Errorf("%s: %v\n%s", strings.Join(args, " "), err, out)
 			}
 		}
-		for until := time.Now().Add(scriptWait); time.Now().Before(until); time.Sleep(scriptPoll) {
-			if kept, _ := filepath.Glob(filepath.Join(made, "dev", "node-1", "snapshots", "*", "state.bin")); len(kept) > 0 {
+		for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
+			if snapshots, _ := filepath.Glob(filepath.Join(outDir, "dev", "node-1", "snapshots", "*", "state.bin")); len(snapshots) > 0 {
 				break // the restored state; that it never comes is told below
 			}
 		}
 	})
 	public := map[string]bool{"ca.pem": true, "cert.pem": true, "authd.toml": true}
 	seen := map[string]bool{}
-	err := filepath.WalkDir(made, func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(outDir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -59,11 +59,11 @@ func TestNothingANodeWritesIsForOthersWhateverTheUmask(t *testing.T) {
 		if d.Type() == fs.ModeSymlink {
 			return nil // what it points to counts
 		}
-		may := fs.FileMode(0)
+		allowed := fs.FileMode(0)
 		if public[d.Name()] {
-			may = 0o044
+			allowed = 0o044
 		}
-		if others := info.Mode().Perm() & 0o077; others&^may != 0 {
+		if others := info.Mode().Perm() & 0o077; others&^allowed != 0 {
 			t.Errorf("%s is for others too: %v", path, info.Mode())
 		}
 		return nil

@@ -24,47 +24,47 @@ import (
 )
 
 // typist runs commands against a cluster whose changes are noted, and not made.
-type typist struct {
+type commandRecorder struct {
 	*testing.T
-	patience time.Duration // with each command: some wait for what never comes
+	timeout  time.Duration // with each command: some wait for what never comes
 	mu       sync.Mutex    // guards notes
-	notes    []string
+	requests []string
 }
 
-func (w *typist) note(r *http.Request) (body []byte) {
+func (rec *commandRecorder) recordRequest(r *http.Request) (body []byte) {
 	body, _ = io.ReadAll(r.Body)
 	r.Body = io.NopCloser(bytes.NewReader(body))
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.notes = append(w.notes, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
+	rec.mu.Lock()
+	defer rec.mu.Unlock()
+	rec.requests = append(rec.requests, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
 	return body
 }
 
-var passing = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`) // times and their like
+var numberPattern = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`) // times and their like
 
 // does is what a command line does: its requests, and what it prints.
-func (w *typist) does(args []string) (all string, code int) {
-	w.notes = nil
-	var said bytes.Buffer
-	ctx, cancel := context.WithTimeout(w.Context(), w.patience)
+func (rec *commandRecorder) runCommand(args []string) (effects string, code int) {
+	rec.requests = nil
+	var out bytes.Buffer
+	ctx, cancel := context.WithTimeout(rec.Context(), rec.timeout)
 	defer cancel()
-	code = cli.Run(ctx, args, strings.NewReader("1\n"), &said, &said)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	slices.Sort(w.notes)
-	made, _ := filepath.Glob("*.json") // the template for DNS providers
-	for _, name := range made {
+	code = cli.Run(ctx, args, strings.NewReader("1\n"), &out, &out)
+	rec.mu.Lock()
+	defer rec.mu.Unlock()
+	slices.Sort(rec.requests)
+	jsonFiles, _ := filepath.Glob("*.json") // the template for DNS providers
+	for _, name := range jsonFiles {
 		text, err := os.ReadFile(name)
 		if err != nil {
-			w.Fatal(err)
+			rec.Fatal(err)
 		}
-		said.Write(text)
+		out.Write(text)
 	}
-	return fmt.Sprint(code, strings.Join(slices.Compact(w.notes), "\n"), passing.ReplaceAllString(said.String(), "N")), code
+	return fmt.Sprint(code, strings.Join(slices.Compact(rec.requests), "\n"), numberPattern.ReplaceAllString(out.String(), "N")), code
 }
 
 // typedValues are values by the placeholder of their flag.
-var typedValues = map[string]string{
+var sampleFlagValues = map[string]string{
 	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77", "NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
 	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TIME": "3s", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
 	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "ID,...": "acme", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
@@ -74,21 +74,21 @@ var typedValues = map[string]string{
 }
 
 // typedFiles are there, as examples name them.
-var typedFiles = map[string]string{
+var sampleFiles = map[string]string{
 	"customers.csv":        "tenant,domain,mode,labels\nacme,typed.example,cname,\nacme,send.acme.example,delegated,typed=typed\n",
 	"send.zone":            "typed 30 IN TXT typed\n",
 	"customer.example.dns": "typed.send 30 IN TXT typed\n",
-	"old-provider.pem":     typedKey,
+	"old-provider.pem":     samplePrivateKey,
 	"acme.png":             "\x89PNG\r\n\x1a\n",
 	"initech.svg":          "<svg xmlns=\"http://www.w3.org/2000/svg\"/>",
 	"elsewhere.txt":        "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
 }
 
 // typedKey is an Ed25519 key that nobody uses.
-const typedKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n-----END PRIVATE KEY-----\n"
+const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n-----END PRIVATE KEY-----\n"
 
 // typedElse are flags that do something only where more happens than here.
-var typedElse = map[string]string{
+var exemptFlags = map[string]string{
 	"--follow": "after a change, and none is made", "--save": "the same", "server set --for": "the same", "domain import --update": "the same",
 	"domain import --skip-bad": "with a bad line", "domain import --compare-node": "with targets", "domain recover --unproven": "with an ID in the customer's DNS",
 	"domain recover --dry-run": "the same", "backup restore --without-keys": "with a backup", "backup restore --unsealed": "the same",
@@ -98,110 +98,110 @@ var typedElse = map[string]string{
 
 // Whoever types a flag means it. Beside each example of --help: each flag changes the requests or what is printed, or it is refused.
 func TestNoFlagIsIgnored(t *testing.T) {
-	longAlone(t)
-	binary := build(t)
+	skipIfShort(t)
+	binary := buildAuthd(t)
 	dir := filepath.Join(t.TempDir(), "dev")
-	_, apiPort := startDev(t, binary, dir)
+	_, apiPort := startAuthdDev(t, binary, dir)
 	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &typist{T: t, patience: scriptWait}
+	rec := &commandRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} { // so that there is one to restore
-		if said, code := w.does(strings.Fields(command)); code != cli.ExitOK {
-			t.Fatal(said)
+		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
+			t.Fatal(out)
 		}
 	}
-	w.patience = 5 * time.Second
-	to := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
-	between := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		body := w.note(r)
+	rec.timeout = 5 * time.Second
+	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
+	frontend := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		body := rec.recordRequest(r)
 		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) || r.URL.Path == "/v1/import/ids" {
-			to.ServeHTTP(rw, r)
+			apiProxy.ServeHTTP(rw, r)
 			return
 		}
 		if r.Method == http.MethodPatch || r.Method == http.MethodPut { // as if it had been so before
 			r.Method, r.Body, r.ContentLength = http.MethodGet, http.NoBody, 0
 			r.Header.Del("If-Match")
-			to.ServeHTTP(rw, r)
+			apiProxy.ServeHTTP(rw, r)
 			return
 		}
 		rw.Header().Set("Content-Type", "application/problem+json")
 		rw.WriteHeader(http.StatusConflict)
 		io.WriteString(rw, `{"status":409,"code":"conflict","title":"Conflict","detail":"noted"}`)
 	}))
-	t.Cleanup(between.Close)
-	t.Setenv("AUTHD_ADDR", between.URL)
+	t.Cleanup(frontend.Close)
+	t.Setenv("AUTHD_ADDR", frontend.URL)
 	t.Setenv("AUTHD_YES", "1")
 	t.Chdir(t.TempDir())
-	for name, text := range typedFiles {
+	for name, text := range sampleFiles {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 
 	parser := cli.NewCommandParser(t.Context())
-	tried := 0
+	numFlags := 0
 	for _, command := range parser.Model.Leaves(true) {
 		if !slices.ContainsFunc(slices.Concat(command.AllFlags(true)...), func(f *kong.Flag) bool { return f.Name == "token-file" }) {
 			continue // it asks no API
 		}
-		for _, example := range examplesOf(command) {
-			without, code := w.does(example)
+		for _, example := range helpExamples(command) {
+			without, code := rec.runCommand(example)
 			if code == cli.ExitUsage {
 				continue // it names files of a node
 			}
 			for _, flag := range slices.Concat(command.AllFlags(true)...) {
-				if flag.Name == "help" || typedElse["--"+flag.Name] != "" || typedElse[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
+				if flag.Name == "help" || exemptFlags["--"+flag.Name] != "" || exemptFlags[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
 					return s == "--"+flag.Name || strings.HasPrefix(s, "--"+flag.Name+"=")
 				}) {
 					continue
 				}
-				typed := "--" + flag.Name
+				arg := "--" + flag.Name
 				if !flag.IsBool() {
-					typed += "=" + typedValue(flag)
+					arg += "=" + sampleFlagValue(flag)
 				}
-				tried++
-				if with, _ := w.does(slices.Concat(example, []string{typed})); with == without {
-					t.Errorf("authd %s: %s is ignored: %s", strings.Join(example, " "), typed, without)
+				numFlags++
+				if with, _ := rec.runCommand(slices.Concat(example, []string{arg})); with == without {
+					t.Errorf("authd %s: %s is ignored: %s", strings.Join(example, " "), arg, without)
 				}
 			}
 		}
 	}
-	if tried < 500 {
-		t.Errorf("only %d flags were tried: are there no examples in --help any more?", tried)
+	if numFlags < 500 {
+		t.Errorf("only %d flags were tried: are there no examples in --help any more?", numFlags)
 	}
 }
 
-func typedValue(f *kong.Flag) string {
+func sampleFlagValue(f *kong.Flag) string {
 	if f.Enum != "" {
-		others := slices.DeleteFunc(f.EnumSlice(), func(one string) bool { return one == "" || one == f.Default })
+		others := slices.DeleteFunc(f.EnumSlice(), func(value string) bool { return value == "" || value == f.Default })
 		return others[len(others)-1]
 	}
-	if value := typedValues[strings.TrimSuffix(f.FormatPlaceHolder(), ",...")]; value != "" {
+	if value := sampleFlagValues[strings.TrimSuffix(f.FormatPlaceHolder(), ",...")]; value != "" {
 		return value
 	}
 	return "typed"
 }
 
-var quoted = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
+var quotedArgPattern = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
 
 // examplesOf are the command lines of a command's help that a shell would pass on as they are.
-func examplesOf(command *kong.Node) (list [][]string) {
+func helpExamples(command *kong.Node) (examples [][]string) {
 	for line := range strings.Lines(command.Detail) {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), "   #")
 		line, found := strings.CutPrefix(line, "authd ")
 		if !found || strings.ContainsAny(line, "|>;$&") || !strings.HasPrefix(line+" ", strings.TrimPrefix(command.FullPath(), "authd ")+" ") {
 			continue
 		}
-		line = quoted.ReplaceAllStringFunc(line, func(s string) string { return strings.ReplaceAll(s[1:len(s)-1], " ", "\x00") + "\x01" })
+		line = quotedArgPattern.ReplaceAllStringFunc(line, func(s string) string { return strings.ReplaceAll(s[1:len(s)-1], " ", "\x00") + "\x01" })
 		args := strings.Fields(line)
 		for i := range args {
 			args[i] = strings.NewReplacer("\x00", " ", "\x01", "", "send.customer.example", "send.acme.example").Replace(args[i])
 		}
-		list = append(list, args)
+		examples = append(examples, args)
 	}
-	return list
+	return examples
 }

@@ -12,11 +12,11 @@ import (
 )
 
 // edit replaces a text that is in its file once.
-type edit struct{ file, old, new string }
+type sourceEdit struct{ file, old, new string }
 
 // faster is for both programs. Snapshots and cut logs come after some changes: otherwise a follower that lags gets
 // entries, and never a snapshot. The storage version rises after a second, unless it is held back.
-var faster = []edit{
+var speedupEdits = []sourceEdit{
 	{"cluster/snapshot_policy.go", "maxTail   = 256 << 20", "maxTail   = 4 << 10"},
 	{"cluster/snapshot_policy.go", "minTrailing  = 1024", "minTrailing  = 8"},
 	{"cluster/snapshot_policy.go", "trailingSize = 512 << 20", "trailingSize = 1 << 10"},
@@ -33,7 +33,7 @@ const nextStorageVersion = 2
 // what a maintainer would do.
 //
 // Edits are better than a build tag: the program itself has no places that are only for a test.
-var tomorrow = []edit{
+var nextReleaseEdits = []sourceEdit{
 	{"cluster/state/storage_version.go", "const KnownStorageVersion = 1", "const KnownStorageVersion = 2"},
 	// The command.
 	{"cluster/state/commands.go", "	entry[accounts.PatchTenant]{", "	entry[accounts.GreetTenant]{apply: ofAccounts((*accounts.Accounts).GreetTenant), since: 2},\n	entry[accounts.PatchTenant]{"},
@@ -83,7 +83,7 @@ func signLink(`},
 }
 
 // overlay writes edited files into a directory, and the list of them that "go build -overlay" takes.
-func overlay(t *testing.T, dir string, edits []edit) string {
+func writeOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	t.Helper()
 	replace := map[string]string{}
 	for _, e := range edits {
@@ -118,29 +118,31 @@ func overlay(t *testing.T, dir string, edits []edit) string {
 	return path
 }
 
-func TestTomorrowsEditsFit(t *testing.T) { overlay(t, t.TempDir(), slices.Concat(faster, tomorrow)) }
+func TestSourceEditsApply(t *testing.T) {
+	writeOverlay(t, t.TempDir(), slices.Concat(speedupEdits, nextReleaseEdits))
+}
 
 // The same log gives the same machine while the storage version rises somewhere in it, and rules change with it: a node that
 // replays it, one that got a snapshot, and one that was there agree.
-func TestTomorrowsRulesGiveAllNodesTheSameData(t *testing.T) {
-	long(t)
-	compiling.Lock()
-	defer compiling.Unlock()
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", overlay(t, t.TempDir(), tomorrow), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
+func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
+	markLongParallel(t)
+	compileMu.Lock()
+	defer compileMu.Unlock()
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeOverlay(t, t.TempDir(), nextReleaseEdits), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
 // compiling lets one test at a time compile edited source. The next one finds the packages in Go's cache, which saves minutes.
-var compiling sync.Mutex
+var compileMu sync.Mutex
 
 // buildEdited builds a program from the source with edits.
-func buildEdited(t *testing.T, path string, edits []edit) {
+func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
 	t.Helper()
-	compiling.Lock()
-	defer compiling.Unlock()
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", overlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
+	compileMu.Lock()
+	defer compileMu.Unlock()
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", writeOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // What people do with a page: they know its words, and not its HTML.
 
 // pressable finds what has some words on it and can be pressed. The first that has nothing else wins.
-const pressable = `(words => {
+const findClickableJS = `(words => {
 	const said = e => (e.getAttribute("aria-label") ?? e.innerText ?? "").trim();
 	const all = [...document.querySelectorAll("a, button, summary")].filter(e => e.checkVisibility());
 	return all.find(e => said(e) === words) ?? all.find(e => said(e).startsWith(words));
@@ -22,13 +22,13 @@ const pressable = `(words => {
 
 // press clicks with the mouse on some words. Pages renew themselves, so the words may be gone from a place in the moment of the click.
 // Then it presses them where they are now.
-func (p *tab) press(words string) {
+func (p *browserPage) click(label string) {
 	p.Helper()
-	for p.click(words); ; p.click(words) {
-		ctx, end := context.WithTimeout(p.ctx, browserPatience)
+	for p.tryClick(label); ; p.tryClick(label) {
+		ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
 		missed, err := chromedp.Run(ctx, chromedp.Evaluate[bool](`window.pressed === false`))
-		end()
-		if !missed || err != nil || p.scriptless { // an error: it leads to another page
+		cancel()
+		if !missed || err != nil || p.scriptsDisabled { // an error: it leads to another page
 			return
 		}
 	}
@@ -36,9 +36,9 @@ func (p *tab) press(words string) {
 
 // click clicks where some words are. The page lets only a click on them pass, and notes that in window.pressed. It needs scripts for
 // that, and without scripts it does not renew itself.
-func (p *tab) click(words string) {
+func (p *browserPage) tryClick(label string) {
 	p.Helper()
-	at := eval[[]float64](p, fmt.Sprintf(`(() => {
+	point := evalJS[[]float64](p, fmt.Sprintf(`(() => {
 		const e = %[1]s(%[2]q);
 		if (!e) return [];
 		e.scrollIntoView({block: "center", behavior: "instant"});
@@ -49,68 +49,68 @@ func (p *tab) click(words string) {
 			if (!window.pressed) { event.preventDefault(); event.stopImmediatePropagation(); }
 		}, {capture: true, once: true});
 		return e.contains(document.elementFromPoint(x, y)) ? [x, y] : [x];
-	})()`, pressable, words))
-	switch len(at) {
+	})()`, findClickableJS, label))
+	switch len(point) {
 	case 0:
-		p.Fatalf("nothing on the page can be pressed that says %q:\n%s", words, p.words())
+		p.Fatalf("nothing on the page can be pressed that says %q:\n%s", label, p.visibleText())
 	case 1:
-		p.Fatalf("%q lies below something else", words)
+		p.Fatalf("%q lies below something else", label)
 	}
-	inTab(p, chromedp.MouseClickXY(at[0], at[1]))
+	runAction(p, chromedp.MouseClickXY(point[0], point[1]))
 }
 
 // has says whether some words can be pressed.
-func (p *tab) has(words string) bool {
+func (p *browserPage) hasClickable(label string) bool {
 	p.Helper()
-	return eval[bool](p, fmt.Sprintf(`!!%s(%q)`, pressable, words))
+	return evalJS[bool](p, fmt.Sprintf(`!!%s(%q)`, findClickableJS, label))
 }
 
 // write types into the field with a label.
-func (p *tab) write(label, text string) {
+func (p *browserPage) fillField(label, text string) {
 	p.Helper()
-	if !eval[bool](p, fmt.Sprintf(`(() => {
+	if !evalJS[bool](p, fmt.Sprintf(`(() => {
 		const e = [...document.querySelectorAll("input, select, textarea")].find(e => [...e.labels ?? []].some(l => l.innerText.trim().startsWith(%q)));
 		e?.focus(); e?.select?.();
 		return !!e;
 	})()`, label)) {
-		p.Fatalf("no field has the label %q:\n%s", label, p.words())
+		p.Fatalf("no field has the label %q:\n%s", label, p.visibleText())
 	}
-	inTab(p, chromedp.KeyEvent(text))
+	runAction(p, chromedp.KeyEvent(text))
 }
 
 // most is how often a person presses the tab key before they give up.
-const most = 80
+const maxTabPresses = 80
 
 // tabTo goes to some words with the tab key. Wherever it gets, people must see where they are.
-func (p *tab) tabTo(words string) {
+func (p *browserPage) focusWithTabKey(label string) {
 	p.Helper()
-	for range most {
-		inTab(p, chromedp.KeyEvent(kb.Tab))
-		at := eval[struct {
+	for range maxTabPresses {
+		runAction(p, chromedp.KeyEvent(kb.Tab))
+		focused := evalJS[struct {
 			Words  string
 			Marked bool
 		}](p, fmt.Sprintf(`(() => {
 			const e = document.activeElement, there = e === %s(%q);
 			const style = getComputedStyle(e);
 			return {Words: there ? %[2]q : e.outerHTML.slice(0, 200), Marked: e === document.body || e.matches(":focus-visible") && (style.outlineStyle !== "none" || style.boxShadow !== "none")};
-		})()`, pressable, words))
-		if !at.Marked {
-			p.Errorf("the tab key goes to this, and nobody sees it: %s", at.Words)
+		})()`, findClickableJS, label))
+		if !focused.Marked {
+			p.Errorf("the tab key goes to this, and nobody sees it: %s", focused.Words)
 		}
-		if at.Words == words {
+		if focused.Words == label {
 			return
 		}
 	}
-	p.Fatalf("the tab key does not get to %q", words)
+	p.Fatalf("the tab key does not get to %q", label)
 }
 
-func (p *tab) enter() {
+func (p *browserPage) pressEnter() {
 	p.Helper()
-	inTab(p, chromedp.KeyEvent(kb.Enter))
+	runAction(p, chromedp.KeyEvent(kb.Enter))
 }
 
 // copied is what a person would paste now.
-func (p *tab) copied() string {
+func (p *browserPage) clipboardText() string {
 	p.Helper()
 	_, err := chromedp.CallBrowser(p.ctx, browser.SetPermission, browser.SetPermissionParams{
 		Permission: &browser.PermissionDescriptor{Name: "clipboard-read"}, Setting: browser.PermissionSettingGranted,
@@ -119,26 +119,26 @@ func (p *tab) copied() string {
 	if err != nil {
 		p.Fatalf("asking for the clipboard: %v", err)
 	}
-	return eval[string](p, `navigator.clipboard.readText()`)
+	return evalJS[string](p, `navigator.clipboard.readText()`)
 }
 
 // noScript switches the scripts of pages off, for all that the tab loads from now on.
-func (p *tab) noScript() {
+func (p *browserPage) disableScripts() {
 	p.Helper()
-	p.scriptless = true
-	p.scripts(false)
+	p.scriptsDisabled = true
+	p.setScriptsEnabled(false)
 }
 
-func (p *tab) scripts(run bool) {
+func (p *browserPage) setScriptsEnabled(enabled bool) {
 	p.Helper()
-	call(p, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !run})
+	callCDP(p, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !enabled})
 }
 
 // links are the addresses to which the page leads, without those of other origins.
-func (p *tab) links() (paths []string) {
+func (p *browserPage) sameOriginLinks() (paths []string) {
 	p.Helper()
-	for _, link := range eval[[]string](p, `[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {
-		if path, ours := strings.CutPrefix(link, p.origin); ours {
+	for _, link := range evalJS[[]string](p, `[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {
+		if path, sameOrigin := strings.CutPrefix(link, p.origin); sameOrigin {
 			paths = append(paths, path)
 		}
 	}

@@ -9,27 +9,27 @@ import (
 )
 
 // Pages with one fault each: a check that finds none would be worth nothing.
-func TestTheBrowserFindsFaults(t *testing.T) {
-	long(t)
+func TestBrowserHarnessDetectsPageDefects(t *testing.T) {
+	markLongParallel(t)
 	b := startChromium(t)
-	const strict = "default-src 'none'; script-src 'self'; style-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'"
-	for _, c := range []struct{ name, policy, body, want string }{
-		{"none", strict, `<p>All is well.</p>`, ""},
-		{"a script in the page", strict, `<script>1</script>`, "the content security policy forbids script-src"},
-		{"text made markup", strict, `<script src="markup.js"></script>`, "the content security policy forbids require-trusted-types-for"},
+	const strictPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'"
+	for _, tc := range []struct{ name, policy, body, want string }{
+		{"none", strictPolicy, `<p>All is well.</p>`, ""},
+		{"a script in the page", strictPolicy, `<script>1</script>`, "the content security policy forbids script-src"},
+		{"text made markup", strictPolicy, `<script src="markup.js"></script>`, "the content security policy forbids require-trusted-types-for"},
 		{"another origin", "", `<img alt="" src="http://localhost:1/pixel.png">`, "a request to another origin"},
-		{"a script that fails", strict, `<script src="fails.js"></script>`, "a script failed"},
-		{"a missing file", strict, `<script src="missing.js"></script>`, "missing.js answers 404"},
+		{"a script that fails", strictPolicy, `<script src="fails.js"></script>`, "a script failed"},
+		{"a missing file", strictPolicy, `<script src="missing.js"></script>`, "missing.js answers 404"},
 		{"too wide", "", `<p style="width: 600px">Wide</p>`, "it scrolls sideways, to 6"},
 		{"unreadable in the dark", "", `<style>@media (prefers-color-scheme: dark) { p { color: #eee } }</style><p>Pale</p>`, "dark and narrow: axe, color-contrast"},
-		{"a field without a name", strict, `<input>`, "axe, label"},
+		{"a field without a name", strictPolicy, `<input>`, "axe, label"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		t.Run(tc.name, func(t *testing.T) {
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {
 				case "/":
-					w.Header().Set("Content-Security-Policy", c.policy)
-					fmt.Fprintf(w, `<!doctype html><html lang="en"><meta name="viewport" content="width=device-width"><title>Test</title><body><main><h1>Test</h1>%s</main>`, c.body)
+					w.Header().Set("Content-Security-Policy", tc.policy)
+					fmt.Fprintf(w, `<!doctype html><html lang="en"><meta name="viewport" content="width=device-width"><title>Test</title><body><main><h1>Test</h1>%s</main>`, tc.body)
 				case "/markup.js":
 					w.Header().Set("Content-Type", "text/javascript")
 					fmt.Fprint(w, `try { document.querySelector("h1").innerHTML = "<b>Test</b>" } catch {}`)
@@ -40,12 +40,12 @@ func TestTheBrowserFindsFaults(t *testing.T) {
 					http.NotFound(w, r)
 				}
 			}))
-			defer s.Close()
-			p := b.open(t, s.URL)
-			p.visit("/")
-			found := strings.Join(p.faults(), "\n")
-			if c.want == "" && found != "" || !strings.Contains(found, c.want) {
-				t.Errorf("found %q, want %q", found, c.want)
+			defer server.Close()
+			p := b.newPage(t, server.URL)
+			p.navigate("/")
+			got := strings.Join(p.collectDefects(), "\n")
+			if tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
+				t.Errorf("found %q, want %q", got, tc.want)
 			}
 		})
 	}

@@ -31,23 +31,23 @@ import (
 const axePath = "../../.tools/axe-core.js"
 
 // browserPatience is how long a test waits for a page or for words on it. A busy machine may need that long.
-const browserPatience = 2 * time.Minute
+const browserTimeout = 2 * time.Minute
 
 // browserPoll is how often it checks. To read a page costs the browser something.
-const browserPoll = 100 * time.Millisecond
+const browserPollInterval = 100 * time.Millisecond
 
 // chromium is one browser that several tests share.
 type chromium struct {
-	ctx context.Context // ends with the test that started it
-	axe string          // the text of axe-core
+	ctx       context.Context // ends with the test that started it
+	axeSource string          // the text of axe-core
 }
 
 // startChromium starts chromium with an empty profile, and ends it with the test.
 func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromium {
 	t.Helper()
-	needed := zonetest.RequirePrograms(t, "chromium", axePath)
-	program := needed[0]
-	axe, err := os.ReadFile(needed[1])
+	paths := zonetest.RequirePrograms(t, "chromium", axePath)
+	program := paths[0]
+	axeSource, err := os.ReadFile(paths[1])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,114 +56,114 @@ func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromiu
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // it has none for root
 	}
-	allocator, stop := chromedp.NewExecAllocator(context.Background(), append(options, flags...)...)
-	t.Cleanup(stop)
-	ctx, end := chromedp.NewContext(allocator)
-	t.Cleanup(end)
+	allocator, cancelAllocator := chromedp.NewExecAllocator(context.Background(), append(options, flags...)...)
+	t.Cleanup(cancelAllocator)
+	ctx, cancel := chromedp.NewContext(allocator)
+	t.Cleanup(cancel)
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatalf("starting chromium: %v", err)
 	}
-	return &chromium{ctx: ctx, axe: string(axe)}
+	return &chromium{ctx: ctx, axeSource: string(axeSource)}
 }
 
 // tab is a page with cookies of its own. It notes what goes wrong while it is open.
-type tab struct {
+type browserPage struct {
 	*testing.T
-	ctx    context.Context
-	axe    string
-	origin string // such as http://127.0.0.1:8401
+	ctx       context.Context
+	axeSource string
+	origin    string // such as http://127.0.0.1:8401
 
-	mu   sync.Mutex // guards seen: the browser tells it at any time
-	seen []string   // what went wrong
+	mu      sync.Mutex // guards seen: the browser tells it at any time
+	defects []string   // what went wrong
 
-	scriptless bool // pages may run no scripts
+	scriptsDisabled bool // pages may run no scripts
 }
 
 // open makes a tab for the pages at an origin.
-func (b *chromium) open(t *testing.T, origin string) *tab {
+func (b *chromium) newPage(t *testing.T, origin string) *browserPage {
 	t.Helper()
-	ctx, end := chromedp.NewContext(b.ctx, chromedp.WithNewBrowserContext())
-	t.Cleanup(end)
-	p := &tab{T: t, ctx: ctx, axe: b.axe, origin: origin}
-	if err := chromedp.Listen(ctx, p.listen); err != nil {
+	ctx, cancel := chromedp.NewContext(b.ctx, chromedp.WithNewBrowserContext())
+	t.Cleanup(cancel)
+	p := &browserPage{T: t, ctx: ctx, axeSource: b.axeSource, origin: origin}
+	if err := chromedp.Listen(ctx, p.handleEvent); err != nil {
 		t.Fatalf("opening a tab: %v", err)
 	}
 	// A world of its own has the page's events, and leaves the page's scripts alone.
-	call(p, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{
+	callCDP(p, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{
 		WorldName: "test",
 		Source: `document.addEventListener("securitypolicyviolation",
 			v => console.error("the content security policy forbids " + v.violatedDirective + " " + v.blockedURI))`,
 	})
-	call(p, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}) // other tabs are at work too
-	p.resize(1280, false)
+	callCDP(p, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}) // other tabs are at work too
+	p.setViewport(1280, false)
 	return p
 }
 
-func (p *tab) saw(format string, args ...any) {
+func (p *browserPage) recordDefect(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.seen = append(p.seen, fmt.Sprintf(format, args...))
+	p.defects = append(p.defects, fmt.Sprintf(format, args...))
 }
 
 // listen notes what the browser tells of a page.
-func (p *tab) listen(event any) {
+func (p *browserPage) handleEvent(event any) {
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
 		if u, err := url.Parse(e.Request.URL); err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Scheme+"://"+u.Host != p.origin {
-			p.saw("a request to another origin: %s", e.Request.URL)
+			p.recordDefect("a request to another origin: %s", e.Request.URL)
 		}
 	case *network.EventResponseReceived:
 		if e.Response.Status >= http.StatusBadRequest && e.Type != network.ResourceTypeDocument {
-			p.saw("%s answers %d", e.Response.URL, e.Response.Status)
+			p.recordDefect("%s answers %d", e.Response.URL, e.Response.Status)
 		}
 	case *log.EventEntryAdded:
 		if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork { // that is told above
-			p.saw("%s: %s", e.Entry.Source, e.Entry.Text)
+			p.recordDefect("%s: %s", e.Entry.Source, e.Entry.Text)
 		}
 	case *runtime.EventExceptionThrown:
-		p.saw("a script failed: %s", e.ExceptionDetails.Text)
+		p.recordDefect("a script failed: %s", e.ExceptionDetails.Text)
 	case *runtime.EventConsoleAPICalled:
 		if e.Type == runtime.ConsoleAPICalledTypeError || e.Type == runtime.ConsoleAPICalledTypeWarning {
 			for _, a := range e.Args {
-				p.saw("console: %s", a.Value)
+				p.recordDefect("console: %s", a.Value)
 			}
 		}
 	}
 }
 
 // inTab does something in the tab, and fails the test where it cannot be done.
-func inTab[T any](p *tab, a chromedp.Action[T]) T {
+func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
 	p.Helper()
-	ctx, end := context.WithTimeout(p.ctx, browserPatience)
-	defer end()
+	ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
+	defer cancel()
 	v, err := chromedp.Run(ctx, a)
 	if err != nil {
-		p.Fatalf("%v\n%s", err, p.words())
+		p.Fatalf("%v\n%s", err, p.visibleText())
 	}
 	return v
 }
 
-func call[P, R any](p *tab, c cdp.Command[P, R], params P) R {
+func callCDP[P, R any](p *browserPage, c cdp.Command[P, R], params P) R {
 	p.Helper()
-	return inTab(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
+	return runAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
 }
 
 // eval gives what an expression in JavaScript is.
-func eval[T any](p *tab, expression string) T {
+func evalJS[T any](p *browserPage, expression string) T {
 	p.Helper()
-	return inTab(p, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
+	return runAction(p, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
 }
 
 // visit loads a path, and gives the status.
-func (p *tab) visit(path string) int {
+func (p *browserPage) navigate(path string) int {
 	p.Helper()
-	return int(inTab(p, chromedp.NavigateResponse(p.origin+path)).Status)
+	return int(runAction(p, chromedp.NavigateResponse(p.origin+path)).Status)
 }
 
 // words is the page's text as people see it.
-func (p *tab) words() string {
-	ctx, end := context.WithTimeout(p.ctx, browserPatience)
-	defer end()
+func (p *browserPage) visibleText() string {
+	ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
+	defer cancel()
 	text, err := chromedp.Run(ctx, chromedp.Evaluate[string](`document.body.innerText`))
 	if err != nil {
 		return err.Error()
@@ -172,63 +172,63 @@ func (p *tab) words() string {
 }
 
 // says waits until the page has some words.
-func (p *tab) says(words ...string) {
+func (p *browserPage) waitForText(phrases ...string) {
 	p.Helper()
 	var text string
-	for end := time.Now().Add(browserPatience); time.Now().Before(end); time.Sleep(browserPoll) {
-		text = p.words()
-		if !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(text, w) }) {
+	for deadline := time.Now().Add(browserTimeout); time.Now().Before(deadline); time.Sleep(browserPollInterval) {
+		text = p.visibleText()
+		if !slices.ContainsFunc(phrases, func(w string) bool { return !strings.Contains(text, w) }) {
 			return
 		}
 	}
-	p.Fatalf("%s has not all of %q:\n%s", inTab(p, chromedp.Location()), words, text)
+	p.Fatalf("%s has not all of %q:\n%s", runAction(p, chromedp.Location()), phrases, text)
 }
 
 // until waits for an expression in JavaScript to become true.
-func (p *tab) until(what, expression string) {
+func (p *browserPage) waitForJS(description, expression string) {
 	p.Helper()
-	for end := time.Now().Add(browserPatience); time.Now().Before(end); time.Sleep(browserPoll) {
-		if yes, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool](expression)); err == nil && yes { // an error: it loads
+	for deadline := time.Now().Add(browserTimeout); time.Now().Before(deadline); time.Sleep(browserPollInterval) {
+		if ok, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool](expression)); err == nil && ok { // an error: it loads
 			return
 		}
 	}
-	p.Fatalf("%s did not come:\n%s", what, p.words())
+	p.Fatalf("%s did not come:\n%s", description, p.visibleText())
 }
 
 // turn does what leads to another page, and waits for that.
-func (p *tab) turn(do func()) {
+func (p *browserPage) waitForNavigation(action func()) {
 	p.Helper()
-	eval[bool](p, `window.old = true`)
-	do()
-	p.until("the next page", `!window.old && document.readyState === "complete"`)
+	evalJS[bool](p, `window.old = true`)
+	action()
+	p.waitForJS("the next page", `!window.old && document.readyState === "complete"`)
 }
 
 // resize sets how wide the page is, and whether the person likes it dark.
-func (p *tab) resize(width int64, dark bool) {
+func (p *browserPage) setViewport(width int64, dark bool) {
 	p.Helper()
 	scheme := "light"
 	if dark {
 		scheme = "dark"
 	}
-	call(p, emulation.SetDeviceMetricsOverride, emulation.SetDeviceMetricsOverrideParams{Width: width, Height: 900, DeviceScaleFactor: 1})
-	call(p, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
+	callCDP(p, emulation.SetDeviceMetricsOverride, emulation.SetDeviceMetricsOverrideParams{Width: width, Height: 900, DeviceScaleFactor: 1})
+	callCDP(p, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
 		{Name: "prefers-color-scheme", Value: scheme}, {Name: "prefers-reduced-motion", Value: "reduce"},
 	}})
 }
 
 // narrow is the width of a small phone.
-const narrow = 360
+const phoneWidth = 360
 
 // check fails the test for each fault of the page as it is now.
-func (p *tab) check() {
+func (p *browserPage) checkDefects() {
 	p.Helper()
-	for _, fault := range p.faults() {
-		p.Errorf("%s: %s", inTab(p, chromedp.Location()), fault)
+	for _, defect := range p.collectDefects() {
+		p.Errorf("%s: %s", runAction(p, chromedp.Location()), defect)
 	}
 }
 
 // beyond is what lies outside of a page: texts first, which may leave their elements.
-const beyond = `(() => {
+const findOverflowJS = `(() => {
 	const out = [], range = document.createRange(), all = document.createTreeWalker(document.body);
 	while (all.nextNode() && out.length < 3) {
 		const n = all.currentNode;
@@ -240,54 +240,54 @@ const beyond = `(() => {
 
 // faults are what went wrong since the last call, and what is wrong with the page: light and wide,
 // then dark and narrow.
-func (p *tab) faults() []string {
+func (p *browserPage) collectDefects() []string {
 	p.Helper()
-	if p.scriptless { // axe needs timers; the page's own scripts were not loaded
-		p.scripts(true)
-		defer p.scripts(false)
+	if p.scriptsDisabled { // axe needs timers; the page's own scripts were not loaded
+		p.setScriptsEnabled(true)
+		defer p.setScriptsEnabled(false)
 	}
-	found := p.judge("light and wide", "")
-	for _, width := range []int{1280, narrow} {
-		p.resize(int64(width), width == narrow)
-		if wide := eval[int](p, `document.documentElement.scrollWidth`); wide > width {
-			found = append(found, fmt.Sprintf("at %d px it scrolls sideways, to %d px: %s", width, wide, eval[string](p, beyond)))
+	defects := p.runAxe("light and wide", "")
+	for _, width := range []int{1280, phoneWidth} {
+		p.setViewport(int64(width), width == phoneWidth)
+		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > width {
+			defects = append(defects, fmt.Sprintf("at %d px it scrolls sideways, to %d px: %s", width, contentWidth, evalJS[string](p, findOverflowJS)))
 		}
 	}
-	found = append(found, p.judge("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
-	p.resize(1280, false)
-	return append(p.told(), found...)
+	defects = append(defects, p.runAxe("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
+	p.setViewport(1280, false)
+	return append(p.takeRecordedDefects(), defects...)
 }
 
 // told is what the browser told since the last call.
-func (p *tab) told() []string {
+func (p *browserPage) takeRecordedDefects() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	seen := p.seen
-	p.seen = nil
-	return seen
+	defects := p.defects
+	p.defects = nil
+	return defects
 }
 
 // noted fails the test for each fault that the browser told by itself.
-func (p *tab) noted() {
+func (p *browserPage) checkRecordedDefects() {
 	p.Helper()
-	for _, fault := range p.told() {
-		p.Error(fault)
+	for _, defect := range p.takeRecordedDefects() {
+		p.Error(defect)
 	}
 }
 
 // judge asks axe what is wrong; only limits it to some rules. It runs beside the page's own scripts, which the page's policy binds.
-func (p *tab) judge(state, only string) (found []string) {
+func (p *browserPage) runAxe(viewport, options string) (defects []string) {
 	p.Helper()
-	world := call(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{
+	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{
 		FrameID: cdp.FrameID(chromedp.FromContext(p.ctx).Target.TargetID), WorldName: "axe",
 	}).ExecutionContextID
-	there := func(e *runtime.EvaluateParams) { e.ContextID = world }
-	if inTab(p, chromedp.Evaluate[string](`typeof axe`, there)) == "undefined" {
-		inTab(p, chromedp.Evaluate[chromedp.Void](p.axe+";0", there))
+	inWorld := func(e *runtime.EvaluateParams) { e.ContextID = world }
+	if runAction(p, chromedp.Evaluate[string](`typeof axe`, inWorld)) == "undefined" {
+		runAction(p, chromedp.Evaluate[chromedp.Void](p.axeSource+";0", inWorld))
 	}
-	reply := inTab(p, chromedp.Evaluate[string](`axe.run(document, {`+only+`
+	reply := runAction(p, chromedp.Evaluate[string](`axe.run(document, {`+options+`
 		resultTypes: ["violations"], preload: false, rules: {"target-size": {enabled: true}},
-	}).then(r => JSON.stringify(r.violations))`, there, chromedp.EvalAwaitPromise))
+	}).then(r => JSON.stringify(r.violations))`, inWorld, chromedp.EvalAwaitPromise))
 	var violations []struct {
 		ID, Help string
 		Nodes    []struct{ HTML, FailureSummary string }
@@ -297,8 +297,8 @@ func (p *tab) judge(state, only string) (found []string) {
 	}
 	for _, v := range violations {
 		for _, n := range v.Nodes {
-			found = append(found, fmt.Sprintf("%s: axe, %s: %s\n%s\n%s", state, v.ID, v.Help, n.HTML, n.FailureSummary))
+			defects = append(defects, fmt.Sprintf("%s: axe, %s: %s\n%s\n%s", viewport, v.ID, v.Help, n.HTML, n.FailureSummary))
 		}
 	}
-	return found
+	return defects
 }

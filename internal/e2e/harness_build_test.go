@@ -12,14 +12,14 @@ import (
 )
 
 // long marks a test that takes minutes. make test-all runs it, beside others.
-func long(t *testing.T) {
+func markLongParallel(t *testing.T) {
 	t.Helper()
-	longAlone(t)
+	skipIfShort(t)
 	t.Parallel()
 }
 
 // longAlone is long for a test that changes the environment.
-func longAlone(t *testing.T) {
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("make test-all runs it")
@@ -27,13 +27,13 @@ func longAlone(t *testing.T) {
 }
 
 // links has the programs that this run of the tests has built.
-var links struct {
+var builtPrograms struct {
 	sync.Mutex
 	done map[string]bool
 }
 
 // build gives the built program. To link it takes seconds, so all tests with the same GOFLAGS have copies of one file.
-func build(t *testing.T) (binary string) {
+func buildAuthd(t *testing.T) (binary string) {
 	t.Helper()
 	return buildProgram(t, "authd")
 }
@@ -42,20 +42,20 @@ func build(t *testing.T) (binary string) {
 func buildProgram(t *testing.T, name string) (binary string) {
 	t.Helper()
 	binary = filepath.Join(t.TempDir(), name)
-	shared := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("%s-%08x", name, crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
-	links.Lock()
-	defer links.Unlock()
-	if !links.done[shared] {
+	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("%s-%08x", name, crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
+	builtPrograms.Lock()
+	defer builtPrograms.Unlock()
+	if !builtPrograms.done[sharedPath] {
 		dependOnSources(t, name)
-		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, "../../cmd/"+name).CombinedOutput(); err != nil {
+		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/"+name).CombinedOutput(); err != nil {
 			t.Fatalf("building %s: %v\n%s", name, err, out)
 		}
-		if links.done == nil {
-			links.done = map[string]bool{}
+		if builtPrograms.done == nil {
+			builtPrograms.done = map[string]bool{}
 		}
-		links.done[shared] = true
+		builtPrograms.done[sharedPath] = true
 	}
-	if out, err := exec.Command("cp", shared, binary).CombinedOutput(); err != nil {
+	if out, err := exec.Command("cp", sharedPath, binary).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return binary

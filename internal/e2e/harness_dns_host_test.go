@@ -15,7 +15,7 @@ import (
 
 // freeDNS is a DNS host that gives names away. All customers here are at it. Another of its addresses answers for the zones above them, and as a
 // resolver.
-type freeDNS struct {
+type fakeDNSProvider struct {
 	port int
 
 	mu      sync.Mutex // guards records
@@ -23,23 +23,23 @@ type freeDNS struct {
 }
 
 const (
-	freeHost    = "ns1.free.example."
-	freeAddress = "127.0.0.2"
-	aboveHost   = "ns1.above.example."
+	providerNameServer = "ns1.free.example."
+	providerAddress    = "127.0.0.2"
+	parentNameServer   = "ns1.above.example."
 )
 
-func startFreeDNS(t *testing.T, port int) *freeDNS {
+func startFakeDNSProvider(t *testing.T, port int) *fakeDNSProvider {
 	t.Helper()
-	f := &freeDNS{port: port, records: map[string][]dns.RR{}}
-	f.add(t, freeHost, "A", freeAddress)
-	f.add(t, aboveHost, "A", "127.0.0.1")
-	handler := dns.HandlerFunc(f.answer)
-	for _, at := range []string{loopback(port), net.JoinHostPort(freeAddress, strconv.Itoa(port))} {
-		socket, err := net.ListenPacket("udp", at)
+	f := &fakeDNSProvider{port: port, records: map[string][]dns.RR{}}
+	f.addRecord(t, providerNameServer, "A", providerAddress)
+	f.addRecord(t, parentNameServer, "A", "127.0.0.1")
+	handler := dns.HandlerFunc(f.serveQuery)
+	for _, addr := range []string{loopbackAddr(port), net.JoinHostPort(providerAddress, strconv.Itoa(port))} {
+		socket, err := net.ListenPacket("udp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
-		listener, err := net.Listen("tcp", at)
+		listener, err := net.Listen("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -51,9 +51,9 @@ func startFreeDNS(t *testing.T, port int) *freeDNS {
 	return f
 }
 
-func (f *freeDNS) add(t *testing.T, name, kind, value string) {
+func (f *fakeDNSProvider) addRecord(t *testing.T, name, rrtype, value string) {
 	t.Helper()
-	r, err := dns.NewRR(fmt.Sprintf("%s 60 IN %s %s", dns.Fqdn(name), kind, value))
+	r, err := dns.NewRR(fmt.Sprintf("%s 60 IN %s %s", dns.Fqdn(name), rrtype, value))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,47 +63,47 @@ func (f *freeDNS) add(t *testing.T, name, kind, value string) {
 }
 
 // addAll adds what authd asks the customer of a domain to add.
-func (f *freeDNS) addAll(t *testing.T, d *api.Domain) {
+func (f *fakeDNSProvider) addRequiredRecords(t *testing.T, d *api.Domain) {
 	t.Helper()
 	for _, r := range d.Records {
 		value := r.Value
 		if r.Type == "CNAME" || r.Type == "NS" {
 			value = dns.Fqdn(value)
 		}
-		f.add(t, r.Name, r.Type, value)
+		f.addRecord(t, r.Name, r.Type, value)
 	}
 }
 
-func (f *freeDNS) answer(w dns.ResponseWriter, q *dns.Msg) {
+func (f *fakeDNSProvider) serveQuery(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg).SetReply(q)
 	m.Authoritative, m.RecursionAvailable = !q.RecursionDesired, q.RecursionDesired
-	name, kind := strings.ToLower(q.Question[0].Name), q.Question[0].Qtype
+	name, qtype := strings.ToLower(q.Question[0].Name), q.Question[0].Qtype
 	labels := dns.SplitDomainName(name)
 	apex := dns.Fqdn(strings.Join(labels[max(0, len(labels)-2):], "."))
 	f.mu.Lock()
-	all := f.records[name]
+	records := f.records[name]
 	f.mu.Unlock()
-	for _, r := range all {
-		if r.Header().Rrtype == kind || r.Header().Rrtype == dns.TypeCNAME {
+	for _, r := range records {
+		if r.Header().Rrtype == qtype || r.Header().Rrtype == dns.TypeCNAME {
 			m.Answer = append(m.Answer, r)
 		}
 	}
-	host := freeHost
+	host := providerNameServer
 	if len(labels) < 2 {
-		host = aboveHost
+		host = parentNameServer
 	}
-	record := func(kind string) dns.RR {
-		r, _ := dns.NewRR(apex + " 60 IN " + kind) // both are right
+	newApexRecord := func(rdata string) dns.RR {
+		r, _ := dns.NewRR(apex + " 60 IN " + rdata) // both are right
 		return r
 	}
 	switch {
 	case len(m.Answer) > 0:
-	case kind == dns.TypeNS && len(labels) <= 2:
-		m.Answer = append(m.Answer, record("NS "+host))
-	case kind == dns.TypeSOA && name == apex:
-		m.Answer = append(m.Answer, record("SOA "+host+" h.free.example. 1 60 60 60 60"))
+	case qtype == dns.TypeNS && len(labels) <= 2:
+		m.Answer = append(m.Answer, newApexRecord("NS "+host))
+	case qtype == dns.TypeSOA && name == apex:
+		m.Answer = append(m.Answer, newApexRecord("SOA "+host+" h.free.example. 1 60 60 60 60"))
 	default:
-		m.Ns = append(m.Ns, record("SOA "+host+" h.free.example. 1 60 60 60 60"))
+		m.Ns = append(m.Ns, newApexRecord("SOA "+host+" h.free.example. 1 60 60 60 60"))
 	}
 	if o := q.IsEdns0(); o != nil {
 		m.SetEdns0(1232, false)

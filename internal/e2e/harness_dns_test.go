@@ -23,97 +23,97 @@ import (
 // reaches a server, whatever the server or the resolver would log.
 
 // asked is one question that reached a server.
-type asked struct {
+type loggedQuery struct {
 	server string // the relay's name
 	tcp    bool
 	name   string
 	qtype  uint16
 }
 
-func (a asked) String() string {
-	return fmt.Sprintf("%s ← %s %s", a.server, a.name, dns.TypeToString[a.qtype])
+func (q loggedQuery) String() string {
+	return fmt.Sprintf("%s ← %s %s", q.server, q.name, dns.TypeToString[q.qtype])
 }
 
 // backend is where a relay passes messages on to; it can be changed meanwhile.
-type backend struct{ at atomic.Pointer[string] }
+type relayBackend struct{ addr atomic.Pointer[string] }
 
-func newBackend(at string) *backend {
-	b := new(backend)
-	b.set(at)
+func newRelayBackend(addr string) *relayBackend {
+	b := new(relayBackend)
+	b.set(addr)
 	return b
 }
 
-func (b *backend) set(at string) { b.at.Store(&at) }
-func (b *backend) get() string   { return *b.at.Load() }
+func (b *relayBackend) set(addr string) { b.addr.Store(&addr) }
+func (b *relayBackend) get() string     { return *b.addr.Load() }
 
 // ledger collects what relays saw.
-type ledger struct {
-	mu   sync.Mutex // guards what follows; the relays' goroutines take it
-	seen []asked
-	last time.Time
+type queryLog struct {
+	mu          sync.Mutex // guards what follows; the relays' goroutines take it
+	queries     []loggedQuery
+	lastQueryAt time.Time
 }
 
-func (g *ledger) note(server string, tcp bool, message []byte) {
-	a := asked{server: server, tcp: tcp, name: "?"}
+func (log *queryLog) record(server string, tcp bool, message []byte) {
+	q := loggedQuery{server: server, tcp: tcp, name: "?"}
 	var m dns.Msg
 	if err := m.Unpack(message); err == nil && len(m.Question) == 1 {
-		a.name, a.qtype = strings.ToLower(m.Question[0].Name), m.Question[0].Qtype
+		q.name, q.qtype = strings.ToLower(m.Question[0].Name), m.Question[0].Qtype
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.seen = append(g.seen, a)
-	g.last = time.Now()
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	log.queries = append(log.queries, q)
+	log.lastQueryAt = time.Now()
 }
 
 // all is what was seen since the last forget.
-func (g *ledger) all() []asked {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return append([]asked(nil), g.seen...)
+func (log *queryLog) snapshot() []loggedQuery {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	return append([]loggedQuery(nil), log.queries...)
 }
 
-func (g *ledger) forget() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.seen = nil
+func (log *queryLog) reset() {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	log.queries = nil
 }
 
 // settle waits until nothing was seen for a while, at most 5 s: resolvers go on
 // asking in the background after they have answered.
-func (g *ledger) settle(quiet time.Duration) {
-	for end := time.Now().Add(5 * time.Second); time.Now().Before(end); time.Sleep(quiet / 10) {
-		g.mu.Lock()
-		still := time.Since(g.last) > quiet
-		g.mu.Unlock()
-		if still {
+func (log *queryLog) waitUntilIdle(idlePeriod time.Duration) {
+	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(idlePeriod / 10) {
+		log.mu.Lock()
+		idle := time.Since(log.lastQueryAt) > idlePeriod
+		log.mu.Unlock()
+		if idle {
 			return
 		}
 	}
 }
 
 // relay starts a relay at port 53 of the addresses to a server.
-func (l *lab) relay(g *ledger, name string, to *backend, addresses ...string) {
+func (l *lab) startRelay(log *queryLog, name string, backend *relayBackend, addresses ...string) {
 	l.Helper()
 	for _, address := range addresses {
 		if strings.Contains(address, ":") { // of IPv6, lo has only what it was given
-			l.run("ip", "-6", "addr", "replace", address+"/128", "dev", "lo", "nodad")
+			l.runProgram("ip", "-6", "addr", "replace", address+"/128", "dev", "lo", "nodad")
 		}
-		at := net.JoinHostPort(address, "53")
-		pc, err := net.ListenPacket("udp", at)
+		addr := net.JoinHostPort(address, "53")
+		pc, err := net.ListenPacket("udp", addr)
 		if err != nil {
 			l.Fatalf("relay %s: %v", name, err)
 		}
-		ln, err := net.Listen("tcp", at)
+		ln, err := net.Listen("tcp", addr)
 		if err != nil {
 			l.Fatalf("relay %s: %v", name, err)
 		}
 		l.Cleanup(func() { pc.Close(); ln.Close() })
-		go relayDatagrams(g, name, to, pc)
-		go relayStreams(g, name, to, ln)
+		go relayUDP(log, name, backend, pc)
+		go relayTCP(log, name, backend, ln)
 	}
 }
 
-func relayDatagrams(g *ledger, name string, to *backend, pc net.PacketConn) {
+func relayUDP(log *queryLog, name string, backend *relayBackend, pc net.PacketConn) {
 	buf := make([]byte, 65535)
 	for {
 		n, from, err := pc.ReadFrom(buf)
@@ -121,14 +121,14 @@ func relayDatagrams(g *ledger, name string, to *backend, pc net.PacketConn) {
 			return
 		}
 		message := append([]byte(nil), buf[:n]...)
-		g.note(name, false, message)
+		log.record(name, false, message)
 		go func() {
-			c, err := net.Dial("udp", to.get())
+			c, err := net.Dial("udp", backend.get())
 			if err != nil {
 				return
 			}
 			defer c.Close()
-			c.SetDeadline(time.Now().Add(dnsPatience))
+			c.SetDeadline(time.Now().Add(dnsTimeout))
 			c.Write(message)
 			reply := make([]byte, 65535)
 			if n, err := c.Read(reply); err == nil {
@@ -138,7 +138,7 @@ func relayDatagrams(g *ledger, name string, to *backend, pc net.PacketConn) {
 	}
 }
 
-func relayStreams(g *ledger, name string, to *backend, ln net.Listener) {
+func relayTCP(log *queryLog, name string, backend *relayBackend, ln net.Listener) {
 	for {
 		c, err := ln.Accept()
 		if err != nil {
@@ -146,23 +146,23 @@ func relayStreams(g *ledger, name string, to *backend, ln net.Listener) {
 		}
 		go func() {
 			defer c.Close()
-			s, err := net.Dial("tcp", to.get())
+			upstream, err := net.Dial("tcp", backend.get())
 			if err != nil {
 				return
 			}
-			defer s.Close()
-			go io.Copy(c, s)
+			defer upstream.Close()
+			go io.Copy(c, upstream)
 			for {
-				frame := make([]byte, 2)
-				if _, err := io.ReadFull(c, frame); err != nil {
+				lengthPrefix := make([]byte, 2)
+				if _, err := io.ReadFull(c, lengthPrefix); err != nil {
 					return
 				}
-				message := make([]byte, binary.BigEndian.Uint16(frame))
+				message := make([]byte, binary.BigEndian.Uint16(lengthPrefix))
 				if _, err := io.ReadFull(c, message); err != nil {
 					return
 				}
-				g.note(name, true, message)
-				if _, err := s.Write(append(frame, message...)); err != nil {
+				log.record(name, true, message)
+				if _, err := upstream.Write(append(lengthPrefix, message...)); err != nil {
 					return
 				}
 			}
@@ -172,9 +172,9 @@ func relayStreams(g *ledger, name string, to *backend, ln net.Listener) {
 
 // knot starts a Knot with zones (apex to master file text) at an address and
 // port, and waits until it answers for all of them.
-func (l *lab) knot(name, at string, zones map[string]string) *zonetest.Process {
+func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Process {
 	l.Helper()
-	host, port, err := net.SplitHostPort(at)
+	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -187,16 +187,16 @@ func (l *lab) knot(name, at string, zones map[string]string) *zonetest.Process {
 	for apex, text := range zones {
 		file := fmt.Sprintf("%d.zone", i)
 		i++
-		l.write(filepath.Join(name, file), "$TTL 3600\n$ORIGIN "+apex+"\n"+text)
+		l.writeFile(filepath.Join(name, file), "$TTL 3600\n$ORIGIN "+apex+"\n"+text)
 		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, file)
 	}
-	p := l.start(name, exec.Command(l.program("knotd"), "-c", l.write(filepath.Join(name, "knot.conf"), conf.String())))
+	p := l.startProcess(name, exec.Command(l.programPath("knotd"), "-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex := range zones {
-		l.eventually(labStart, name+" answering for "+apex, func() error {
+		l.eventually(labStartTimeout, name+" answering for "+apex, func() error {
 			if !p.IsRunning() {
 				return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 			}
-			r, err := ask("udp", at, apex, dns.TypeSOA)
+			r, err := queryDNS("udp", addr, apex, dns.TypeSOA)
 			if err == nil && (r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0) {
 				err = fmt.Errorf("it answers %s", dns.RcodeToString[r.Rcode])
 			}
@@ -207,7 +207,7 @@ func (l *lab) knot(name, at string, zones map[string]string) *zonetest.Process {
 }
 
 // soa is the SOA record of every zone of the lab's own.
-const soa = "@ SOA ns.invalid. hostmaster.invalid. 1 3600 600 86400 300\n"
+const soaRecord = "@ SOA ns.invalid. hostmaster.invalid. 1 3600 600 86400 300\n"
 
 // resolverAddress is where the lab's unbound answers.
 const resolverAddress = "192.0.2.100:53"
@@ -215,7 +215,7 @@ const resolverAddress = "192.0.2.100:53"
 // unbound starts a resolver with an empty cache and Debian's defaults but for
 // DNSSEC (the lab's zones are not signed), the root hints, and the built-in
 // zone "test." (RFC 6761). Extra are further lines of its server clause.
-func (l *lab) unbound(hints string, extra ...string) *zonetest.Process {
+func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
 	l.Helper()
 	dir, err := os.MkdirTemp(l.dir, "unbound-")
 	if err != nil {
@@ -224,7 +224,7 @@ func (l *lab) unbound(hints string, extra ...string) *zonetest.Process {
 	// A copy is not confined to /etc/unbound by the distribution's AppArmor profile.
 	binary := filepath.Join(l.dir, "unbound")
 	if _, err := os.Stat(binary); err != nil {
-		l.run("cp", l.program("unbound"), binary)
+		l.runProgram("cp", l.programPath("unbound"), binary)
 	}
 	host, port, _ := net.SplitHostPort(resolverAddress)
 	conf := fmt.Sprintf(`server:
@@ -243,28 +243,28 @@ func (l *lab) unbound(hints string, extra ...string) *zonetest.Process {
   %s
 remote-control:
   control-enable: no
-`, host, port, dir, l.write(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
-	p := l.start("unbound", exec.Command(binary, "-d", "-c", l.write(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
-	l.eventually(labStart, "unbound answering", func() error {
+`, host, port, dir, l.writeFile(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
+	p := l.startProcess("unbound", exec.Command(binary, "-d", "-c", l.writeFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
+	l.eventually(labStartTimeout, "unbound answering", func() error {
 		if !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		// A name that unbound answers itself (RFC 6761 section 6.3): no question leaves.
-		_, err := ask("udp", resolverAddress, "localhost.", dns.TypeA)
+		_, err := queryDNS("udp", resolverAddress, "localhost.", dns.TypeA)
 		return err
 	})
 	return p
 }
 
 // dnsPatience is how long the lab waits for an answer. On a busy machine, a resolver without a cache may need seconds.
-const dnsPatience = 30 * time.Second
+const dnsTimeout = 30 * time.Second
 
 // ask asks one question without recursion desired being refused: RD is set, as
 // dig does, and ignored by authoritative servers.
-func ask(network, server, name string, qtype uint16) (*dns.Msg, error) {
+func queryDNS(network, server, name string, qtype uint16) (*dns.Msg, error) {
 	m := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype)
 	m.SetEdns0(1232, false)
-	c := dns.Client{Net: network, Timeout: dnsPatience, UDPSize: 1232}
+	c := dns.Client{Net: network, Timeout: dnsTimeout, UDPSize: 1232}
 	r, _, err := c.Exchange(m, server)
 	return r, err
 }

@@ -11,30 +11,30 @@ import (
 )
 
 // answer is an RRset that DNS must answer, as the API says.
-type answer struct {
-	owner  string
-	qtype  uint16
-	wanted string // the records, one a line, sorted, TTL included
+type expectedAnswer struct {
+	owner   string
+	qtype   uint16
+	records string // the records, one a line, sorted, TTL included
 }
 
 // newAnswer makes an answer from the API's presentation forms.
-func newAnswer(name, qtype string, ttl uint32, values []string) (answer, error) {
-	a := answer{owner: dns.CanonicalName(name), qtype: dns.StringToType[qtype]}
+func newExpectedAnswer(name, qtype string, ttl uint32, values []string) (expectedAnswer, error) {
+	a := expectedAnswer{owner: dns.CanonicalName(name), qtype: dns.StringToType[qtype]}
 	var rrs []dns.RR
 	for _, v := range values {
 		rr, err := dns.NewRR(fmt.Sprintf("%s %d IN %s %s", a.owner, ttl, qtype, v))
 		if err != nil {
-			return answer{}, fmt.Errorf("%s %s: %w", name, qtype, err)
+			return expectedAnswer{}, fmt.Errorf("%s %s: %w", name, qtype, err)
 		}
 		rrs = append(rrs, rr)
 	}
-	a.wanted = canonical(rrs)
+	a.records = canonicalRRset(rrs)
 	return a, nil
 }
 
 // canonical writes records so that equal sets are equal strings: TXT strings
 // joined, because how a text is cut carries no meaning (RFC 7208 section 3.3).
-func canonical(rrs []dns.RR) string {
+func canonicalRRset(rrs []dns.RR) string {
 	lines := make([]string, 0, len(rrs))
 	for _, rr := range rrs {
 		h := *rr.Header()
@@ -52,53 +52,53 @@ func canonical(rrs []dns.RR) string {
 
 // checkBatch is how many questions go over one TCP connection, or from one
 // socket, before the next.
-const checkBatch = 500
+const maxQueriesPerConn = 500
 
 // mustAnswer asks the servers for every answer over UDP and TCP and fails the
 // test where one differs.
-func (l *lab) mustAnswer(when string, answers []answer, servers ...string) {
+func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...string) {
 	l.Helper()
 	if len(answers) == 0 {
-		l.Fatalf("%s: nothing to ask for", when)
+		l.Fatalf("%s: nothing to ask for", phase)
 	}
-	asked, wrong := askAll(answers, servers...)
-	if wrong != nil {
-		l.Fatalf("%s: %d of %d answers are wrong, among them:\n%s", when, len(wrong), asked, strings.Join(wrong[:min(len(wrong), 5)], "\n"))
+	numQueries, mismatches := compareAllAnswers(answers, servers...)
+	if mismatches != nil {
+		l.Fatalf("%s: %d of %d answers are wrong, among them:\n%s", phase, len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
 	}
-	l.Logf("%s: %d answers right at %d nodes over UDP and TCP", when, asked, len(servers))
+	l.Logf("%s: %d answers right at %d nodes over UDP and TCP", phase, numQueries, len(servers))
 }
 
 // askAll asks the servers for every answer over UDP and TCP, and describes those
 // that differ.
-func askAll(answers []answer, servers ...string) (asked int, wrong []string) {
+func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries int, mismatches []string) {
 	var (
 		wg sync.WaitGroup
 		mu sync.Mutex // guards asked and wrong
 	)
-	limit := make(chan struct{}, 8)
+	sem := make(chan struct{}, 8)
 	for _, server := range servers {
 		for _, network := range []string{"udp", "tcp"} {
-			for part := range slices.Chunk(answers, checkBatch) {
-				limit <- struct{}{}
+			for batch := range slices.Chunk(answers, maxQueriesPerConn) {
+				sem <- struct{}{}
 				wg.Go(func() {
-					defer func() { <-limit }()
-					bad := compare(network, server, part)
+					defer func() { <-sem }()
+					found := compareAnswers(network, server, batch)
 					mu.Lock()
 					defer mu.Unlock()
-					wrong = append(wrong, bad...)
-					asked += len(part)
+					mismatches = append(mismatches, found...)
+					numQueries += len(batch)
 				})
 			}
 		}
 	}
 	wg.Wait()
-	return asked, wrong
+	return numQueries, mismatches
 }
 
 // compare asks one server for answers over one connection and describes those
 // that differ.
-func compare(network, server string, answers []answer) (wrong []string) {
-	c := dns.Client{Net: network, Timeout: dnsPatience, UDPSize: 1232}
+func compareAnswers(network, server string, answers []expectedAnswer) (mismatches []string) {
+	c := dns.Client{Net: network, Timeout: dnsTimeout, UDPSize: 1232}
 	conn, err := c.Dial(server)
 	if err != nil {
 		return []string{fmt.Sprintf("%s %s: %v", network, server, err)}
@@ -109,35 +109,35 @@ func compare(network, server string, answers []answer) (wrong []string) {
 		m.SetEdns0(1232, false)
 		r, _, err := c.ExchangeWithConn(m, conn)
 		if err != nil {
-			return append(wrong, fmt.Sprintf("%s %s: %s %s: %v", network, server, a.owner, dns.TypeToString[a.qtype], err))
+			return append(mismatches, fmt.Sprintf("%s %s: %s %s: %v", network, server, a.owner, dns.TypeToString[a.qtype], err))
 		}
-		if w := a.differs(r); w != "" {
-			wrong = append(wrong, fmt.Sprintf("%s %s: %s", network, server, w))
+		if mismatch := a.describeMismatch(r); mismatch != "" {
+			mismatches = append(mismatches, fmt.Sprintf("%s %s: %s", network, server, mismatch))
 		}
 	}
-	return wrong
+	return mismatches
 }
 
 // differs says how a reply differs from what is wanted; empty where it does not.
-func (a answer) differs(r *dns.Msg) string {
-	if got := canonical(r.Answer); got != a.wanted || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
+func (a expectedAnswer) describeMismatch(r *dns.Msg) string {
+	if got := canonicalRRset(r.Answer); got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
 		return fmt.Sprintf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
-			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated, got, a.wanted)
+			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated, got, a.records)
 	}
 	return ""
 }
 
 // dig asks with dig, a second client, and compares.
-func (l *lab) dig(server string, a answer) {
+func (l *lab) requireAnswerWithDig(server string, a expectedAnswer) {
 	l.Helper()
 	host, port, _ := strings.Cut(server, ":")
-	out := l.run("dig", "@"+host, "-p", port, "+noall", "+answer", "+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
+	out := l.runProgram("dig", "@"+host, "-p", port, "+noall", "+answer", "+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
 	var rrs []dns.RR
 	zp := dns.NewZoneParser(strings.NewReader(out), ".", "")
 	for rr, ok := zp.Next(); ok; rr, ok = zp.Next() {
 		rrs = append(rrs, rr)
 	}
-	if got := canonical(rrs); got != a.wanted || zp.Err() != nil {
-		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s", a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.wanted)
+	if got := canonicalRRset(rrs); got != a.records || zp.Err() != nil {
+		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s", a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.records)
 	}
 }

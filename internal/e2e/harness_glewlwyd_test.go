@@ -21,36 +21,36 @@ import (
 )
 
 // glewlwyd is a real provider of OpenID Connect, from Debian, on loopback.
-type glewlwyd struct {
+type glewlwydProvider struct {
 	*testing.T
-	at   string // its address
-	stop func() // ends it
+	baseURL string // its address
+	stop    func() // ends it
 }
 
 // glewlwydTables make its database.
-const glewlwydTables = "/usr/share/dbconfig-common/data/glewlwyd/install/sqlite3"
+const glewlwydSchemaPath = "/usr/share/dbconfig-common/data/glewlwyd/install/sqlite3"
 
 // startGlewlwyd starts it with people and their groups. After a log-in, it sends people back to an address.
-func startGlewlwyd(t *testing.T, comeTo string, people map[string][]string) *glewlwyd {
+func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]string) *glewlwydProvider {
 	t.Helper()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := free.Addr().(*net.TCPAddr).Port
-	_ = free.Close()
+	port := listener.Addr().(*net.TCPAddr).Port
+	_ = listener.Close()
 	dir := t.TempDir()
-	tables, err := os.ReadFile(glewlwydTables)
+	schema, err := os.ReadFile(glewlwydSchemaPath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	fill := exec.Command("sqlite3", filepath.Join(dir, "db"))
+	sqlite := exec.Command("sqlite3", filepath.Join(dir, "db"))
 	// People have groups there.
-	fill.Stdin = bytes.NewReader(append(tables, `UPDATE g_user_module_instance SET gumi_parameters = json_set(gumi_parameters, '$."data-format".groups', json('{"multiple":true,"read":true,"write":true}'));`...))
-	if out, err := fill.CombinedOutput(); err != nil {
+	sqlite.Stdin = bytes.NewReader(append(schema, `UPDATE g_user_module_instance SET gumi_parameters = json_set(gumi_parameters, '$."data-format".groups', json('{"multiple":true,"read":true,"write":true}'));`...))
+	if out, err := sqlite.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	g := &glewlwyd{T: t, at: fmt.Sprintf("http://127.0.0.1:%d", port)}
+	g := &glewlwydProvider{T: t, baseURL: fmt.Sprintf("http://127.0.0.1:%d", port)}
 	config := fmt.Sprintf(`port=%d
 bind_address="127.0.0.1"
 external_url="%s"
@@ -66,7 +66,7 @@ user_auth_scheme_module_path="/usr/lib/glewlwyd/scheme"
 plugin_module_path="/usr/lib/glewlwyd/plugin"
 hash_algorithm="SHA512"
 database={ type="sqlite3" path="%s" };
-`, port, g.at, filepath.Join(dir, "db"))
+`, port, g.baseURL, filepath.Join(dir, "db"))
 	file := filepath.Join(dir, "conf")
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
@@ -87,25 +87,25 @@ database={ type="sqlite3" path="%s" };
 			t.Logf("glewlwyd: %s", log.String())
 		}
 	})
-	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
-		reply, err := http.Get(g.at + "/config")
+	for start := time.Now(); ; time.Sleep(50 * time.Millisecond) {
+		resp, err := http.Get(g.baseURL + "/config")
 		if err == nil {
-			_ = reply.Body.Close()
+			_ = resp.Body.Close()
 			break
 		}
-		if time.Since(began) > time.Minute {
+		if time.Since(start) > time.Minute {
 			t.Fatal(err)
 		}
 	}
-	g.furnish(comeTo, people)
+	g.provision(redirectURI, userGroups)
 	return g
 }
 
 // furnish has the console as a client, and people.
-func (g *glewlwyd) furnish(comeTo string, people map[string][]string) {
+func (g *glewlwydProvider) provision(redirectURI string, userGroups map[string][]string) {
 	g.Helper()
-	admin := g.browser()
-	g.call(admin, "POST", "/auth/", map[string]any{"username": "admin", "password": "password"})
+	admin := g.newHTTPClient()
+	g.mustRequest(admin, "POST", "/auth/", map[string]any{"username": "admin", "password": "password"})
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		g.Fatal(err)
@@ -115,8 +115,8 @@ func (g *glewlwyd) furnish(comeTo string, people map[string][]string) {
 		g.Fatal(err)
 	}
 	private := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
-	g.call(admin, "POST", "/mod/plugin/", map[string]any{"module": "oidc", "name": "oidc", "display_name": "", "parameters": map[string]any{
-		"iss": g.at + "/api/oidc", "jwt-type": "rsa", "jwt-key-size": "256", "key": string(private),
+	g.mustRequest(admin, "POST", "/mod/plugin/", map[string]any{"module": "oidc", "name": "oidc", "display_name": "", "parameters": map[string]any{
+		"iss": g.baseURL + "/api/oidc", "jwt-type": "rsa", "jwt-key-size": "256", "key": string(private),
 		"cert":                  string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})),
 		"access-token-duration": 3600, "refresh-token-duration": 3600, "code-duration": 600, "refresh-token-rolling": true,
 		"allow-non-oidc": false, "auth-type-code-enabled": true, "auth-type-token-enabled": false, "auth-type-id-token-enabled": true,
@@ -124,18 +124,18 @@ func (g *glewlwyd) furnish(comeTo string, people map[string][]string) {
 		"pkce-allowed": true, "pkce-required": true, "pkce-method-plain-allowed": false,
 		"claims": []any{map[string]any{"name": "groups", "user-property": "groups", "type": "string", "mandatory": true, "on-demand": false}},
 	}})
-	g.call(admin, "POST", "/client/", map[string]any{
+	g.mustRequest(admin, "POST", "/client/", map[string]any{
 		"client_id": "authd", "name": "authd", "confidential": true, "password": "a-secret", "client_secret": "a-secret", "enabled": true, "scope": []string{},
-		"redirect_uri": []string{comeTo}, "authorization_type": []string{"code"}, "token_endpoint_auth_method": []string{"client_secret_basic"},
+		"redirect_uri": []string{redirectURI}, "authorization_type": []string{"code"}, "token_endpoint_auth_method": []string{"client_secret_basic"},
 	})
-	for name, groups := range people {
-		g.call(admin, "POST", "/user/", map[string]any{
+	for name, groups := range userGroups {
+		g.mustRequest(admin, "POST", "/user/", map[string]any{
 			"username": name, "name": name, "password": "secret of " + name, "enabled": true, "scope": []string{"openid"}, "groups": groups,
 		})
 	}
 }
 
-func (g *glewlwyd) browser() *http.Client {
+func (g *glewlwydProvider) newHTTPClient() *http.Client {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		g.Fatal(err)
@@ -145,41 +145,41 @@ func (g *glewlwyd) browser() *http.Client {
 	}}
 }
 
-func (g *glewlwyd) call(c *http.Client, method, path string, body any) {
+func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body any) {
 	g.Helper()
 	text, err := json.Marshal(body)
 	if err != nil {
 		g.Fatal(err)
 	}
-	r, err := http.NewRequest(method, g.at+"/api"+path, bytes.NewReader(text))
+	req, err := http.NewRequest(method, g.baseURL+"/api"+path, bytes.NewReader(text))
 	if err != nil {
 		g.Fatal(err)
 	}
-	r.Header.Set("Content-Type", "application/json")
-	reply, err := c.Do(r)
+	req.Header.Set("Content-Type", "application/json")
+	resp, err := c.Do(req)
 	if err != nil {
 		g.Fatal(err)
 	}
-	defer reply.Body.Close()
-	if said, _ := io.ReadAll(reply.Body); reply.StatusCode != http.StatusOK {
-		g.Fatalf("%s %s: %s: %s", method, path, reply.Status, said)
+	defer resp.Body.Close()
+	if respBody, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
+		g.Fatalf("%s %s: %s: %s", method, path, resp.Status, respBody)
 	}
 }
 
 // logIn does in a browser what the provider's pages do, and returns the address to which the person is sent back.
-func (g *glewlwyd) logIn(name, address string) (back string) {
+func (g *glewlwydProvider) logIn(name, authURL string) (callbackURL string) {
 	g.Helper()
-	person := g.browser()
-	g.call(person, "POST", "/auth/", map[string]any{"username": name, "password": "secret of " + name})
-	g.call(person, "PUT", "/auth/grant/authd", map[string]any{"scope": "openid"})
-	reply, err := person.Get(address + "&g_continue")
+	client := g.newHTTPClient()
+	g.mustRequest(client, "POST", "/auth/", map[string]any{"username": name, "password": "secret of " + name})
+	g.mustRequest(client, "PUT", "/auth/grant/authd", map[string]any{"scope": "openid"})
+	resp, err := client.Get(authURL + "&g_continue")
 	if err != nil {
 		g.Fatal(err)
 	}
-	defer reply.Body.Close()
-	to, err := reply.Location()
+	defer resp.Body.Close()
+	location, err := resp.Location()
 	if err != nil {
 		g.Fatalf("%s is sent nowhere: %v", name, err)
 	}
-	return to.String()
+	return location.String()
 }

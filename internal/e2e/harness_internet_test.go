@@ -13,13 +13,13 @@ import (
 // world is a small internet round a cluster: a root, two top-level domains with
 // a platform zone under each, the customers' own name servers, and the platform's public addresses, behind
 // which the nodes answer.
-type world struct {
+type internetEnv struct {
 	*cluster
-	g ledger
+	queries queryLog
 	// fronts are what stands behind ns1's and ns2's addresses.
-	fronts [2]*backend
+	platformBackends [2]*relayBackend
 	// tlds are what answers for test and example.
-	tlds [2]*backend
+	tldBackends [2]*relayBackend
 }
 
 // Names of the world's customers: the first delegates send.customer.test, the
@@ -30,7 +30,7 @@ const (
 )
 
 // domainReply is what the lab reads of GET /v1/domains/{domain}.
-type domainReply struct {
+type domainResponse struct {
 	Domain  string `json:"domain"`
 	ID      string `json:"id"`
 	State   string `json:"state"`
@@ -40,10 +40,10 @@ type domainReply struct {
 		Value string `json:"value"`
 		TTL   uint32 `json:"ttl"`
 	} `json:"records"`
-	Keys []keyReply `json:"keys"`
+	Keys []keyResponse `json:"keys"`
 }
 
-type keyReply struct {
+type keyResponse struct {
 	Selector  string `json:"selector"`
 	Algorithm string `json:"algorithm"`
 	Stage     string `json:"stage"`
@@ -51,7 +51,7 @@ type keyReply struct {
 }
 
 // customerRecords are the records the customer must add, in master file text.
-func (d *domainReply) customerRecords() (text string) {
+func (d *domainResponse) customerRecords() (text string) {
 	for _, r := range d.Records {
 		text += fmt.Sprintf("%s %d %s %s\n", dns.Fqdn(r.Name), r.TTL, r.Type, dns.Fqdn(r.Value))
 	}
@@ -60,99 +60,99 @@ func (d *domainReply) customerRecords() (text string) {
 
 // startWorld starts everything but the customers' name servers, whose zones
 // depend on what the platform tells the customers. More are further names below test.
-func startWorld(c *cluster, more ...string) *world {
+func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	c.Helper()
-	w := &world{cluster: c}
+	env := &internetEnv{cluster: c}
 	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
 		serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
-	example := soa + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n" + delegation
-	test := soa + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + delegation
-	for _, z := range append([]string{"customer", "customer2"}, more...) {
+	example := soaRecord + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n" + delegation
+	test := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + delegation
+	for _, z := range append([]string{"customer", "customer2"}, extraZones...) {
 		test += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + serverRecords("ns1."+z, 21) + serverRecords("ns2."+z, 22)
 	}
-	w.knot("root", "127.0.0.10:5353", map[string]string{".": soa + rootZone})
-	w.knot("tld-test", "127.0.0.11:5353", map[string]string{"test.": test})
-	w.knot("tld-example", "127.0.0.12:5353", map[string]string{"example.": example})
-	w.relay(&w.g, "root", newBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	w.tlds = [2]*backend{newBackend("127.0.0.11:5353"), newBackend("127.0.0.12:5353")}
-	w.relay(&w.g, "test.", w.tlds[0], "192.0.2.11", "2001:db8::11")
-	w.relay(&w.g, "example.", w.tlds[1], "192.0.2.12", "2001:db8::12")
-	w.relay(&w.g, "customer", newBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
-	w.fronts = [2]*backend{newBackend(c.dns(1)), newBackend(c.dns(2))}
-	w.relay(&w.g, "platform", w.fronts[0], "192.0.2.31", "2001:db8::31")
-	w.relay(&w.g, "platform", w.fronts[1], "192.0.2.32", "2001:db8::32")
-	w.inWorld()
-	return w
+	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
+	env.startKnot("tld-test", "127.0.0.11:5353", map[string]string{"test.": test})
+	env.startKnot("tld-example", "127.0.0.12:5353", map[string]string{"example.": example})
+	env.startRelay(&env.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	env.tldBackends = [2]*relayBackend{newRelayBackend("127.0.0.11:5353"), newRelayBackend("127.0.0.12:5353")}
+	env.startRelay(&env.queries, "test.", env.tldBackends[0], "192.0.2.11", "2001:db8::11")
+	env.startRelay(&env.queries, "example.", env.tldBackends[1], "192.0.2.12", "2001:db8::12")
+	env.startRelay(&env.queries, "customer", newRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	env.platformBackends = [2]*relayBackend{newRelayBackend(c.dnsAddr(1)), newRelayBackend(c.dnsAddr(2))}
+	env.startRelay(&env.queries, "platform", env.platformBackends[0], "192.0.2.31", "2001:db8::31")
+	env.startRelay(&env.queries, "platform", env.platformBackends[1], "192.0.2.32", "2001:db8::32")
+	env.configurePublicPlatform()
+	return env
 }
 
 // inWorld makes what the platform has in the world: name servers with public addresses, two zones, and a pool.
-func (c *cluster) inWorld() {
+func (c *cluster) configurePublicPlatform() {
 	c.Helper()
 	for i := range 2 {
-		c.call(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
+		c.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	c.call(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
-	c.platform("default")
+	c.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	c.createPoolsAndTenant("default")
 }
 
 // platform makes the pools and the tenant that lab domains use.
-func (c *cluster) platform(pools ...string) {
+func (c *cluster) createPoolsAndTenant(pools ...string) {
 	c.Helper()
 	for i, pool := range pools {
-		c.call(1, "PATCH", "/v1/pools/"+pool+"?wait=served", map[string]any{
+		c.mustRequest(1, "PATCH", "/v1/pools/"+pool+"?wait=served", map[string]any{
 			"spf": []string{fmt.Sprintf("ip4:198.51.100.%d", 16*i), "ip6:2001:db8:25::/48"}, "spf_all": "~all",
 			"mx":    []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
 			"click": map[string]any{"a": []string{"192.0.2.80"}, "aaaa": []string{"2001:db8::80"}},
 		}, nil)
 	}
-	c.call(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "acme", "name": "Acme"}, nil)
+	c.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "acme", "name": "Acme"}, nil)
 }
 
 // add claims a domain for the tenant acme and gives it as the API shows it.
-func (c *cluster) add(domain, mode string) (d domainReply) {
+func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
-	c.call(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
+	c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
 	return d
 }
 
 // domain is a domain as a node shows it.
-func (c *cluster) domain(node int, domain string) (d domainReply) {
+func (c *cluster) getDomain(node int, getDomain string) (d domainResponse) {
 	c.Helper()
-	c.call(node, "GET", "/v1/domains/"+domain, nil, &d)
+	c.mustRequest(node, "GET", "/v1/domains/"+getDomain, nil, &d)
 	return d
 }
 
 // customers starts the customers' own name servers: their zones hold the records
 // that the platform asked them to add, and nothing else.
-func (w *world) customers(delegated, cnames string) {
-	w.Helper()
-	w.customerZones(map[string]string{"customer.test.": delegated, "customer2.test.": cnames})
+func (env *internetEnv) startDefaultCustomerZones(delegated, cnames string) {
+	env.Helper()
+	env.startCustomerZones(map[string]string{"customer.test.": delegated, "customer2.test.": cnames})
 }
 
 // customerZones are the zones of any customers, with the records that each has added.
-func (w *world) customerZones(records map[string]string) {
-	w.Helper()
+func (env *internetEnv) startCustomerZones(records map[string]string) {
+	env.Helper()
 	zones := map[string]string{}
 	for apex, added := range records {
-		zones[apex] = soa + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22) + added
+		zones[apex] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22) + added
 	}
-	w.knot("customers", "127.0.0.21:5353", zones)
+	env.startKnot("customers", "127.0.0.21:5353", zones)
 }
 
 // resolve starts a cold, strictly minimising resolver (RFC 9156).
-func (w *world) resolve() *zonetest.Process {
-	return w.unbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: yes")
+func (env *internetEnv) startResolver() *zonetest.Process {
+	return env.startUnbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: yes")
 }
 
 // lookupTXT looks a name up through the lab's resolver, for verifiers.
 func lookupTXT(name string) ([]string, error) { return lookupTXTAt(resolverAddress, name) }
 
 func lookupTXTAt(server, name string) ([]string, error) {
-	r, err := ask("udp", server, name, dns.TypeTXT)
+	r, err := queryDNS("udp", server, name, dns.TypeTXT)
 	if err == nil && r.Truncated {
-		r, err = ask("tcp", server, name, dns.TypeTXT)
+		r, err = queryDNS("tcp", server, name, dns.TypeTXT)
 	}
 	if err != nil {
 		return nil, err

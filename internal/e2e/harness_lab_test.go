@@ -21,42 +21,42 @@ type lab struct {
 // process that the test began in, once the other has ended: the caller returns.
 func enterLab(t *testing.T) *lab {
 	t.Helper()
-	in := zonetest.EnterLab(t)
-	if in == nil {
+	inner := zonetest.EnterLab(t)
+	if inner == nil {
 		return nil
 	}
-	return &lab{T: t, dir: in.Dir}
+	return &lab{T: t, dir: inner.Dir}
 }
 
-func (l *lab) in() *zonetest.Lab { return &zonetest.Lab{T: l.T, Dir: l.dir} }
+func (l *lab) zonetestLab() *zonetest.Lab { return &zonetest.Lab{T: l.T, Dir: l.dir} }
 
 // program finds a program that the lab checked for.
-func (l *lab) program(name string) string {
+func (l *lab) programPath(name string) string {
 	l.Helper()
-	return l.in().ProgramPath(name)
+	return l.zonetestLab().ProgramPath(name)
 }
 
 // run runs a program to its end and gives its output.
-func (l *lab) run(name string, args ...string) string {
+func (l *lab) runProgram(name string, args ...string) string {
 	l.Helper()
-	return l.in().Run(name, args...)
+	return l.zonetestLab().Run(name, args...)
 }
 
 // start starts a program that goes on running.
-func (l *lab) start(name string, c *exec.Cmd) *zonetest.Process {
+func (l *lab) startProcess(name string, cmd *exec.Cmd) *zonetest.Process {
 	l.Helper()
-	return l.in().Start(name, c)
+	return l.zonetestLab().Start(name, cmd)
 }
 
 // eventually tries until there is no error, and fails the test with the last one
 // when the time is over.
-func (l *lab) eventually(within time.Duration, what string, try func() error) {
+func (l *lab) eventually(timeout time.Duration, description string, condition func() error) {
 	l.Helper()
-	l.in().Eventually(within, what, try)
+	l.zonetestLab().Eventually(timeout, description, condition)
 }
 
 // write writes a file below the lab's directory and gives its path.
-func (l *lab) write(name, text string) string {
+func (l *lab) writeFile(name, text string) string {
 	l.Helper()
-	return l.in().WriteFile(name, text)
+	return l.zonetestLab().WriteFile(name, text)
 }

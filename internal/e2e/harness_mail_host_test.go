@@ -14,31 +14,31 @@ import (
 )
 
 // mailPackages is where make programs unpacks Debian's mail servers.
-const mailPackages = "../../.tools/mailservers"
+const mailPackagesDir = "../../.tools/mailservers"
 
 // signingPage has the configuration of each mail server. The lab uses it as it stands there.
-const signingPage = "../../docs/signing.md"
+const signingDocPath = "../../docs/signing.md"
 
 // mailHost is a machine with a mail server and the agent. It has the files of this machine and of Debian's packages. What
 // is written there is gone when the lab ends.
 type mailHost struct {
-	*world
+	*internetEnv
 	name    string
 	address string // of the mail server; of the agent too
 	user    string // runs the agent
 	pid     string // of the process that keeps the machine's mounts
 
-	sendmail string // the command
-	agent    *zonetest.Process
-	postfix  *zonetest.Process
-	signer   *zonetest.Process // signs Postfix's mail, if the agent doesn't
-	token    string            // the ID of the agent's token
-	keyless  bool              // new tokens read no private keys: nodes sign
+	sendmail     string // the command
+	agent        *zonetest.Process
+	postfix      *zonetest.Process
+	signer       *zonetest.Process // signs Postfix's mail, if the agent doesn't
+	tokenID      string            // the ID of the agent's token
+	signsOnNodes bool              // new tokens read no private keys: nodes sign
 }
 
 // mailHostSetup makes the machine. $1 is its directory, $2 the packages, the others are users that the packages' own
 // scripts would make.
-const mailHostSetup = `set -e
+const mailHostSetupScript = `set -e
 read -r pid rest </proc/self/stat
 state=$1; packages=$2; shift 2
 mkdir -p $state; mount -t tmpfs tmpfs $state
@@ -60,7 +60,7 @@ exec sleep infinity
 // requireMailServers ends the test where they are missing.
 func requireMailServers(t *testing.T) bool {
 	t.Helper()
-	if _, err := os.Stat(mailPackages); err != nil {
+	if _, err := os.Stat(mailPackagesDir); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
 		return false
 	}
@@ -73,19 +73,19 @@ func requireMailServers(t *testing.T) bool {
 
 // newMailHost starts a machine with an agent, whose configuration is that of docs/signing.md. The first user runs the
 // agent.
-func (w *world) newMailHost(name, address string, users ...string) *mailHost {
-	w.Helper()
-	h := &mailHost{world: w, name: name, address: address, user: users[0], sendmail: "/usr/sbin/sendmail"}
-	packages, err := filepath.Abs(mailPackages)
+func (env *internetEnv) newMailHost(name, address string, users ...string) *mailHost {
+	env.Helper()
+	h := &mailHost{internetEnv: env, name: name, address: address, user: users[0], sendmail: "/usr/sbin/sendmail"}
+	packages, err := filepath.Abs(mailPackagesDir)
 	if err != nil {
-		w.Fatal(err)
+		env.Fatal(err)
 	}
-	w.run("ip", "addr", "add", address+"/8", "dev", "lo")
-	state := filepath.Join(w.lab.dir, "host-"+name)
-	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetup, "bash", state, packages}
-	p := w.start("host-"+name, exec.Command(w.program("unshare"), append(args, users...)...))
-	w.eventually(labSettle, "the machine "+name, func() error {
-		pid, err := os.ReadFile(state + ".pid")
+	env.runProgram("ip", "addr", "add", address+"/8", "dev", "lo")
+	stateDir := filepath.Join(env.lab.dir, "host-"+name)
+	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetupScript, "bash", stateDir, packages}
+	p := env.startProcess("host-"+name, exec.Command(env.programPath("unshare"), append(args, users...)...))
+	env.eventually(labSettleTimeout, "the machine "+name, func() error {
+		pid, err := os.ReadFile(stateDir + ".pid")
 		if err != nil && !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
@@ -96,65 +96,65 @@ func (w *world) newMailHost(name, address string, users ...string) *mailHost {
 }
 
 // path is where the lab finds a file of the machine.
-func (h *mailHost) path(path string) string { return "/proc/" + h.pid + "/root" + path }
+func (h *mailHost) hostPath(hostPath string) string { return "/proc/" + h.pid + "/root" + hostPath }
 
 // put writes a file on the machine.
-func (h *mailHost) put(path, text string) {
+func (h *mailHost) writeHostFile(path, text string) {
 	h.Helper()
-	if err := os.WriteFile(h.path(path), []byte(text), 0o644); err != nil {
+	if err := os.WriteFile(h.hostPath(path), []byte(text), 0o644); err != nil {
 		h.Fatal(err)
 	}
 }
 
 // in is a program on the machine.
-func (h *mailHost) command(args ...string) *exec.Cmd {
-	return exec.Command(h.program("nsenter"), append([]string{"--mount=/proc/" + h.pid + "/ns/mnt"}, args...)...)
+func (h *mailHost) hostCommand(args ...string) *exec.Cmd {
+	return exec.Command(h.programPath("nsenter"), append([]string{"--mount=/proc/" + h.pid + "/ns/mnt"}, args...)...)
 }
 
 // shell runs commands on the machine.
-func (h *mailHost) shell(commands string) {
+func (h *mailHost) runShell(commands string) {
 	h.Helper()
-	if out, err := h.command("bash", "-ec", commands).CombinedOutput(); err != nil {
+	if out, err := h.hostCommand("bash", "-ec", commands).CombinedOutput(); err != nil {
 		h.Fatalf("%s: %s: %v\n%s", h.name, commands, err, out)
 	}
 }
 
 // startAgent starts the agent as the page says, with more lines that the page has for this mail server.
-func (h *mailHost) startAgent(output string) {
+func (h *mailHost) startAgent(extraConfig string) {
 	h.Helper()
-	config := pageBlock(h.lab, "nodes = [") + output
+	config := signingDocExample(h.lab, "nodes = [") + extraConfig
 	for from, to := range map[string]string{
 		"https://192.0.2.11:8301": h.apiURL(1), "https://192.0.2.12:8301": h.apiURL(2), "https://192.0.2.13:8301": h.apiURL(3),
 		"127.0.0.1:8200": h.address + ":8200",
 	} {
 		config = replaceOnce(h.lab, config, from, to)
 	}
-	if strings.Contains(output, "[[output]]") { // all machines of the lab have the same name
+	if strings.Contains(extraConfig, "[[output]]") { // all machines of the lab have the same name
 		config += fmt.Sprintf("name = %q\n", h.name)
 	}
-	ca, err := os.ReadFile(h.ca())
+	ca, err := os.ReadFile(h.caFile())
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.put("/etc/authd-dns-agent/ca.pem", string(ca))
-	h.put("/etc/authd-dns-agent/agent.toml", config)
-	h.newToken()
+	h.writeHostFile("/etc/authd-dns-agent/ca.pem", string(ca))
+	h.writeHostFile("/etc/authd-dns-agent/agent.toml", config)
+	h.replaceAgentToken()
 }
 
 // newToken gives the agent a new token, and starts it anew.
-func (h *mailHost) newToken() {
+func (h *mailHost) replaceAgentToken() {
 	h.Helper()
-	var made struct {
+	var created struct {
 		Token  string
 		Access struct{ ID string }
 	}
-	question := map[string]any{"scope": "signer", "checks_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
-	if h.keyless {
-		question["keys"] = "nodes"
+	request := map[string]any{"scope": "signer", "checks_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	if h.signsOnNodes {
+		request["keys"] = "nodes"
 	}
-	h.call(1, "POST", "/v1/tokens?wait=served", question, &made)
-	h.token = made.Access.ID
-	h.put("/etc/authd-dns-agent/token", made.Token)
+	h.mustRequest(1, "POST", "/v1/tokens?wait=served", request, &created)
+	h.tokenID = created.Access.ID
+	h.writeHostFile("/etc/authd-dns-agent/token", created.Token)
 	h.restartAgent()
 }
 
@@ -163,30 +163,30 @@ func (h *mailHost) restartAgent() {
 	if h.agent != nil {
 		h.agent.SignalAndWait(syscall.SIGTERM)
 	}
-	h.shell("chmod 600 /etc/authd-dns-agent/*; chown " + h.user + " /etc/authd-dns-agent/*")
-	h.agent = h.start("agent-"+h.name, h.as(h.binary, "agent"))
+	h.runShell("chmod 600 /etc/authd-dns-agent/*; chown " + h.user + " /etc/authd-dns-agent/*")
+	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent"))
 }
 
 // holdFor changes for how long the agent may hold keys while no node answers.
-func (h *mailHost) holdFor(time string) {
+func (h *mailHost) setKeyHoldTime(duration string) {
 	h.Helper()
-	h.shell(`sed -i '1i hold = "` + time + `"' /etc/authd-dns-agent/agent.toml`)
+	h.runShell(`sed -i '1i hold = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
 	h.restartAgent()
 }
 
 // as is a program on the machine that runs as the agent's user.
-func (h *mailHost) as(args ...string) *exec.Cmd {
-	return h.command(append([]string{"setpriv", "--reuid", h.user, "--regid", h.user, "--clear-groups"}, args...)...)
+func (h *mailHost) commandAsAgentUser(args ...string) *exec.Cmd {
+	return h.hostCommand(append([]string{"setpriv", "--reuid", h.user, "--regid", h.user, "--clear-groups"}, args...)...)
 }
 
 // pageBlock is the one example of docs/signing.md that has some words.
-func pageBlock(l *lab, words string) string {
+func signingDocExample(l *lab, substr string) string {
 	l.Helper()
-	return exampleIn(l, signingPage, words)
+	return docExample(l, signingDocPath, substr)
 }
 
 // exampleIn is the one example of a page that has some words.
-func exampleIn(l *lab, path, words string) string {
+func docExample(l *lab, path, substr string) string {
 	l.Helper()
 	page, err := os.ReadFile(path)
 	if err != nil {
@@ -194,12 +194,12 @@ func exampleIn(l *lab, path, words string) string {
 	}
 	var found []string
 	for _, paragraph := range strings.Split("\n"+string(page), "\n\n") {
-		if strings.HasPrefix(paragraph, "    ") && strings.Contains(paragraph, words) {
+		if strings.HasPrefix(paragraph, "    ") && strings.Contains(paragraph, substr) {
 			found = append(found, strings.ReplaceAll("\n"+paragraph, "\n    ", "\n")[1:]+"\n")
 		}
 	}
 	if len(found) != 1 {
-		l.Fatalf("%s has %d examples with %q, not one", path, len(found), words)
+		l.Fatalf("%s has %d examples with %q, not one", path, len(found), substr)
 	}
 	return found[0]
 }
@@ -216,8 +216,8 @@ func replaceOnce(l *lab, text, from, to string) string {
 // startPostfix starts a Postfix that sends everything to the lab's inbox. The page says how it asks a milter.
 func (h *mailHost) startPostfix(milter string) {
 	h.Helper()
-	config := replaceOnce(h.lab, pageBlock(h.lab, "# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
-	h.put("/etc/postfix/main.cf", config+fmt.Sprintf(`compatibility_level = 3.6
+	config := replaceOnce(h.lab, signingDocExample(h.lab, "# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
+	h.writeHostFile("/etc/postfix/main.cf", config+fmt.Sprintf(`compatibility_level = 3.6
 inet_protocols = ipv4
 inet_interfaces = %s
 mynetworks = 127.0.0.0/8 192.0.2.0/24
@@ -228,7 +228,7 @@ minimal_backoff_time = 1s
 queue_run_delay = 1s
 `, h.address, inboxAddress))
 	// What the package's script does when it is installed.
-	h.shell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
+	h.runShell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
 postconf -F '*/*/chroot=n' pickup/unix/wakeup=1
 cd /var/spool/postfix
 mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid private public saved trace
@@ -245,7 +245,7 @@ func (h *mailHost) restartPostfix() {
 		h.postfix.SignalAndWait(syscall.SIGTERM)
 		// Its other processes end a little later. Until then, they would answer in the place of the new Postfix.
 		group := -h.postfix.Cmd.Process.Pid
-		h.eventually(labSettle, "the end of Postfix on "+h.name, func() error {
+		h.eventually(labSettleTimeout, "the end of Postfix on "+h.name, func() error {
 			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // orphans are the lab's children
 			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
 				return fmt.Errorf("some of its processes are left (%v)", err)
@@ -253,8 +253,8 @@ func (h *mailHost) restartPostfix() {
 			return nil
 		})
 	}
-	h.postfix = h.start("postfix-"+h.name, h.command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
-	h.eventually(labStart, "Postfix on "+h.name, func() error {
+	h.postfix = h.startProcess("postfix-"+h.name, h.hostCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
+	h.eventually(labStartTimeout, "Postfix on "+h.name, func() error {
 		c, err := net.Dial("tcp", h.address+":25")
 		if err == nil {
 			c.Close()
@@ -264,63 +264,63 @@ func (h *mailHost) restartPostfix() {
 }
 
 // startRspamd starts rspamd with Postfix.
-func (h *mailHost) startRspamd() {
+func (h *mailHost) startRspamdWithPostfix() {
 	h.Helper()
 	h.startAgent("")
 	for _, file := range []string{"dkim_signing.conf", "force_actions.conf"} {
-		config := pageBlock(h.lab, "# local.d/"+file)
+		config := signingDocExample(h.lab, "# local.d/"+file)
 		config = strings.Replace(config, "127.0.0.1:8200", h.address+":8200", 1)
-		h.put("/etc/rspamd/local.d/"+file, config)
+		h.writeHostFile("/etc/rspamd/local.d/"+file, config)
 	}
-	h.put("/etc/rspamd/rspamd.local.lua", strings.Replace(pageBlock(h.lab, "-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.address+":8200", 1))
-	h.runRspamd()
+	h.writeHostFile("/etc/rspamd/rspamd.local.lua", strings.Replace(signingDocExample(h.lab, "-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.address+":8200", 1))
+	h.startRspamd()
 	h.startPostfix("inet:127.0.0.1:11332")
 }
 
 // runRspamd starts rspamd. What has nothing to do with signatures is off, because it takes minutes to start.
-func (h *mailHost) runRspamd() {
+func (h *mailHost) startRspamd() {
 	h.Helper()
-	h.put("/etc/rspamd/tlds", "test\nexample\n")
-	h.put("/etc/rspamd/local.d/options.inc", `filters = "dkim"; url_tld = "/etc/rspamd/tlds"; disable_hyperscan = true;`)
-	h.put("/etc/rspamd/local.d/logging.inc", `type = "console"; level = "notice";`)
-	h.put("/etc/rspamd/rspamd.conf.local", `lang_detection { languages = "/nonexistent/*"; }`)
-	h.shell(`for m in /etc/rspamd/modules.d/*.conf; do
+	h.writeHostFile("/etc/rspamd/tlds", "test\nexample\n")
+	h.writeHostFile("/etc/rspamd/local.d/options.inc", `filters = "dkim"; url_tld = "/etc/rspamd/tlds"; disable_hyperscan = true;`)
+	h.writeHostFile("/etc/rspamd/local.d/logging.inc", `type = "console"; level = "notice";`)
+	h.writeHostFile("/etc/rspamd/rspamd.conf.local", `lang_detection { languages = "/nonexistent/*"; }`)
+	h.runShell(`for m in /etc/rspamd/modules.d/*.conf; do
     m=${m##*/}
     case $m in dkim.conf|dkim_signing.conf|force_actions.conf) ;; *) echo 'enabled = false;' >/etc/rspamd/override.d/$m ;; esac
 done
 install -d -o _rspamd -g _rspamd /run/rspamd /var/lib/rspamd /var/log/rspamd`)
-	h.signer = h.start("rspamd", h.command("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
+	h.signer = h.startProcess("rspamd", h.hostCommand("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
 }
 
 // startMilter lets the agent sign Postfix's mail.
-func (h *mailHost) startMilter() {
+func (h *mailHost) startMilterWithPostfix() {
 	h.Helper()
-	h.startAgent("\n" + replaceOnce(h.lab, pageBlock(h.lab, "[milter]"), "127.0.0.1", h.address))
+	h.startAgent("\n" + replaceOnce(h.lab, signingDocExample(h.lab, "[milter]"), "127.0.0.1", h.address))
 	h.startPostfix("inet:" + h.address + ":8891")
-	h.shell("postconf smtp_line_length_limit=0")
+	h.runShell("postconf smtp_line_length_limit=0")
 }
 
 // startOpenDKIM starts OpenDKIM with Postfix. OpenDKIM comes first, and tries again until the agent has written its tables.
-func (h *mailHost) startOpenDKIM() {
+func (h *mailHost) startOpenDKIMWithPostfix() {
 	h.Helper()
-	config, err := os.ReadFile(h.path("/etc/opendkim.conf"))
+	config, err := os.ReadFile(h.hostPath("/etc/opendkim.conf"))
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.put("/etc/opendkim.conf", string(config)+pageBlock(h.lab, "# /etc/opendkim.conf"))
-	h.shell("install -d -o opendkim -g opendkim /run/opendkim")
-	h.signer = h.start("opendkim", h.command("sh", "-c", "until opendkim -f; do sleep 1; done")) // as systemd does
-	h.startAgent(pageBlock(h.lab, `format = "opendkim"`))
+	h.writeHostFile("/etc/opendkim.conf", string(config)+signingDocExample(h.lab, "# /etc/opendkim.conf"))
+	h.runShell("install -d -o opendkim -g opendkim /run/opendkim")
+	h.signer = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // as systemd does
+	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
 	h.startPostfix("inet:127.0.0.1:8891")
-	h.eventually(labStart, "OpenDKIM with its tables", func() error {
+	h.eventually(labStartTimeout, "OpenDKIM with its tables", func() error {
 		c, err := net.Dial("tcp", "127.0.0.1:8891")
 		if err == nil {
 			c.Close()
 		}
 		return err
 	})
-	if said := zonetest.TailFile(h.agent.LogFile, 40); strings.Contains(said, "level=ERROR") {
-		h.Errorf("the agent has trouble when it comes after OpenDKIM:\n%s", said)
+	if agentLog := zonetest.TailFile(h.agent.LogFile, 40); strings.Contains(agentLog, "level=ERROR") {
+		h.Errorf("the agent has trouble when it comes after OpenDKIM:\n%s", agentLog)
 	}
 }
 
@@ -356,14 +356,14 @@ begin retry
 func (h *mailHost) startExim() {
 	h.Helper()
 	h.sendmail = "/usr/sbin/exim4"
-	h.startAgent(pageBlock(h.lab, `format = "exim"`))
-	h.put("/etc/exim4/exim4.conf", fmt.Sprintf(eximConfig, h.address, inboxAddress, pageBlock(h.lab, "# at the top"),
-		pageBlock(h.lab, "# in the ACL of"), pageBlock(h.lab, "# the first router"), pageBlock(h.lab, "# in the transport")))
-	h.shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
-	h.start("exim", h.command("exim4", "-bdf", "-q1s"))
+	h.startAgent(signingDocExample(h.lab, `format = "exim"`))
+	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(eximConfig, h.address, inboxAddress, signingDocExample(h.lab, "# at the top"),
+		signingDocExample(h.lab, "# in the ACL of"), signingDocExample(h.lab, "# the first router"), signingDocExample(h.lab, "# in the transport")))
+	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
+	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
 		if h.Failed() {
-			h.Logf("the end of Exim's log:\n%s", zonetest.TailFile(h.path("/var/log/exim4/mainlog"), 40))
+			h.Logf("the end of Exim's log:\n%s", zonetest.TailFile(h.hostPath("/var/log/exim4/mainlog"), 40))
 		}
 	})
 }

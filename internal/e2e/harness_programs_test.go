@@ -22,12 +22,12 @@ import (
 
 // programs are what people type beside authd. Tests type the same, and need Go alone: they put this test binary into PATH under these
 // names. Each knows as much as the tests use, and refuses the rest. The labs have the real ones.
-var programs = map[string]func(args []string) (code int, err error){"curl": curl, "dig": dig}
+var fakePrograms = map[string]func(args []string) (code int, err error){"curl": fakeCurl, "dig": fakeDig}
 
 // TestMain runs the tests, or the program whose name this binary has.
 func TestMain(m *testing.M) {
 	name := filepath.Base(os.Args[0])
-	run, ok := programs[name]
+	run, ok := fakePrograms[name]
 	if !ok {
 		os.Exit(m.Run())
 	}
@@ -39,45 +39,45 @@ func TestMain(m *testing.M) {
 }
 
 // putPrograms puts the programs into a directory.
-func putPrograms(t *testing.T, dir string) {
+func installFakePrograms(t *testing.T, dir string) {
 	t.Helper()
-	here, err := os.Executable()
+	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name := range programs {
-		if err := os.Symlink(here, filepath.Join(dir, name)); err != nil {
+	for name := range fakePrograms {
+		if err := os.Symlink(self, filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 // curl ends with the codes of the real one: 22 for a reply that is an error, if -f is given.
-func curl(args []string) (code int, err error) {
+func fakeCurl(args []string) (code int, err error) {
 	var (
-		client         = http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-		header         = http.Header{}
-		method, to     string
-		body           []string
-		fails, errBody bool
+		client                          = http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+		header                          = http.Header{}
+		method, target                  string
+		body                            []string
+		failOnHTTPError, printErrorBody bool
 	)
 	for len(args) > 0 {
 		option := args[0]
 		args = args[1:]
 		if !strings.HasPrefix(option, "-") {
-			to = option
+			target = option
 			continue
 		}
 		switch option {
 		case "--fail":
-			fails = true
+			failOnHTTPError = true
 			continue
 		case "--fail-with-body":
-			fails, errBody = true, true
+			failOnHTTPError, printErrorBody = true, true
 			continue
 		}
 		if strings.Trim(option, "-sSfL") == "" { // quiet, but for errors; fail; follow
-			fails = fails || strings.Contains(option, "f")
+			failOnHTTPError = failOnHTTPError || strings.Contains(option, "f")
 			if strings.Contains(option, "L") {
 				client.CheckRedirect = nil
 			}
@@ -132,21 +132,21 @@ func curl(args []string) (code int, err error) {
 			header.Set("Content-Type", "application/x-www-form-urlencoded")
 		}
 	}
-	r, err := http.NewRequest(method, to, strings.NewReader(strings.Join(body, "&")))
+	req, err := http.NewRequest(method, target, strings.NewReader(strings.Join(body, "&")))
 	if err != nil {
 		return 3, err
 	}
-	r.Header = header
-	reply, err := client.Do(r)
+	req.Header = header
+	resp, err := client.Do(req)
 	if err != nil {
 		return 7, err
 	}
-	defer reply.Body.Close()
-	if fails && reply.StatusCode >= http.StatusBadRequest {
-		code, err = 22, errors.New(reply.Status)
+	defer resp.Body.Close()
+	if failOnHTTPError && resp.StatusCode >= http.StatusBadRequest {
+		code, err = 22, errors.New(resp.Status)
 	}
-	if code == 0 || errBody {
-		if _, err := io.Copy(os.Stdout, reply.Body); err != nil {
+	if code == 0 || printErrorBody {
+		if _, err := io.Copy(os.Stdout, resp.Body); err != nil {
 			return 18, err
 		}
 	}
@@ -154,13 +154,13 @@ func curl(args []string) (code int, err error) {
 }
 
 // dig asks as the real one does, and writes messages as miekg/dns does.
-func dig(args []string) (code int, err error) {
+func fakeDig(args []string) (code int, err error) {
 	var (
 		server, port, tries = "", "53", 3
 		client              = dns.Client{Timeout: 5 * time.Second}
-		short, answer       bool
+		short, answerOnly   bool
 		q                   = new(dns.Msg)
-		name, kind          = ".", dns.TypeA
+		name, qtype         = ".", dns.TypeA
 	)
 	for i := 0; i < len(args); i++ {
 		option, value, _ := strings.Cut(args[i], "=")
@@ -175,7 +175,7 @@ func dig(args []string) (code int, err error) {
 			short = true
 		case option == "+noall": // always with +answer
 		case option == "+answer":
-			answer = true
+			answerOnly = true
 		case option == "+tcp":
 			client.Net = "tcp"
 		case option == "+tries" && number > 0:
@@ -185,38 +185,38 @@ func dig(args []string) (code int, err error) {
 		case strings.ContainsAny(option[:1], "+-"):
 			return 1, fmt.Errorf("the dig of the tests knows no option %s", option)
 		case dns.StringToType[option] != 0:
-			kind = dns.StringToType[option]
+			qtype = dns.StringToType[option]
 		case strings.HasPrefix(option, "TYPE"):
 			n, err := strconv.ParseUint(option[len("TYPE"):], 10, 16)
 			if err != nil {
 				return 1, err
 			}
-			kind = uint16(n)
+			qtype = uint16(n)
 		default:
 			name = dns.Fqdn(option)
 		}
 	}
-	q.SetQuestion(name, kind).SetEdns0(dns.DefaultMsgSize, false)
-	reply := (*dns.Msg)(nil)
-	for ; reply == nil; tries-- {
+	q.SetQuestion(name, qtype).SetEdns0(dns.DefaultMsgSize, false)
+	resp := (*dns.Msg)(nil)
+	for ; resp == nil; tries-- {
 		if tries == 0 {
 			return 9, err
 		}
-		if reply, _, err = client.Exchange(q, net.JoinHostPort(server, port)); err == nil && reply.Truncated && client.Net == "" {
-			client.Net, reply = "tcp", nil
+		if resp, _, err = client.Exchange(q, net.JoinHostPort(server, port)); err == nil && resp.Truncated && client.Net == "" {
+			client.Net, resp = "tcp", nil
 			tries++
 		}
 	}
-	if !short && !answer {
-		fmt.Println(reply)
+	if !short && !answerOnly {
+		fmt.Println(resp)
 		return 0, nil
 	}
-	for _, r := range reply.Answer {
+	for _, r := range resp.Answer {
 		text := r.String()
 		if short {
 			text = strings.TrimPrefix(text, r.Header().String())
-			if at := strings.Index(text, `\# `); at >= 0 { // a type without a name
-				text = strings.ToUpper(text[at:])
+			if start := strings.Index(text, `\# `); start >= 0 { // a type without a name
+				text = strings.ToUpper(text[start:])
 			}
 		}
 		fmt.Println(text)

@@ -24,22 +24,22 @@ import (
 
 // atSES is a platform that sends through Amazon SES: a node, the DNS of customers, a connector, and testdata/ses in place of Amazon.
 // The node's clock can be set forward.
-type atSES struct {
-	*site
-	program    string                 // the path of authd-connector
-	work       string                 // the connectors' directory
-	ses        string                 // where the stand-in is
-	calls      string                 // the file in which it writes what it was asked
-	clock      later                  // of the node
-	connectors map[string]*exec.Cmd   // by the name of the account
-	links      map[string]*api.Client // what a customer's page may ask, by domain
-	secrets    map[string]string      // the same as in the address of the page
+type sesEnv struct {
+	*browserEnv
+	connectorBinary string                 // the path of authd-connector
+	workDir         string                 // the connectors' directory
+	sesURL          string                 // where the stand-in is
+	callLogPath     string                 // the file in which it writes what it was asked
+	clock           labClock               // of the node
+	connectors      map[string]*exec.Cmd   // by the name of the account
+	setupClients    map[string]*api.Client // what a customer's page may ask, by domain
+	setupSecrets    map[string]string      // the same as in the address of the page
 }
 
 // sesPython is Debian's own Python, which python3-cryptography is installed for.
 const sesPython = "/usr/bin/python3"
 
-func needsSES(t *testing.T) {
+func requireSESPython(t *testing.T) {
 	t.Helper()
 	if out, err := exec.Command(sesPython, "-c", "import cryptography").CombinedOutput(); err != nil {
 		zonetest.FailUnlessShort(t, "%v %s: apt-get install python3-cryptography", err, out)
@@ -47,32 +47,32 @@ func needsSES(t *testing.T) {
 }
 
 // startAtSES starts all but the connector.
-func startAtSES(t *testing.T) *atSES {
+func startSESEnv(t *testing.T) *sesEnv {
 	t.Helper()
-	needsSES(t)
-	work := t.TempDir()
-	a := &atSES{work: work, calls: filepath.Join(work, "calls"), clock: later{file: filepath.Join(work, "clock")}, connectors: map[string]*exec.Cmd{}, links: map[string]*api.Client{}, secrets: map[string]string{}}
-	a.clock.pass(t, nil, 0)
-	t.Setenv("AUTHD_LAB_CLOCK", a.clock.file)
-	makeKeysFast(t, work, 12)
-	a.site = &site{liveCluster: startLiveIn(t, filepath.Join(work, "live"), "--nodes", "1")}
-	a.program = buildProgram(t, "authd-connector")
-	a.admin = a.client(a.token())
-	a.startSES()
+	requireSESPython(t)
+	workDir := t.TempDir()
+	env := &sesEnv{workDir: workDir, callLogPath: filepath.Join(workDir, "calls"), clock: labClock{file: filepath.Join(workDir, "clock")}, connectors: map[string]*exec.Cmd{}, setupClients: map[string]*api.Client{}, setupSecrets: map[string]string{}}
+	env.clock.advance(t, nil, 0)
+	t.Setenv("AUTHD_LAB_CLOCK", env.clock.file)
+	enableFastKeyGeneration(t, workDir, 12)
+	env.browserEnv = &browserEnv{devCluster: startDevClusterIn(t, filepath.Join(workDir, "live"), "--nodes", "1")}
+	env.connectorBinary = buildProgram(t, "authd-connector")
+	env.admin = env.newAPIClient(env.adminToken())
+	env.startFakeSES()
 
-	a.must("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
-	a.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(work, "token"))
-	a.write(t, "ses.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n")
-	return a
+	env.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
+	env.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(workDir, "token"))
+	env.writeFile(t, "ses.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n")
+	return env
 }
 
 // makeKeysFast has programs that the test builds make real keys in no time, of some primes. Any two of these make another key.
-func makeKeysFast(t *testing.T, dir string, count int) {
+func enableFastKeyGeneration(t *testing.T, dir string, numPrimes int) {
 	t.Helper()
 	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -buildvcs=false -tags=lab")
 	t.Setenv("AUTHD_LAB_PRIMES", filepath.Join(dir, "primes"))
 	var primes []string
-	for range count / 2 {
+	for range numPrimes / 2 {
 		key, err := rsa.GenerateKey(rand.Reader, 2048)
 		if err != nil {
 			t.Fatal(err)
@@ -84,62 +84,62 @@ func makeKeysFast(t *testing.T, dir string, count int) {
 	}
 }
 
-func (a *atSES) write(t *testing.T, name, text string) {
+func (env *sesEnv) writeFile(t *testing.T, name, text string) {
 	t.Helper()
-	if err := os.WriteFile(filepath.Join(a.work, name), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(env.workDir, name), []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // startSES starts the stand-in for Amazon.
-func (a *atSES) startSES() {
-	a.Helper()
-	_, port, err := testPorts.take()
+func (env *sesEnv) startFakeSES() {
+	env.Helper()
+	_, port, err := testPorts.allocate()
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
-	a.ses = "http://" + loopback(port)
-	a.run("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), a.calls, strconv.Itoa(a.dnsPort+panelAbove), strconv.Itoa(a.dnsPort)))
-	a.until("the stand-in for SES", func() error {
-		reply, err := http.Get(a.ses + "/_ctl")
+	env.sesURL = "http://" + loopbackAddr(port)
+	env.startProcess("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), env.callLogPath, strconv.Itoa(env.dnsPort+panelPortOffset), strconv.Itoa(env.dnsPort)))
+	env.waitFor("the stand-in for SES", func() error {
+		resp, err := http.Get(env.sesURL + "/_ctl")
 		if err == nil {
-			reply.Body.Close()
+			resp.Body.Close()
 		}
 		return err
 	})
 	// SES gives up after 72 hours, and here after three seconds. Two connectors may call at the same time.
-	a.sesIs(`{"find": 1, "recheck": 1, "fail_after": 3, "rate": 0}`)
+	env.configureSES(`{"find": 1, "recheck": 1, "fail_after": 3, "rate": 0}`)
 }
 
 // run starts a program that ends with the test, and shows what it said if the test fails.
-func (a *atSES) run(name string, c *exec.Cmd) {
-	a.Helper()
-	var said bytes.Buffer
-	c.Stdout, c.Stderr, c.SysProcAttr = &said, &said, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	if err := c.Start(); err != nil {
-		a.Fatal(err)
+func (env *sesEnv) startProcess(name string, cmd *exec.Cmd) {
+	env.Helper()
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &output, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	if err := cmd.Start(); err != nil {
+		env.Fatal(err)
 	}
-	a.Cleanup(func() {
-		stop(c)
-		if a.Failed() {
-			a.Logf("%s:\n%s", name, said.String())
+	env.Cleanup(func() {
+		stopProcess(cmd)
+		if env.Failed() {
+			env.Logf("%s:\n%s", name, output.String())
 		}
 	})
 }
 
 // stop ends a program, if it runs.
-func stop(c *exec.Cmd) {
-	if c != nil && c.ProcessState == nil {
-		_ = c.Process.Signal(syscall.SIGTERM) // an error: it ended meanwhile
-		_ = c.Wait()
+func stopProcess(cmd *exec.Cmd) {
+	if cmd != nil && cmd.ProcessState == nil {
+		_ = cmd.Process.Signal(syscall.SIGTERM) // an error: it ended meanwhile
+		_ = cmd.Wait()
 	}
 }
 
 // connector starts the connector of an account, or starts it again.
-func (a *atSES) connector(account string) {
-	a.Helper()
-	stop(a.connectors[account])
-	a.write(a.T, account+".toml", fmt.Sprintf(`
+func (env *sesEnv) restartConnector(account string) {
+	env.Helper()
+	stopProcess(env.connectors[account])
+	env.writeFile(env.T, account+".toml", fmt.Sprintf(`
 nodes = ["http://%s"]
 state_key_file = "run/%s.key"
 [[account]]
@@ -150,79 +150,79 @@ dir = %q
 region = "eu-central-1"
 account_key_file = "ses.key"
 endpoint = %q
-`, loopback(a.apiPort), account, account, account, a.ses))
-	a.connectors[account] = exec.Command(a.program, "--config", filepath.Join(a.work, account+".toml"))
-	a.run("connector "+account, a.connectors[account])
+`, loopbackAddr(env.apiPort), account, account, account, env.sesURL))
+	env.connectors[account] = exec.Command(env.connectorBinary, "--config", filepath.Join(env.workDir, account+".toml"))
+	env.startProcess("connector "+account, env.connectors[account])
 }
 
 // forgets takes a connector's disk away.
-func (a *atSES) forgets(account string) {
-	a.Helper()
-	stop(a.connectors[account])
+func (env *sesEnv) wipeConnectorState(account string) {
+	env.Helper()
+	stopProcess(env.connectors[account])
 	for _, dir := range []string{account, "run"} {
-		if err := os.RemoveAll(filepath.Join(a.work, dir)); err != nil {
-			a.Fatal(err)
+		if err := os.RemoveAll(filepath.Join(env.workDir, dir)); err != nil {
+			env.Fatal(err)
 		}
 	}
 }
 
 // sesIs changes how SES behaves. testdata/ses/ses.py has all that can be changed, as C.
-func (a *atSES) sesIs(what string) {
-	a.Helper()
-	a.tellSES("/_ctl", what)
+func (env *sesEnv) configureSES(jsonText string) {
+	env.Helper()
+	env.postToSES("/_ctl", jsonText)
 }
 
 // sesHas changes what SES has of a domain.
-func (a *atSES) sesHas(domain, what string) {
-	a.Helper()
-	a.tellSES("/_ids", fmt.Sprintf("{%q: %s}", domain, what))
+func (env *sesEnv) setSESIdentity(domain, jsonText string) {
+	env.Helper()
+	env.postToSES("/_ids", fmt.Sprintf("{%q: %s}", domain, jsonText))
 }
 
-func (a *atSES) tellSES(path, what string) {
-	a.Helper()
-	reply, err := http.Post(a.ses+path, "application/json", strings.NewReader(what))
+func (env *sesEnv) postToSES(path, jsonText string) {
+	env.Helper()
+	resp, err := http.Post(env.sesURL+path, "application/json", strings.NewReader(jsonText))
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
-	reply.Body.Close()
-	if reply.StatusCode != http.StatusOK {
-		a.Fatalf("%s %s: %s", path, what, reply.Status)
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		env.Fatalf("%s %s: %s", path, jsonText, resp.Status)
 	}
 }
 
 // sesGaveUp waits until SES does not look for a domain's record any more.
-func (a *atSES) sesGaveUp(domain string) {
-	a.Helper()
-	a.until("SES giving up on "+domain, func() error {
-		reply, err := http.Get(a.ses + "/_ids")
+func (env *sesEnv) waitForSESFailure(domain string) {
+	env.Helper()
+	env.waitFor("SES giving up on "+domain, func() error {
+		resp, err := http.Get(env.sesURL + "/_ids")
 		if err != nil {
 			return err
 		}
-		defer reply.Body.Close()
-		var all map[string]struct{ Status string }
-		if err := json.NewDecoder(reply.Body).Decode(&all); err != nil {
+		defer resp.Body.Close()
+		var identities map[string]struct{ Status string }
+		if err := json.NewDecoder(resp.Body).Decode(&identities); err != nil {
 			return err
 		}
-		if is := all[domain].Status; is != "FAILED" {
-			return fmt.Errorf("SES says %s", is)
+		if status := identities[domain].Status; status != "FAILED" {
+			return fmt.Errorf("SES says %s", status)
 		}
 		return nil
 	})
 }
 
 // sesHadKeys counts the keys that SES got although it had them. It does not sign while it looks for the record of a key that it got.
-func (a *atSES) sesHadKeys() (n int) {
-	a.Helper()
-	text, err := os.ReadFile(a.calls)
+func (env *sesEnv) countRedundantKeyUploads() (n int) {
+	env.Helper()
+	text, err := os.ReadFile(env.callLogPath)
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
 	for line := range bytes.Lines(text) {
-		var one struct{ Same bool }
-		if err := json.Unmarshal(line, &one); err != nil {
-			a.Fatalf("%s: %v", line, err)
+		var call struct{ Same bool }
+		if err := json.Unmarshal(line, &call); err != nil {
+			env.Fatalf("%s: %v", line, err)
 		}
-		if one.Same {
+		if call.Same {
 			n++
 		}
 	}
@@ -230,75 +230,75 @@ func (a *atSES) sesHadKeys() (n int) {
 }
 
 // must runs a command of an operator.
-func (a *atSES) must(args ...string) string {
-	a.Helper()
-	out, err := a.command(args...)
+func (env *sesEnv) mustRunCLI(args ...string) string {
+	env.Helper()
+	out, err := env.runCLI(args...)
 	if err != nil {
-		a.Fatalf("authd %s: %v\n%s", strings.Join(args, " "), err, out)
+		env.Fatalf("authd %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 	return out
 }
 
 // command is must for one that may fail. It gives what was printed for programs.
-func (a *atSES) command(args ...string) (string, error) {
-	c := exec.Command(a.binary, args...)
-	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopback(a.apiPort), "AUTHD_TOKEN="+a.token())
-	out, err := c.Output()
-	if ended, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%w: %s", err, ended.Stderr)
+func (env *sesEnv) runCLI(args ...string) (string, error) {
+	cmd := exec.Command(env.binary, args...)
+	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopbackAddr(env.apiPort), "AUTHD_TOKEN="+env.adminToken())
+	out, err := cmd.Output()
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("%w: %s", err, exitErr.Stderr)
 	}
 	return string(out), err
 }
 
 // customer adds a domain whose customer has added all records.
-func (a *atSES) customer(domain string) {
-	a.Helper()
-	a.must("add", domain, "--tenant", "initech", "--mode", "cname", "--pool", "ses")
-	link, err := a.admin.AddSetupLink(a.Context(), domain, api.NewSetupLink{})
+func (env *sesEnv) addVerifiedDomain(domain string) {
+	env.Helper()
+	env.mustRunCLI("add", domain, "--tenant", "initech", "--mode", "cname", "--pool", "ses")
+	link, err := env.admin.AddSetupLink(env.Context(), domain, api.NewSetupLink{})
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
-	a.links[domain], a.secrets[domain] = a.client(string(link.Secret)), string(link.Secret)
-	a.provider("all", url.Values{"domain": {domain}})
-	a.check(domain)
+	env.setupClients[domain], env.setupSecrets[domain] = env.newAPIClient(string(link.Secret)), string(link.Secret)
+	env.postToDNSPanel("all", url.Values{"domain": {domain}})
+	env.runDNSCheck(domain)
 }
 
 // loses takes a customer's records out of their DNS.
-func (a *atSES) loses(domain string) {
-	a.Helper()
-	d, err := a.admin.Domain(a.Context(), domain)
+func (env *sesEnv) deleteCustomerRecords(domain string) {
+	env.Helper()
+	d, err := env.admin.Domain(env.Context(), domain)
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
 	for _, r := range d.Records {
-		a.provider("delete", url.Values{"domain": {domain}, "type": {r.Type}, "name": {strings.TrimSuffix(r.Name, "."+domain)}, "value": {r.Value}})
+		env.postToDNSPanel("delete", url.Values{"domain": {domain}, "type": {r.Type}, "name": {strings.TrimSuffix(r.Name, "."+domain)}, "value": {r.Value}})
 	}
-	a.check(domain)
+	env.runDNSCheck(domain)
 }
 
 // provider changes the DNS of a customer.
-func (a *atSES) provider(change string, form url.Values) {
-	a.Helper()
-	reply, err := http.PostForm("http://"+loopback(a.apiPort+panelAbove)+"/"+change, form)
+func (env *sesEnv) postToDNSPanel(action string, form url.Values) {
+	env.Helper()
+	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+panelPortOffset)+"/"+action, form)
 	if err != nil {
-		a.Fatal(err)
+		env.Fatal(err)
 	}
-	reply.Body.Close()
-	if reply.StatusCode != http.StatusOK {
-		a.Fatalf("%s %s: %s", change, form, reply.Status)
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		env.Fatalf("%s %s: %s", action, form, resp.Status)
 	}
 }
 
 // check has authd check a customer's DNS now.
-func (a *atSES) check(domain string) {
-	a.Helper()
-	if _, err := a.admin.VerifyDomain(a.Context(), domain); err != nil {
-		a.Fatal(err)
+func (env *sesEnv) runDNSCheck(domain string) {
+	env.Helper()
+	if _, err := env.admin.VerifyDomain(env.Context(), domain); err != nil {
+		env.Fatal(err)
 	}
 }
 
 // passes lets time pass for the node.
-func (a *atSES) passes(d time.Duration) {
-	a.Helper()
-	a.clock.pass(a.T, nil, d)
+func (env *sesEnv) advanceClock(d time.Duration) {
+	env.Helper()
+	env.clock.advance(env.T, nil, d)
 }

@@ -17,64 +17,64 @@ import (
 
 // receivers are three programs that verify signatures, as those who get the mail have them: OpenDKIM, rspamd and go-msgauth. They ask a
 // resolver with a cache.
-type receivers struct{ *mailHost }
+type dkimVerifiers struct{ *mailHost }
 
 // startReceivers starts them on a machine, which has the users _rspamd and opendkim.
-func (h *mailHost) startReceivers() *receivers {
+func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	h.Helper()
-	r := &receivers{h}
-	h.put("/etc/opendkim.conf", "Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
-	h.put("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n") // otherwise its resolver knows that test. has no names
-	h.put("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
-	h.runRspamd()
-	h.eventually(labStart, "rspamd", func() error {
+	v := &dkimVerifiers{h}
+	h.writeHostFile("/etc/opendkim.conf", "Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
+	h.writeHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n") // otherwise its resolver knows that test. has no names
+	h.writeHostFile("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
+	h.startRspamd()
+	h.eventually(labStartTimeout, "rspamd", func() error {
 		if !h.signer.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
-		_, err := r.rspamd(nil)
+		_, err := v.scanWithRspamd(nil)
 		return err
 	})
-	refused := fmt.Sprint(r.verify([]byte("From: a@b.example\r\n\r\nHello\r\n"), "b.example"))
+	rejection := fmt.Sprint(v.verify([]byte("From: a@b.example\r\n\r\nHello\r\n"), "b.example"))
 	for _, name := range []string{"go-msgauth: ", "OpenDKIM: ", "rspamd: "} {
-		if !strings.Contains(refused, name) {
-			h.Fatalf("not all receivers refuse a message without a signature: %s", refused)
+		if !strings.Contains(rejection, name) {
+			h.Fatalf("not all receivers refuse a message without a signature: %s", rejection)
 		}
 	}
-	return r
+	return v
 }
 
 // verify says which of them do not accept a message, because it is not signed by exactly this domain.
-func (r *receivers) verify(text []byte, domain string) error {
-	var wrong error
-	if err := verifiedAt(resolverAddress, text, domain); err != nil {
-		wrong = fmt.Errorf("go-msgauth: %w", err)
+func (v *dkimVerifiers) verify(text []byte, domain string) error {
+	var errs error
+	if err := verifyDKIMAt(resolverAddress, text, domain); err != nil {
+		errs = fmt.Errorf("go-msgauth: %w", err)
 	}
-	c := r.command("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
-	c.Stdin = bytes.NewReader(text)
-	out, err := c.CombinedOutput()
-	if said := string(out); err != nil || !strings.Contains(said, "dkim=pass ") || strings.Contains(said, "dkim=fail") || !strings.Contains(said, " header.d="+domain+" ") {
-		wrong = errors.Join(wrong, fmt.Errorf("OpenDKIM: %w %s", err, said))
+	cmd := v.hostCommand("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
+	cmd.Stdin = bytes.NewReader(text)
+	out, err := cmd.CombinedOutput()
+	if output := string(out); err != nil || !strings.Contains(output, "dkim=pass ") || strings.Contains(output, "dkim=fail") || !strings.Contains(output, " header.d="+domain+" ") {
+		errs = errors.Join(errs, fmt.Errorf("OpenDKIM: %w %s", err, output))
 	}
-	said, err := r.rspamd(text)
-	if allowed := said.Symbols["R_DKIM_ALLOW"].Options; err != nil || !slices.ContainsFunc(allowed, func(one string) bool { return strings.HasPrefix(one, domain+":") }) {
-		wrong = errors.Join(wrong, fmt.Errorf("rspamd: %w %+v", err, said))
+	result, err := v.scanWithRspamd(text)
+	if allowed := result.Symbols["R_DKIM_ALLOW"].Options; err != nil || !slices.ContainsFunc(allowed, func(option string) bool { return strings.HasPrefix(option, domain+":") }) {
+		errs = errors.Join(errs, fmt.Errorf("rspamd: %w %+v", err, result))
 	}
-	return wrong
+	return errs
 }
 
 // verifiedAt verifies a message with go-msgauth and the keys that a name server gives.
-func verifiedAt(server string, text []byte, domain string) error {
+func verifyDKIMAt(server string, text []byte, domain string) error {
 	lookup := func(name string) ([]string, error) { return lookupTXTAt(server, name) }
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(text), &dkim.VerifyOptions{LookupTXT: lookup})
 	if err != nil {
 		return err
 	}
 	aligned := false
-	for _, one := range results {
-		if one.Err != nil {
-			return one.Err
+	for _, result := range results {
+		if result.Err != nil {
+			return result.Err
 		}
-		aligned = aligned || one.Domain == domain
+		aligned = aligned || result.Domain == domain
 	}
 	if !aligned {
 		return fmt.Errorf("%w by %s", errUnsigned, domain)
@@ -83,46 +83,46 @@ func verifiedAt(server string, text []byte, domain string) error {
 }
 
 // rspamdSays is a part of rspamd's reply.
-type rspamdSays struct {
+type rspamdResult struct {
 	Symbols map[string]struct{ Options []string }
 }
 
-func (r *receivers) rspamd(text []byte) (said rspamdSays, err error) {
-	reply, err := http.Post("http://127.0.0.1:11333/checkv2", "message/rfc822", bytes.NewReader(text))
+func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err error) {
+	resp, err := http.Post("http://127.0.0.1:11333/checkv2", "message/rfc822", bytes.NewReader(text))
 	if err != nil {
-		return said, err
+		return result, err
 	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
 	if err == nil {
-		err = json.Unmarshal(body, &said)
+		err = json.Unmarshal(body, &result)
 	}
-	return said, err
+	return result, err
 }
 
 // ownServer is a mail server of the platform. It signs as "Your own program" in docs/signing.md, with keys from the agent beside it.
-type ownServer struct{ *mailHost }
+type customSigner struct{ *mailHost }
 
-func (s ownServer) ServeHTTP(http.ResponseWriter, *http.Request) {} // it has no API
+func (s customSigner) ServeHTTP(http.ResponseWriter, *http.Request) {} // it has no API
 
 // Send implements vendortest.Vendor. Without a message, it only asks for the keys.
-func (s ownServer) Send(from string, message []byte) ([]byte, error) {
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.address+":8200/v1/dkim/"+from, nil)
+func (s customSigner) Send(from string, message []byte) ([]byte, error) {
+	req, err := http.NewRequest(http.MethodGet, "http://"+s.address+":8200/v1/dkim/"+from, nil)
 	if err != nil {
 		return nil, err
 	}
-	r.Header.Set("X-Vault-Token", "none")
-	reply, err := http.DefaultClient.Do(r)
+	req.Header.Set("X-Vault-Token", "none")
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}
-	defer reply.Body.Close()
-	var doc signingKeys
-	if err := json.NewDecoder(reply.Body).Decode(&doc); err != nil {
+	defer resp.Body.Close()
+	var doc signingKeysReply
+	if err := json.NewDecoder(resp.Body).Decode(&doc); err != nil {
 		return nil, err
 	}
 	if len(doc.Data.Selectors) == 0 {
-		return nil, fmt.Errorf("no key for %s: %s", from, reply.Status)
+		return nil, fmt.Errorf("no key for %s: %s", from, resp.Status)
 	}
 	if message == nil {
 		return nil, nil

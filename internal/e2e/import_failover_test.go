@@ -26,10 +26,10 @@ import (
 const customersFile = "../../testdata/customers.csv"
 
 // digSample is how many of the answers are asked for with dig as well.
-const digSample = 200
+const digSampleSize = 200
 
 // served is the reply of GET …/records?served=true.
-type served struct {
+type servedRecordsReply struct {
 	Records []struct {
 		Name   string   `json:"name"`
 		Type   string   `json:"type"`
@@ -39,12 +39,12 @@ type served struct {
 }
 
 // answers are what the API of a node says is served at a path.
-func (c *cluster) answers(node int, path string) (all []answer) {
+func (c *cluster) servedRRsets(node int, path string) (all []expectedAnswer) {
 	c.Helper()
-	var s served
-	c.call(node, "GET", path, nil, &s)
+	var s servedRecordsReply
+	c.mustRequest(node, "GET", path, nil, &s)
 	for _, r := range s.Records {
-		a, err := newAnswer(r.Name, r.Type, r.TTL, r.Values)
+		a, err := newExpectedAnswer(r.Name, r.Type, r.TTL, r.Values)
 		if err != nil {
 			c.Fatal(err)
 		}
@@ -55,23 +55,23 @@ func (c *cluster) answers(node int, path string) (all []answer) {
 
 // expected is everything the cluster must answer, as a node's API says: the
 // platform zones and every domain.
-func (c *cluster) expected(node int) (all []answer, domains int) {
+func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) {
 	c.Helper()
-	for _, raw := range c.items(node, "/v1/zones") {
+	for _, raw := range c.listItems(node, "/v1/zones") {
 		var z struct {
 			Zone string `json:"zone"`
 		}
-		c.decode(raw, &z)
-		all = append(all, c.answers(node, "/v1/zones/"+z.Zone+"/records?served=true")...)
+		c.decodeJSON(raw, &z)
+		all = append(all, c.servedRRsets(node, "/v1/zones/"+z.Zone+"/records?served=true")...)
 	}
-	for _, raw := range c.items(node, "/v1/domains") {
-		var d domainReply
-		c.decode(raw, &d)
-		own := c.answers(node, "/v1/domains/"+d.ID+"/records?served=true")
-		if len(own) < 3 {
-			c.Fatalf("%s (%s): only %d RRsets are served", d.Domain, d.State, len(own))
+	for _, raw := range c.listItems(node, "/v1/domains") {
+		var d domainResponse
+		c.decodeJSON(raw, &d)
+		rrsets := c.servedRRsets(node, "/v1/domains/"+d.ID+"/records?served=true")
+		if len(rrsets) < 3 {
+			c.Fatalf("%s (%s): only %d RRsets are served", d.Domain, d.State, len(rrsets))
 		}
-		all = append(all, own...)
+		all = append(all, rrsets...)
 		domains++
 	}
 	return all, domains
@@ -80,23 +80,23 @@ func (c *cluster) expected(node int) (all []answer, domains int) {
 // mustAgree asks nodes for all that one of them says is served, and fails the
 // test where an answer differs. The rotator goes on meanwhile (a standby that is
 // published moves serials), so it begins again where the index has moved.
-func (c *cluster) mustAgree(when string, nodes ...int) (all []answer, domains int) {
+func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAnswer, domains int) {
 	c.Helper()
 	var servers []string
 	for _, i := range nodes {
-		servers = append(servers, c.dns(i))
+		servers = append(servers, c.dnsAddr(i))
 	}
-	c.eventually(2*time.Minute, when, func() error {
-		c.caughtUp(nodes...)
-		before := c.index(nodes[0])
-		all, domains = c.expected(nodes[0])
-		asked, wrong := askAll(all, servers...)
-		if wrong == nil {
-			c.Logf("%s: %d answers right at %d nodes over UDP and TCP", when, asked, len(nodes))
+	c.eventually(2*time.Minute, phase, func() error {
+		c.waitForReplication(nodes...)
+		before := c.appliedIndex(nodes[0])
+		all, domains = c.allServedRRsets(nodes[0])
+		numQueries, mismatches := compareAllAnswers(all, servers...)
+		if mismatches == nil {
+			c.Logf("%s: %d answers right at %d nodes over UDP and TCP", phase, numQueries, len(nodes))
 			return nil
 		}
-		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s", len(wrong), asked, strings.Join(wrong[:min(len(wrong), 5)], "\n"))
-		if c.index(nodes[0]) == before {
+		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s", len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
+		if c.appliedIndex(nodes[0]) == before {
 			err = fmt.Errorf("%w: %w", zonetest.ErrStopWaiting, err)
 		}
 		return err
@@ -105,36 +105,36 @@ func (c *cluster) mustAgree(when string, nodes ...int) (all []answer, domains in
 }
 
 // index is how far a node is.
-func (c *cluster) index(node int) string {
+func (c *cluster) appliedIndex(node int) string {
 	c.Helper()
-	return c.call(node, "GET", "/v1/cluster", nil, nil).header.Get("X-Authd-Index")
+	return c.mustRequest(node, "GET", "/v1/cluster", nil, nil).header.Get("X-Authd-Index")
 }
 
 // items is every item of a list.
-func (c *cluster) items(node int, path string) (items []json.RawMessage) {
+func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage) {
 	c.Helper()
 	for cursor := ""; ; {
 		var page struct {
 			Items []json.RawMessage `json:"items"`
 			Next  string            `json:"next"`
 		}
-		c.call(node, "GET", path+"?limit=500&cursor="+url.QueryEscape(cursor), nil, &page)
-		items = append(items, page.Items...)
+		c.mustRequest(node, "GET", path+"?limit=500&cursor="+url.QueryEscape(cursor), nil, &page)
+		listItems = append(listItems, page.Items...)
 		if cursor = page.Next; cursor == "" {
-			return items
+			return listItems
 		}
 	}
 }
 
-func (c *cluster) decode(raw []byte, into any) {
+func (c *cluster) decodeJSON(raw []byte, v any) {
 	c.Helper()
-	if err := json.Unmarshal(raw, into); err != nil {
+	if err := json.Unmarshal(raw, v); err != nil {
 		c.Fatalf("%v in %s", err, raw)
 	}
 }
 
 // customersIn reads the pools and domains of an import file.
-func customersIn(l *lab, file string) (pools []string, domains map[string]bool) {
+func readCustomersFile(l *lab, file string) (pools []string, domains map[string]bool) {
 	l.Helper()
 	f, err := os.Open(file)
 	if err != nil {
@@ -162,53 +162,53 @@ func customersIn(l *lab, file string) (pools []string, domains map[string]bool) 
 }
 
 // importable starts a cluster that has the pools of the customers' file.
-func (l *lab) importable() (c *cluster, domains int) {
+func (l *lab) startClusterForImport() (c *cluster, domains int) {
 	l.Helper()
 	// Keys of the lab source: distinct and of real size, but they cost nothing.
-	c = l.startDev(l.build("lab"))
-	pools, names := customersIn(l, customersFile)
-	c.platform(pools...)
+	c = l.startDev(l.buildAuthd("lab"))
+	pools, names := readCustomersFile(l, customersFile)
+	c.createPoolsAndTenant(pools...)
 	return c, len(names)
 }
 
 // TestImportThousandCustomersRightOnEveryNode imports and then asks every node
 // for every record: at once, after a restart of all nodes, and on one node alone
 // after all were killed.
-func TestImportThousandCustomersRightOnEveryNode(t *testing.T) {
+func TestImportedDomainsServedByEveryNode(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	c, domains := l.importable()
-	if out, err := c.cli(2, "domain", "import", customersFile); err != nil {
+	c, domains := l.startClusterForImport()
+	if out, err := c.runCLI(2, "domain", "import", customersFile); err != nil {
 		l.Fatalf("importing: %v\n%s", err, out)
 	}
-	c.settled(domains)
-	all, imported := c.mustAgree("after the import", 1, 2, 3)
+	c.waitForStandbyKeys(domains)
+	all, imported := c.checkAllAnswers("after the import", 1, 2, 3)
 	if imported != domains {
 		l.Fatalf("%d domains were imported, not %d", imported, domains)
 	}
-	c.digSample(all)
+	c.checkSampleWithDig(all)
 
-	if out, err := c.cli(3, "domain", "import", customersFile); err != nil {
+	if out, err := c.runCLI(3, "domain", "import", customersFile); err != nil {
 		l.Fatalf("importing again: %v\n%s", err, out)
 	}
-	again, _ := c.expected(3)
-	mustEqual(l, "after a second import, which changes nothing", again, all)
+	reimported, _ := c.allServedRRsets(3)
+	checkSameAnswers(l, "after a second import, which changes nothing", reimported, all)
 
 	c.restartAll()
-	if all, _ = c.mustAgree("after a restart of all nodes", 1, 2, 3); len(all) != len(again) {
-		l.Fatalf("%d RRsets after a restart, not %d", len(all), len(again))
+	if all, _ = c.checkAllAnswers("after a restart of all nodes", 1, 2, 3); len(all) != len(reimported) {
+		l.Fatalf("%d RRsets after a restart, not %d", len(all), len(reimported))
 	}
 
 	// Serials left out: the rotator may move one between the last check and the kill.
-	last := append(withoutSerials(all), c.lastWrites()...)
+	last := append(withoutSerials(all), c.makeFinalWrites()...)
 	c.killAll(1, 2, 3)
-	c.serve(3)
-	l.mustAnswer("on one node alone, after all were killed", last, c.dns(3))
-	c.serve(1)
-	c.serve(2)
-	c.mustAgree("with all of them back", 1, 2, 3)
+	c.serveNode(3)
+	l.requireAnswers("on one node alone, after all were killed", last, c.dnsAddr(3))
+	c.serveNode(1)
+	c.serveNode(2)
+	c.checkAllAnswers("with all of them back", 1, 2, 3)
 }
 
 // restartAll stops every node with SIGTERM and starts the cluster again from the
@@ -220,23 +220,23 @@ func (c *cluster) restartAll() {
 		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.dev.Err, zonetest.TailFile(c.dev.LogFile, 20))
 	}
 	*c = *c.startDev(c.binary)
-	c.leader(1, 2, 3)
+	c.waitForLeader(1, 2, 3)
 }
 
 // lastWrites makes further writes, each confirmed by every node, and gives what
 // must be answered because of them. Nothing is waited for after the last.
-func (c *cluster) lastWrites() (all []answer) {
+func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
 	c.Helper()
 	const writes = 20
 	for i := range writes {
-		d := c.add(fmt.Sprintf("last%d.customer.test", i), "delegated")
-		all = append(all, withoutSerials(c.answers(1, "/v1/domains/"+d.ID+"/records?served=true"))...)
-		r := c.call(1+i%labNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=served",
+		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
+		all = append(all, withoutSerials(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?served=true"))...)
+		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=served",
 			map[string]any{"ttl": 300, "values": []string{fmt.Sprintf("write %d", i)}}, nil)
 		if r.header.Get("X-Authd-Index") == "" {
 			c.Fatal("the reply to a write carries no X-Authd-Index")
 		}
-		note, err := newAnswer("note."+d.Domain, "TXT", 300, []string{fmt.Sprintf("\"write %d\"", i)})
+		note, err := newExpectedAnswer("note."+d.Domain, "TXT", 300, []string{fmt.Sprintf("\"write %d\"", i)})
 		if err != nil {
 			c.Fatal(err)
 		}
@@ -246,48 +246,50 @@ func (c *cluster) lastWrites() (all []answer) {
 }
 
 // withoutSerials leaves out the RRsets that hold a serial: the SOA records, and the text at zone.SerialName.
-func withoutSerials(all []answer) []answer {
-	return slices.DeleteFunc(slices.Clone(all), func(a answer) bool { return a.qtype == dns.TypeSOA || strings.HasPrefix(a.owner, "_serial.dkim.") })
+func withoutSerials(all []expectedAnswer) []expectedAnswer {
+	return slices.DeleteFunc(slices.Clone(all), func(a expectedAnswer) bool {
+		return a.qtype == dns.TypeSOA || strings.HasPrefix(a.owner, "_serial.dkim.")
+	})
 }
 
 // digSample asks with dig for a sample of the answers, spread over the nodes.
-func (c *cluster) digSample(all []answer) {
+func (c *cluster) checkSampleWithDig(all []expectedAnswer) {
 	c.Helper()
 	random := rand.New(rand.NewPCG(1, 2)) // the same sample in every run
-	for i, at := range random.Perm(len(all))[:min(digSample, len(all))] {
-		c.dig(c.dns(1+i%labNodes), all[at])
+	for i, index := range random.Perm(len(all))[:min(digSampleSize, len(all))] {
+		c.requireAnswerWithDig(c.dnsAddr(1+i%numLabNodes), all[index])
 	}
-	c.Logf("dig agrees on a sample of %d", min(digSample, len(all)))
+	c.Logf("dig agrees on a sample of %d", min(digSampleSize, len(all)))
 }
 
 // mustEqual compares two sets of answers in any order.
-func mustEqual(l *lab, when string, got, want []answer) {
+func checkSameAnswers(l *lab, phase string, got, want []expectedAnswer) {
 	l.Helper()
-	text := func(answers []answer) []string {
+	format := func(answers []expectedAnswer) []string {
 		var lines []string
 		for _, a := range answers {
-			lines = append(lines, fmt.Sprintf("%s %d %s", a.owner, a.qtype, a.wanted))
+			lines = append(lines, fmt.Sprintf("%s %d %s", a.owner, a.qtype, a.records))
 		}
 		slices.Sort(lines)
 		return lines
 	}
-	g, w := text(got), text(want)
+	g, w := format(got), format(want)
 	if slices.Equal(g, w) {
 		return
 	}
 	if len(g) != len(w) {
-		l.Fatalf("%s: %d RRsets, not %d", when, len(g), len(w))
+		l.Fatalf("%s: %d RRsets, not %d", phase, len(g), len(w))
 	}
 	for i := range g {
 		if g[i] != w[i] {
-			l.Fatalf("%s:\n got %s\nwant %s", when, g[i], w[i])
+			l.Fatalf("%s:\n got %s\nwant %s", phase, g[i], w[i])
 		}
 	}
 }
 
 // TestImportGoesOnAfterLeaderKilled imports through one node and kills another,
 // the leader, in the middle.
-func TestImportGoesOnAfterLeaderKilled(t *testing.T) {
+func TestImportSurvivesLeaderKill(t *testing.T) {
 	if l := enterLab(t); l != nil {
 		l.killLeaderWhileImporting(false)
 	}
@@ -295,90 +297,90 @@ func TestImportGoesOnAfterLeaderKilled(t *testing.T) {
 
 // TestImportResumesAfterItsLeaderKilled imports through the leader itself: the
 // import, which has nobody to speak to, is stopped and run again at another node.
-func TestImportResumesAfterItsLeaderKilled(t *testing.T) {
+func TestImportResumesOnAnotherNode(t *testing.T) {
 	if l := enterLab(t); l != nil {
 		l.killLeaderWhileImporting(true)
 	}
 }
 
-func (l *lab) killLeaderWhileImporting(through bool) {
+func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	l.Helper()
-	c, domains := l.importable()
-	leader := c.leader(1, 2, 3)
-	left := slices.DeleteFunc([]int{1, 2, 3}, func(i int) bool { return i == leader })
-	at := left[0]
-	if through {
-		at = leader
+	c, domains := l.startClusterForImport()
+	leader := c.waitForLeader(1, 2, 3)
+	survivors := slices.DeleteFunc([]int{1, 2, 3}, func(i int) bool { return i == leader })
+	target := survivors[0]
+	if viaLeader {
+		target = leader
 	}
 	cmd := exec.Command(c.binary, "domain", "import", customersFile)
-	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+c.apiURL(at), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.ca())
-	importing := l.start("import", cmd)
-	done := 0
-	l.eventually(labSettle, "an import in its middle", func() error {
+	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+c.apiURL(target), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.caFile())
+	importer := l.startProcess("import", cmd)
+	numImported := 0
+	l.eventually(labSettleTimeout, "an import in its middle", func() error {
 		var page struct {
 			Items []json.RawMessage `json:"items"`
 		}
-		c.call(left[1], "GET", "/v1/domains?limit=1000", nil, &page)
-		if done = len(page.Items); done > 0 {
+		c.mustRequest(survivors[1], "GET", "/v1/domains?limit=1000", nil, &page)
+		if numImported = len(page.Items); numImported > 0 {
 			return nil
 		}
-		if !importing.IsRunning() {
+		if !importer.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		return errors.New("nothing yet")
 	})
-	c.kill(leader)
-	if through {
-		importing.SignalAndWait(syscall.SIGTERM)
+	c.killNode(leader)
+	if viaLeader {
+		importer.SignalAndWait(syscall.SIGTERM)
 	}
-	<-importing.Done
-	if done >= domains || through && importing.Err == nil { // on a busy machine, the kill may come too late
-		l.eventually(labSettle, "all domains of an import that is done", func() error {
-			if n := len(c.items(left[1], "/v1/domains")); n != domains {
+	<-importer.Done
+	if numImported >= domains || viaLeader && importer.Err == nil { // on a busy machine, the kill may come too late
+		l.eventually(labSettleTimeout, "all domains of an import that is done", func() error {
+			if n := len(c.listItems(survivors[1], "/v1/domains")); n != domains {
 				return fmt.Errorf("%d of %d are there", n, domains)
 			}
 			return nil
 		})
-		c.killAll(left...)
-		l.run("rm", "-r", c.dir, c.binary)
-		l.killLeaderWhileImporting(through)
+		c.killAll(survivors...)
+		l.runProgram("rm", "-r", c.dir, c.binary)
+		l.killLeaderWhileImporting(viaLeader)
 		return
 	}
-	l.Logf("the leader was killed with at least %d of %d domains imported; the import ended: %v", done, domains, importing.Err)
+	l.Logf("the leader was killed with at least %d of %d domains imported; the import ended: %v", numImported, domains, importer.Err)
 	l.eventually(2*time.Minute, "an import resumed", func() error {
-		out, err := c.cli(left[1], "domain", "import", customersFile)
+		out, err := c.runCLI(survivors[1], "domain", "import", customersFile)
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, out)
 		}
 		return err
 	})
-	if _, imported := c.mustAgree("with the leader killed in the middle of the import", left...); imported != domains {
+	if _, imported := c.checkAllAnswers("with the leader killed in the middle of the import", survivors...); imported != domains {
 		l.Fatalf("%d domains were imported, not %d", imported, domains)
 	}
-	c.serve(leader)
-	c.mustAgree("once that node is back", 1, 2, 3)
+	c.serveNode(leader)
+	c.checkAllAnswers("once that node is back", 1, 2, 3)
 }
 
 // TestKillLeaderSameAnswersEverywhere asks all the time while the leader is
 // killed: the others go on answering, writes come back, and the node that
 // returns answers the same.
-func TestKillLeaderSameAnswersEverywhere(t *testing.T) {
+func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	c := l.startDev(l.build("lab"))
-	c.platform("default")
-	c.add("send.shop.example", "delegated")
-	c.add("store.example", "cname")
-	c.settled(2)
-	all, _ := c.mustAgree("before", 1, 2, 3)
-	leader := c.leader(1, 2, 3)
-	left := slices.DeleteFunc([]int{1, 2, 3}, func(i int) bool { return i == leader })
-	c.kill(leader)
-	for asked := 0; ; asked++ {
-		l.mustAnswer("without the leader", all, c.dns(left[0]), c.dns(left[1]))
-		r, err := c.send(left[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "send.late.example", "mode": "delegated", "pool": "default"})
+	c := l.startDev(l.buildAuthd("lab"))
+	c.createPoolsAndTenant("default")
+	c.addDomain("send.shop.example", "delegated")
+	c.addDomain("store.example", "cname")
+	c.waitForStandbyKeys(2)
+	all, _ := c.checkAllAnswers("before", 1, 2, 3)
+	leader := c.waitForLeader(1, 2, 3)
+	survivors := slices.DeleteFunc([]int{1, 2, 3}, func(i int) bool { return i == leader })
+	c.killNode(leader)
+	for attempt := 0; ; attempt++ {
+		l.requireAnswers("without the leader", all, c.dnsAddr(survivors[0]), c.dnsAddr(survivors[1]))
+		r, err := c.tryRequestWithKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "send.late.example", "mode": "delegated", "pool": "default"})
 		if err != nil {
 			l.Fatal(err)
 		}
@@ -388,19 +390,19 @@ func TestKillLeaderSameAnswersEverywhere(t *testing.T) {
 		if r.status != 503 {
 			l.Fatalf("a write without a leader: %d\n%s", r.status, r.body)
 		}
-		if asked == 1000 {
+		if attempt == 1000 {
 			l.Fatal("no new leader takes writes")
 		}
 	}
-	if now := c.leader(left...); now == leader {
+	if newLeader := c.waitForLeader(survivors...); newLeader == leader {
 		l.Fatalf("node %d, which was killed, is shown as leader still", leader)
 	}
-	c.mustAgree("after a write to the new leader", left...)
-	c.serve(leader)
-	c.settled(3)
-	all, _ = c.mustAgree("with the killed node back", 1, 2, 3)
-	mine, _ := c.expected(leader)
-	mustEqual(l, "at the API of the killed node", mine, all)
+	c.checkAllAnswers("after a write to the new leader", survivors...)
+	c.serveNode(leader)
+	c.waitForStandbyKeys(3)
+	all, _ = c.checkAllAnswers("with the killed node back", 1, 2, 3)
+	restarted, _ := c.allServedRRsets(leader)
+	checkSameAnswers(l, "at the API of the killed node", restarted, all)
 }
 
 // dataFiles are all files that a cluster wrote, and what its processes printed.

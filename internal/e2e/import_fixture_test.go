@@ -23,38 +23,38 @@ import (
 var update = flag.Bool("update", false, "write generated files of testdata anew")
 
 const (
-	customersFile  = "../../testdata/customers.csv"
-	customersCount = 1000
+	customersFile       = "../../testdata/customers.csv"
+	numFixtureCustomers = 1000
 )
 
 // customer is one line of the file.
-type customer struct{ tenant, domain, mode, pool, labels string }
+type customerRow struct{ tenant, domain, mode, pool, labels string }
 
-func TestCustomersFileIsWhatItsGeneratorMakes(t *testing.T) {
-	made := customersCSV(t, generateCustomers())
+func TestCustomersFileMatchesGenerator(t *testing.T) {
+	want := customersCSV(t, generateCustomers())
 	if *update {
-		if err := os.WriteFile(customersFile, made, 0o644); err != nil {
+		if err := os.WriteFile(customersFile, want, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	there, err := os.ReadFile(customersFile)
+	got, err := os.ReadFile(customersFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(there, made) {
+	if !bytes.Equal(got, want) {
 		t.Fatalf("%s is not what the generator makes: run this test with -update and read the difference", customersFile)
 	}
 }
 
-func TestCustomersHaveTheVarietyOfRealOnes(t *testing.T) {
-	all := generateCustomers()
-	if len(all) != customersCount {
-		t.Errorf("%d customers, not %d", len(all), customersCount)
+func TestGeneratedCustomersAreVaried(t *testing.T) {
+	rows := generateCustomers()
+	if len(rows) != numFixtureCustomers {
+		t.Errorf("%d customers, not %d", len(rows), numFixtureCustomers)
 	}
 	count := map[string]int{}
 	domains := map[string]bool{}
 	perTenant := map[string]int{}
-	for _, c := range all {
+	for _, c := range rows {
 		if domains[c.domain] {
 			t.Errorf("%s is there twice", c.domain)
 		}
@@ -85,12 +85,12 @@ func TestCustomersHaveTheVarietyOfRealOnes(t *testing.T) {
 	for _, n := range perTenant {
 		count["several domains"] += btoi(n > 1)
 	}
-	for what, least := range map[string]int{
+	for category, wantMin := range map[string]int{
 		"delegated": 400, "cname": 300, "pool default": 500, "pool bulk": 200, "longest label": 10, "deep": 20,
 		"idn": 50, "hyphens": 100, "digits first": 10, "very long": 5, "labelled": 200, "several domains": 50,
 	} {
-		if count[what] < least {
-			t.Errorf("%s: %d, fewer than %d", what, count[what], least)
+		if count[category] < wantMin {
+			t.Errorf("%s: %d, fewer than %d", category, count[category], wantMin)
 		}
 	}
 }
@@ -102,12 +102,12 @@ func btoi(b bool) int {
 	return 0
 }
 
-func customersCSV(t *testing.T, all []customer) []byte {
+func customersCSV(t *testing.T, customers []customerRow) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w := csv.NewWriter(&b)
 	rows := [][]string{{"tenant", "domain", "mode", "pool", "labels"}}
-	for _, c := range all {
+	for _, c := range customers {
 		rows = append(rows, []string{c.tenant, c.domain, c.mode, c.pool, c.labels})
 	}
 	if err := w.WriteAll(rows); err != nil {
@@ -140,14 +140,14 @@ var (
 	sendLabels = []string{"send", "mail", "em", "e", "news", "mailer", "mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
 )
 
-func TestImportReadsTheThousandCustomers(t *testing.T) {
+func TestImportParsesCustomersFile(t *testing.T) {
 	f, err := os.Open(customersFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
 	list, err := importfile.Read(f, importfile.Options{})
-	if err != nil || len(list.BadLines) > 0 || len(list.Items) != customersCount {
+	if err != nil || len(list.BadLines) > 0 || len(list.Items) != numFixtureCustomers {
 		t.Fatalf("%d items, bad lines %v, error %v", len(list.Items), list.BadLines, err)
 	}
 	for i, c := range generateCustomers() {
@@ -159,12 +159,12 @@ func TestImportReadsTheThousandCustomers(t *testing.T) {
 }
 
 // generateCustomers makes the thousand, the same each time.
-func generateCustomers() []customer {
+func generateCustomers() []customerRow {
 	r := rand.New(rand.NewPCG(20261121, 1000)) // any seed; this one is committed
 	used := map[string]bool{}
-	var all []customer
-	for i := 0; len(all) < customersCount; i++ {
-		base := companyName(r, i)
+	var rows []customerRow
+	for i := 0; len(rows) < numFixtureCustomers; i++ {
+		base := randomCompanyDomain(r, i)
 		if used[base] {
 			continue
 		}
@@ -174,83 +174,83 @@ func generateCustomers() []customer {
 			tenant = strings.NewReplacer(".", "-", "xn--", "idn-").Replace(base[:min(len(base), 30)])
 			tenant = strings.Trim(tenant, "-") + fmt.Sprintf("-%d", i)
 		}
-		for _, domain := range domainsOf(r, base, i) {
-			if len(all) < customersCount {
-				all = append(all, customer{tenant, domain.name, domain.mode, pick(r, "default", "default", "default", "bulk", "bulk"), labels(r)})
+		for _, domain := range randomSendingDomains(r, base, i) {
+			if len(rows) < numFixtureCustomers {
+				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk"), randomDomainLabels(r)})
 			}
 		}
 	}
 	// Files come in any order: a tenant's domains are not together.
-	r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	return all
+	r.Shuffle(len(rows), func(i, j int) { rows[i], rows[j] = rows[j], rows[i] })
+	return rows
 }
 
-func pick(r *rand.Rand, from ...string) string { return from[r.IntN(len(from))] }
+func pickRandom(r *rand.Rand, choices ...string) string { return choices[r.IntN(len(choices))] }
 
 // companyName is a customer's registrable domain.
-func companyName(r *rand.Rand, i int) string {
-	tld := pick(r, "test", "example")
-	name := pick(r, companyWords...) + pick(r, "", "-", "") + pick(r, tradeWords...)
+func randomCompanyDomain(r *rand.Rand, i int) string {
+	tld := pickRandom(r, "test", "example")
+	name := pickRandom(r, companyWords...) + pickRandom(r, "", "-", "") + pickRandom(r, tradeWords...)
 	switch i % 25 {
 	case 13:
-		name = pick(r, idnLabels...)
+		name = pickRandom(r, idnLabels...)
 	case 5:
 		name = fmt.Sprintf("%d%s", r.IntN(900)+100, name)
 	case 7:
-		name = name + "-" + pick(r, tradeWords...) + "-and-" + pick(r, tradeWords...)
+		name = name + "-" + pickRandom(r, tradeWords...) + "-and-" + pickRandom(r, tradeWords...)
 	case 9:
-		name = pick(r, "a", "b", "q", "x", "z") + fmt.Sprint(i)
+		name = pickRandom(r, "a", "b", "q", "x", "z") + fmt.Sprint(i)
 	case 11: // as long as a label may be (RFC 1035 section 2.3.4)
-		name = longLabel(r, i)
+		name = maxLengthLabel(r, i)
 	}
 	return name + "." + tld
 }
 
-func longLabel(r *rand.Rand, i int) string {
+func maxLengthLabel(r *rand.Rand, i int) string {
 	const maxLabel = 63
-	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-", pick(r, companyWords...), pick(r, tradeWords...), i)
+	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-", pickRandom(r, companyWords...), pickRandom(r, tradeWords...), i)
 	for len(label) < maxLabel {
-		label += pick(r, companyWords...)
+		label += pickRandom(r, companyWords...)
 	}
 	label = label[:maxLabel]
 	return strings.TrimSuffix(label, "-") + strings.Repeat("x", maxLabel-len(strings.TrimSuffix(label, "-")))
 }
 
-type addedDomain struct{ name, mode string }
+type sendingDomain struct{ name, mode string }
 
 // domainsOf is what a customer sends from: mostly one domain, some several.
-func domainsOf(r *rand.Rand, base string, i int) []addedDomain {
+func randomSendingDomains(r *rand.Rand, base string, i int) []sendingDomain {
 	switch {
 	case i%13 == 3: // a brand in its own script
-		return []addedDomain{{pick(r, idnLabels...) + "." + base, pick(r, "delegated", "cname")}}
+		return []sendingDomain{{pickRandom(r, idnLabels...) + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%30 == 17: // deep
-		return []addedDomain{{"a.b.eu-west.prod.mail." + pick(r, sendLabels...) + "." + base, "delegated"}}
+		return []sendingDomain{{"a.b.eu-west.prod.mail." + pickRandom(r, sendLabels...) + "." + base, "delegated"}}
 	case i%90 == 23: // nearly as long as a name may be
-		return []addedDomain{{longLabel(r, i) + "." + longLabel(r, i+1) + "." + strings.TrimRight(longLabel(r, i+2)[:40], "-") + "." + base, pick(r, "delegated", "cname")}}
+		return []sendingDomain{{maxLengthLabel(r, i) + "." + maxLengthLabel(r, i+1) + "." + strings.TrimRight(maxLengthLabel(r, i+2)[:40], "-") + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%12 == 2: // several brands or regions
-		var all []addedDomain
+		var domains []sendingDomain
 		labels := slices.Clone(sendLabels)
 		r.Shuffle(len(labels), func(a, b int) { labels[a], labels[b] = labels[b], labels[a] })
 		for _, l := range labels[:2+r.IntN(4)] {
-			all = append(all, addedDomain{l + "." + base, pick(r, "delegated", "delegated", "cname")})
+			domains = append(domains, sendingDomain{l + "." + base, pickRandom(r, "delegated", "delegated", "cname")})
 		}
-		return append(all, addedDomain{base, "cname"})
+		return append(domains, sendingDomain{base, "cname"})
 	case i%9 == 4: // the same customer in both modes
-		return []addedDomain{{pick(r, sendLabels...) + "." + base, "delegated"}, {base, "cname"}}
+		return []sendingDomain{{pickRandom(r, sendLabels...) + "." + base, "delegated"}, {base, "cname"}}
 	case r.IntN(100) < 55:
-		return []addedDomain{{pick(r, sendLabels...) + "." + base, "delegated"}}
+		return []sendingDomain{{pickRandom(r, sendLabels...) + "." + base, "delegated"}}
 	default:
-		return []addedDomain{{base, "cname"}}
+		return []sendingDomain{{base, "cname"}}
 	}
 }
 
-func labels(r *rand.Rand) string {
+func randomDomainLabels(r *rand.Rand) string {
 	if r.IntN(10) < 6 {
 		return ""
 	}
-	text := "tier=" + pick(r, "gold", "silver", "free")
+	text := "tier=" + pickRandom(r, "gold", "silver", "free")
 	if r.IntN(2) == 0 {
-		text += ";region=" + pick(r, "eu-1", "us-2", "ap-1")
+		text += ";region=" + pickRandom(r, "eu-1", "us-2", "ap-1")
 	}
 	return text
 }

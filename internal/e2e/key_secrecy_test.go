@@ -16,38 +16,38 @@ import (
 )
 
 // A needle is a part of a private key in one of the forms it might be written in.
-type needle struct {
-	what  string
+type secretFragment struct {
+	desc  string
 	bytes []byte
 }
 
 // needleSize is how many bytes of a secret are searched for: few enough that
 // a file that holds half of it is found, enough that none is there by chance.
-const needleSize = 24
+const secretFragmentSize = 24
 
 // needles are the forms of a secret: raw, hex, and base64 at each of the three
 // alignments that it may have inside something longer.
-func needles(what string, secret []byte) (all []needle) {
-	for at := 0; at+needleSize <= len(secret); at += needleSize {
-		part := secret[at : at+needleSize]
-		all = append(all, needle{what, part},
-			needle{what + " in hex", []byte(hex.EncodeToString(part))},
-			needle{what + " in capital hex", []byte(strings.ToUpper(hex.EncodeToString(part)))})
+func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
+	for offset := 0; offset+secretFragmentSize <= len(secret); offset += secretFragmentSize {
+		part := secret[offset : offset+secretFragmentSize]
+		fragments = append(fragments, secretFragment{desc, part},
+			secretFragment{desc + " in hex", []byte(hex.EncodeToString(part))},
+			secretFragment{desc + " in capital hex", []byte(strings.ToUpper(hex.EncodeToString(part)))})
 		for shift := range 3 {
 			for name, encoding := range map[string]*base64.Encoding{"base64": base64.StdEncoding, "base64url": base64.URLEncoding} {
 				text := encoding.EncodeToString(append(make([]byte, shift), part...))
 				// Characters that depend on the bytes before and after are left out.
-				first, last := (shift*8+5)/6, (shift+needleSize)*8/6
-				all = append(all, needle{fmt.Sprintf("%s in %s", what, name), []byte(text[first:last])})
+				first, last := (shift*8+5)/6, (shift+secretFragmentSize)*8/6
+				fragments = append(fragments, secretFragment{fmt.Sprintf("%s in %s", desc, name), []byte(text[first:last])})
 			}
 		}
 	}
-	return all
+	return fragments
 }
 
 // privateParts are the parts of a private key, as signers get it, that must stay
 // secret: of RSA from PEM, of Ed25519 the seed in base64.
-func privateParts(l *lab, text string) (all []needle) {
+func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
 	l.Helper()
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
@@ -55,7 +55,7 @@ func privateParts(l *lab, text string) (all []needle) {
 		if err != nil || len(seed) != ed25519.SeedSize {
 			l.Fatalf("the signing key is neither PEM nor a seed: %v", err)
 		}
-		return needles("seed", seed)
+		return secretFragments("seed", seed)
 	}
 	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
@@ -63,31 +63,31 @@ func privateParts(l *lab, text string) (all []needle) {
 	}
 	switch k := private.(type) {
 	case *rsa.PrivateKey:
-		all = append(all, needles("prime p", k.Primes[0].Bytes())...)
-		all = append(all, needles("prime q", k.Primes[1].Bytes())...)
-		all = append(all, needles("exponent d", k.D.Bytes())...)
-		all = append(all, needles("exponent d mod p-1", k.Precomputed.Dp.Bytes())...)
-		all = append(all, needles("exponent d mod q-1", k.Precomputed.Dq.Bytes())...)
-		all = append(all, needles("inverse of q", k.Precomputed.Qinv.Bytes())...)
+		fragments = append(fragments, secretFragments("prime p", k.Primes[0].Bytes())...)
+		fragments = append(fragments, secretFragments("prime q", k.Primes[1].Bytes())...)
+		fragments = append(fragments, secretFragments("exponent d", k.D.Bytes())...)
+		fragments = append(fragments, secretFragments("exponent d mod p-1", k.Precomputed.Dp.Bytes())...)
+		fragments = append(fragments, secretFragments("exponent d mod q-1", k.Precomputed.Dq.Bytes())...)
+		fragments = append(fragments, secretFragments("inverse of q", k.Precomputed.Qinv.Bytes())...)
 	case ed25519.PrivateKey:
-		all = append(all, needles("seed", k.Seed())...)
+		fragments = append(fragments, secretFragments("seed", k.Seed())...)
 	default:
 		l.Fatalf("a signing key of type %T", k)
 	}
-	return all
+	return fragments
 }
 
 // search gives the needles found in a file, also across line breaks.
-func search(l *lab, path string, all []needle) (found []string) {
+func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found []string) {
 	l.Helper()
 	content, err := os.ReadFile(path)
 	if err != nil {
 		l.Fatal(err)
 	}
 	joined := bytes.ReplaceAll(bytes.ReplaceAll(content, []byte("\n"), nil), []byte("\r"), nil)
-	for _, n := range all {
+	for _, n := range fragments {
 		if bytes.Contains(content, n.bytes) || bytes.Contains(joined, n.bytes) {
-			found = append(found, fmt.Sprintf("%s: %s", filepath.Base(path), n.what))
+			found = append(found, fmt.Sprintf("%s: %s", filepath.Base(path), n.desc))
 		}
 	}
 	return found
@@ -95,58 +95,58 @@ func search(l *lab, path string, all []needle) (found []string) {
 
 // TestPrivateKeyNeverInClear searches every file of a cluster that added,
 // rotated and saved for every private key that it handed out.
-func TestPrivateKeyNeverInClear(t *testing.T) {
+func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	c := l.startDev(l.build(""))
-	c.platform("default")
-	c.call(1, "PATCH", "/v1/pools/both?wait=served", map[string]any{
+	c := l.startDev(l.buildAuthd(""))
+	c.createPoolsAndTenant("default")
+	c.mustRequest(1, "PATCH", "/v1/pools/both?wait=served", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
 		"mx":    []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
 		"click": map[string]any{"a": []string{"192.0.2.80"}},
 		"dkim":  map[string]any{"algorithms": []string{"rsa2048", "ed25519"}},
 	}, nil)
-	var secrets []needle
+	var secrets []secretFragment
 	keys := map[string]bool{}
 	collect := func(domain string) {
-		for _, k := range c.signingKeys(1, domain) {
+		for _, k := range c.fetchSigningKeys(1, domain) {
 			if !keys[k.Key] {
 				keys[k.Key] = true
-				secrets = append(secrets, privateParts(l, k.Key)...)
+				secrets = append(secrets, privateKeyFragments(l, k.Key)...)
 			}
 		}
 	}
 	for i, pool := range []string{"default", "default", "both", "both"} {
 		mode := []string{"delegated", "cname"}[i%2]
 		domain := fmt.Sprintf("send%d.customer.test", i)
-		c.addReady(domain, mode, pool)
+		c.addDomainWithStandby(domain, mode, pool)
 		collect(domain)
 		if pool == "default" {
-			c.rotate(domain, "")
+			c.rotateKey(domain, "")
 		}
 		collect(domain)
 	}
-	const distinct = 2 + 2 + 2 + 2 // two keys for each: by rotation or by algorithm
-	if len(keys) != distinct {
-		l.Fatalf("%d different private keys were handed out, not %d", len(keys), distinct)
+	const wantKeys = 2 + 2 + 2 + 2 // two keys for each: by rotation or by algorithm
+	if len(keys) != wantKeys {
+		l.Fatalf("%d different private keys were handed out, not %d", len(keys), wantKeys)
 	}
-	saved := filepath.Join(l.dir, "saved.snapshot")
-	if out, err := c.cli(1, "backup", "save", saved); err != nil {
+	backup := filepath.Join(l.dir, "saved.snapshot")
+	if out, err := c.runCLI(1, "backup", "save", backup); err != nil {
 		l.Fatalf("saving a snapshot: %v\n%s", err, out)
 	}
 
 	// The search finds what is there: the test is worth nothing otherwise.
 	for key := range keys {
-		decoy := filepath.Join(l.dir, "decoy")
-		if err := os.WriteFile(decoy, []byte("x"+key), 0o600); err != nil {
+		controlFile := filepath.Join(l.dir, "decoy")
+		if err := os.WriteFile(controlFile, []byte("x"+key), 0o600); err != nil {
 			l.Fatal(err)
 		}
-		if len(search(l, decoy, privateParts(l, key))) == 0 {
+		if len(findFragmentsInFile(l, controlFile, privateKeyFragments(l, key))) == 0 {
 			l.Fatal("the search does not find a key in PEM")
 		}
-		if err := os.Remove(decoy); err != nil {
+		if err := os.Remove(controlFile); err != nil {
 			l.Fatal(err)
 		}
 	}
@@ -159,10 +159,10 @@ func TestPrivateKeyNeverInClear(t *testing.T) {
 		if strings.HasSuffix(path, "raft.db") {
 			logs++
 		}
-		found = append(found, search(l, path, secrets)...)
+		found = append(found, findFragmentsInFile(l, path, secrets)...)
 	}
-	if logs != labNodes {
-		l.Fatalf("%d logs among the files searched, not %d", logs, labNodes)
+	if logs != numLabNodes {
+		l.Fatalf("%d logs among the files searched, not %d", logs, numLabNodes)
 	}
 	if len(found) > 0 {
 		l.Fatalf("private keys in clear:\n%s", strings.Join(found, "\n"))

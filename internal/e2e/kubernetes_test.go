@@ -18,7 +18,7 @@ import (
 
 // manifest is what the test does of Kubernetes: it starts pods of a stateful set. Unknown fields of deploy/kubernetes.yml have no part
 // in that.
-type manifest struct {
+type kubeManifest struct {
 	Kind string
 	Spec struct {
 		ServiceName string `yaml:"serviceName"`
@@ -55,25 +55,25 @@ type manifest struct {
 
 // pods are the nodes as kubelet starts them: with files that belong to root, a volume for the data, and an address that
 // changes with each start.
-type pods struct {
+type fakeKubelet struct {
 	*lab
-	set     manifest
-	files   string // of "authd start --files"
-	address map[string]string
-	running map[string]*zonetest.Process
-	next    int // the end of the next address
+	statefulSet  kubeManifest
+	filesDir     string // of "authd start --files"
+	addresses    map[string]string
+	running      map[string]*zonetest.Process
+	lastHostByte int // the end of the next address
 }
 
-func TestNodesRunAsTheManifestsForKubernetesSay(t *testing.T) {
+func TestKubernetesManifestRunsCluster(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	p := &pods{lab: l, files: filepath.Join(l.dir, "mail-dns"), address: map[string]string{}, running: map[string]*zonetest.Process{}, next: 20}
-	p.read("../../deploy/kubernetes.yml")
-	l.run("ip", "link", "add", "lan", "type", "bridge")
-	l.run("ip", "link", "set", "lan", "up")
-	l.run("ip", "addr", "add", "10.0.0.1/24", "dev", "lan")
+	k := &fakeKubelet{lab: l, filesDir: filepath.Join(l.dir, "mail-dns"), addresses: map[string]string{}, running: map[string]*zonetest.Process{}, lastHostByte: 20}
+	k.loadManifest("../../deploy/kubernetes.yml")
+	l.runProgram("ip", "link", "add", "lan", "type", "bridge")
+	l.runProgram("ip", "link", "set", "lan", "up")
+	l.runProgram("ip", "addr", "add", "10.0.0.1/24", "dev", "lan")
 	binary := filepath.Join(l.dir, "authd")
 	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binary, "../../cmd/authd")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -81,77 +81,77 @@ func TestNodesRunAsTheManifestsForKubernetesSay(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	var nodes, apis []string
-	for i := range p.set.Spec.Replicas {
-		nodes = append(nodes, fmt.Sprintf("authd-%d=authd-%d.%s:7301", i, i, p.set.Spec.ServiceName))
+	for i := range k.statefulSet.Spec.Replicas {
+		nodes = append(nodes, fmt.Sprintf("authd-%d=authd-%d.%s:7301", i, i, k.statefulSet.Spec.ServiceName))
 		apis = append(apis, fmt.Sprintf("authd-%d=0.0.0.0", i))
 	}
-	l.run(binary, "start", "--files", p.files, "--node", strings.Join(nodes, ","), "--api", strings.Join(apis, ","))
-	for i := range p.set.Spec.Replicas {
-		p.begin(fmt.Sprintf("authd-%d", i))
+	l.runProgram(binary, "start", "--files", k.filesDir, "--node", strings.Join(nodes, ","), "--api", strings.Join(apis, ","))
+	for i := range k.statefulSet.Spec.Replicas {
+		k.startPod(fmt.Sprintf("authd-%d", i))
 	}
-	p.healthy()
-	if _, err := p.try("authd-1", "tenant", "set", "acme"); err != nil {
+	k.waitPodsReady()
+	if _, err := k.execInPod("authd-1", "tenant", "set", "acme"); err != nil {
 		t.Fatal(err)
 	}
 	// A pod that is made anew has another address, and the old volume.
-	for i := range p.set.Spec.Replicas {
+	for i := range k.statefulSet.Spec.Replicas {
 		name := fmt.Sprintf("authd-%d", i)
-		p.end(name)
-		p.begin(name)
-		p.healthy()
+		k.stopPod(name)
+		k.startPod(name)
+		k.waitPodsReady()
 	}
-	if out, err := p.try("authd-0", "tenant", "list"); err != nil || !strings.Contains(out, "acme") {
+	if out, err := k.execInPod("authd-0", "tenant", "list"); err != nil || !strings.Contains(out, "acme") {
 		t.Errorf("after all pods were made anew, the tenants are %q: %v", out, err)
 	}
 }
 
-func (p *pods) read(path string) {
-	p.Helper()
+func (k *fakeKubelet) loadManifest(path string) {
+	k.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
-		p.Fatal(err)
+		k.Fatal(err)
 	}
 	for d := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var one manifest
-		if err := d.Decode(&one); errors.Is(err, io.EOF) {
+		var doc kubeManifest
+		if err := d.Decode(&doc); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			p.Fatal(err)
+			k.Fatal(err)
 		}
-		if one.Kind == "StatefulSet" {
-			p.set = one
+		if doc.Kind == "StatefulSet" {
+			k.statefulSet = doc
 		}
 	}
-	if p.set.Spec.Replicas != 3 || len(p.set.Spec.Template.Spec.Containers) != 1 {
-		p.Fatalf("%s has no set of three nodes: %+v", path, p.set)
+	if k.statefulSet.Spec.Replicas != 3 || len(k.statefulSet.Spec.Template.Spec.Containers) != 1 {
+		k.Fatalf("%s has no set of three nodes: %+v", path, k.statefulSet)
 	}
 }
 
 // begin starts a pod.
-func (p *pods) begin(name string) {
-	p.Helper()
-	spec := p.set.Spec.Template.Spec
-	root := filepath.Join(p.dir, "root-"+name)
-	p.run("mkdir", "-p", root+"/usr/bin", root+"/etc", root+"/proc", root+"/dev", filepath.Join(p.dir, "volume-"+name))
-	p.run("cp", filepath.Join(p.dir, "authd"), root+"/usr/bin/authd")
+func (k *fakeKubelet) startPod(name string) {
+	k.Helper()
+	spec := k.statefulSet.Spec.Template.Spec
+	root := filepath.Join(k.dir, "root-"+name)
+	k.runProgram("mkdir", "-p", root+"/usr/bin", root+"/etc", root+"/proc", root+"/dev", filepath.Join(k.dir, "volume-"+name))
+	k.runProgram("cp", filepath.Join(k.dir, "authd"), root+"/usr/bin/authd")
 	for _, mount := range spec.Containers[0].VolumeMounts {
-		at := root + mount.MountPath
-		p.run("mkdir", "-p", at)
+		mountDir := root + mount.MountPath
+		k.runProgram("mkdir", "-p", mountDir)
 		for _, v := range spec.Volumes {
 			if v.Name != mount.Name {
 				continue
 			}
 			// The files are root's, and fsGroup may read them.
-			p.run("cp", "-rT", filepath.Join(p.files, v.Secret.SecretName), at)
-			p.run("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), at)
-			p.run("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, at, at))
+			k.runProgram("cp", "-rT", filepath.Join(k.filesDir, v.Secret.SecretName), mountDir)
+			k.runProgram("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
+			k.runProgram("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
 		}
 	}
-	volume := filepath.Join(p.dir, "volume-"+name)
-	p.run("chown", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), volume)
-	p.run("chmod", "2775", volume)
-	p.next++
-	p.address[name] = fmt.Sprintf("10.0.0.%d", p.next)
+	volume := filepath.Join(k.dir, "volume-"+name)
+	k.runProgram("chown", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), volume)
+	k.runProgram("chmod", "2775", volume)
+	k.lastHostByte++
+	k.addresses[name] = fmt.Sprintf("10.0.0.%d", k.lastHostByte)
 	const setup = `set -e
 lab=$1 name=$2 root=$3 user=$4 address=$5 port=$6; shift 6
 read -r pid rest </proc/self/stat; echo $pid >$lab/pod-$name
@@ -165,22 +165,22 @@ echo nameserver 10.0.0.1 >etc/resolv.conf # kubelet writes this file too
 touch etc/hosts; mount --bind $lab/hosts etc/hosts
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root /usr/bin/authd "$@"`
-	p.names()
-	port := fmt.Sprintf("pod%d", p.next)
+	k.writeHostsFile()
+	port := fmt.Sprintf("pod%d", k.lastHostByte)
 	user := fmt.Sprintf("%d:%d", spec.SecurityContext.RunAsUser, spec.SecurityContext.RunAsGroup)
-	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", p.dir, name, root, user, p.address[name], port}
+	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", k.dir, name, root, user, k.addresses[name], port}
 	for _, arg := range spec.Containers[0].Args {
 		args = append(args, strings.ReplaceAll(arg, "$(NODE)", name))
 	}
-	_ = os.Remove(filepath.Join(p.dir, "pod-"+name))
-	c := exec.Command(p.program("unshare"), args...)
+	_ = os.Remove(filepath.Join(k.dir, "pod-"+name))
+	c := exec.Command(k.programPath("unshare"), args...)
 	c.Env = append(os.Environ(), "SYSCTLS=")
 	for _, s := range spec.SecurityContext.Sysctls {
 		c.Env[len(c.Env)-1] += s.Name + "=" + s.Value + " "
 	}
-	p.running[name] = p.start("pod-"+name, c)
-	p.eventually(labSettle, "the network of "+name, func() error {
-		pid, err := os.ReadFile(filepath.Join(p.dir, "pod-"+name))
+	k.running[name] = k.startProcess("pod-"+name, c)
+	k.eventually(labSettleTimeout, "the network of "+name, func() error {
+		pid, err := os.ReadFile(filepath.Join(k.dir, "pod-"+name))
 		if err != nil || len(pid) == 0 {
 			return fmt.Errorf("no process yet: %v", err)
 		}
@@ -191,38 +191,38 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 		}
 		return err
 	})
-	p.run("ip", "link", "set", port, "master", "lan", "up")
+	k.runProgram("ip", "link", "set", port, "master", "lan", "up")
 }
 
 // names does what the cluster's DNS does for the headless service.
-func (p *pods) names() {
+func (k *fakeKubelet) writeHostsFile() {
 	text := "127.0.0.1 localhost\n"
-	for name, address := range p.address {
-		text += fmt.Sprintf("%s %s.%s\n", address, name, p.set.Spec.ServiceName)
+	for name, address := range k.addresses {
+		text += fmt.Sprintf("%s %s.%s\n", address, name, k.statefulSet.Spec.ServiceName)
 	}
-	if err := os.WriteFile(filepath.Join(p.dir, "hosts"), []byte(text), 0o644); err != nil {
-		p.Fatal(err)
+	if err := os.WriteFile(filepath.Join(k.dir, "hosts"), []byte(text), 0o644); err != nil {
+		k.Fatal(err)
 	}
 }
 
 // end deletes a pod. Its volume stays.
-func (p *pods) end(name string) {
-	p.Helper()
-	if err := p.running[name].Cmd.Process.Signal(os.Interrupt); err != nil {
-		p.Fatal(err)
+func (k *fakeKubelet) stopPod(name string) {
+	k.Helper()
+	if err := k.running[name].Cmd.Process.Signal(os.Interrupt); err != nil {
+		k.Fatal(err)
 	}
-	<-p.running[name].Done
+	<-k.running[name].Done
 }
 
 // try runs a command in a pod, as "kubectl exec" does.
-func (p *pods) try(name string, command ...string) (string, error) {
-	pid, err := os.ReadFile(filepath.Join(p.dir, "pod-"+name))
+func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) {
+	pid, err := os.ReadFile(filepath.Join(k.dir, "pod-"+name))
 	if err != nil {
 		return "", err
 	}
-	sc := p.set.Spec.Template.Spec.SecurityContext
-	in := []string{"--target=" + strings.TrimSpace(string(pid)), "--net", "--mount", "--root", "--setuid", fmt.Sprint(sc.RunAsUser), "--setgid", fmt.Sprint(sc.RunAsGroup), "/usr/bin/authd"}
-	out, err := exec.Command(p.program("nsenter"), append(in, command...)...).CombinedOutput()
+	sc := k.statefulSet.Spec.Template.Spec.SecurityContext
+	nsenterArgs := []string{"--target=" + strings.TrimSpace(string(pid)), "--net", "--mount", "--root", "--setuid", fmt.Sprint(sc.RunAsUser), "--setgid", fmt.Sprint(sc.RunAsGroup), "/usr/bin/authd"}
+	out, err := exec.Command(k.programPath("nsenter"), append(nsenterArgs, command...)...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, out)
 	}
@@ -230,14 +230,14 @@ func (p *pods) try(name string, command ...string) (string, error) {
 }
 
 // healthy waits until all nodes are, and answer DNS.
-func (p *pods) healthy() {
-	p.Helper()
-	for name, address := range p.address {
-		p.eventually(labStart, name, func() error {
-			if !p.running[name].IsRunning() {
+func (k *fakeKubelet) waitPodsReady() {
+	k.Helper()
+	for name, address := range k.addresses {
+		k.eventually(labStartTimeout, name, func() error {
+			if !k.running[name].IsRunning() {
 				return fmt.Errorf("the pod ended: %w", zonetest.ErrStopWaiting)
 			}
-			probe := p.set.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet
+			probe := k.statefulSet.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet
 			if out, err := exec.Command("curl", "-skf", "https://"+address+":8301"+probe.Path).CombinedOutput(); err != nil {
 				return fmt.Errorf("the readiness probe: %w: %s", err, out)
 			}

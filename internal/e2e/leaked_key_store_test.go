@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	storeShort = 1000
-	storeStock = 64 // the keys that each node keeps ready: as many as a real node, and more than in authd dev
-	storeEvery = 5 * time.Second
-	storeMost  = 30 * time.Minute
+	defaultLeakedDomains     = 1000
+	productionKeyStock       = 64 // the keys that each node keeps ready: as many as a real node, and more than in authd dev
+	leakRotationPollInterval = 5 * time.Second
+	leakRotationTimeout      = 30 * time.Minute
 )
 
 // TestStoreLeakedOfAFleet replaces all keys of a fleet by keys of the real key generators, and measures how long that takes. The fleet's first keys are lab
@@ -28,39 +28,39 @@ const (
 // processors that there are, and six minutes of caches.
 //
 //	AUTHD_FLEET=10000 go test -tags lab ./internal/e2e -run StoreLeaked -v -timeout 60m
-func TestStoreLeakedOfAFleet(t *testing.T) {
+func TestLeakedKeyStoreRotation(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	domains := storeShort
-	if text := os.Getenv(fleetEnv); text != "" {
+	domains := defaultLeakedDomains
+	if text := os.Getenv(bulkDomainsEnvVar); text != "" {
 		var err error
 		if domains, err = strconv.Atoi(text); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c := l.startDev(l.build("lab"))
-	c.fleetOf(domains, "delegated")
+	c := l.startDev(l.buildAuthd("lab"))
+	c.importDomains(domains, "delegated")
 	c.dev.SignalAndWait(syscall.SIGTERM)
-	for node := 1; node <= labNodes; node++ {
-		stockUp(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
+	for node := 1; node <= numLabNodes; node++ {
+		useProductionKeyStock(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
 	}
 	// The same cluster with a binary that has no lab keys.
-	c.binary = l.build("")
+	c.binary = l.buildAuthd("")
 	c.restartDev()
 
 	var r api.BulkRotation
-	c.call(1, "POST", "/v1/rotations", map[string]any{
+	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "compromised": "store", "old": "revoke", "reason": "a backup was public",
 	}, &r)
 	t.Logf("%d domains; expected to take %s", domains, r.ETA.Sub(r.StartedAt))
 	for id := r.ID; r.EndedAt == nil; {
-		time.Sleep(storeEvery)
+		time.Sleep(leakRotationPollInterval)
 		r = api.BulkRotation{}
-		c.call(1, "GET", "/v1/rotations/"+id, nil, &r)
-		if time.Since(r.StartedAt) > storeMost {
-			t.Fatalf("after %s: %+v", storeMost, r)
+		c.mustRequest(1, "GET", "/v1/rotations/"+id, nil, &r)
+		if time.Since(r.StartedAt) > leakRotationTimeout {
+			t.Fatalf("after %s: %+v", leakRotationTimeout, r)
 		}
 	}
 	t.Logf("it took %s", r.EndedAt.Sub(r.StartedAt))
@@ -70,7 +70,7 @@ func TestStoreLeakedOfAFleet(t *testing.T) {
 }
 
 // stockUp gives a node of authd dev the stock of a real one.
-func stockUp(t *testing.T, path string) {
+func useProductionKeyStock(t *testing.T, path string) {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -80,7 +80,7 @@ func stockUp(t *testing.T, path string) {
 	found := false
 	for line := range strings.Lines(string(text)) {
 		if strings.HasPrefix(line, "stock") {
-			line, found = fmt.Sprintf("stock = %d\n", storeStock), true
+			line, found = fmt.Sprintf("stock = %d\n", productionKeyStock), true
 		}
 		lines = append(lines, line)
 	}
@@ -95,9 +95,9 @@ func stockUp(t *testing.T, path string) {
 // restartDev starts authd dev again on its directory.
 func (c *cluster) restartDev() {
 	c.Helper()
-	c.dev = c.start("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
+	c.dev = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
 	c.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
-	c.eventually(labStart, "authd dev printing ready again", func() error {
+	c.eventually(labStartTimeout, "authd dev printing ready again", func() error {
 		text, err := os.ReadFile(c.dev.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
 			err = fmt.Errorf("no such line yet")

@@ -23,7 +23,7 @@ import (
 const debianPython = "/usr/bin/python3"
 
 // verifyScript verifies the message of a file with dkimpy, asking one resolver.
-const verifyScript = `
+const dkimpyFileScript = `
 import sys, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers, resolver.port = [sys.argv[2]], 53
@@ -43,7 +43,7 @@ type signingKey struct {
 }
 
 // signingKeys is the reply to GET /v1/dkim/{domain}.
-type signingKeys struct {
+type signingKeysReply struct {
 	Data struct {
 		Selectors []signingKey `json:"selectors"`
 	} `json:"data"`
@@ -68,17 +68,17 @@ func (k *signingKey) sign(message []byte) ([]byte, error) {
 }
 
 // signingKeys are the keys that a mail server would sign with now.
-func (c *cluster) signingKeys(node int, domain string) []signingKey {
+func (c *cluster) fetchSigningKeys(node int, domain string) []signingKey {
 	c.Helper()
-	var doc signingKeys
-	c.call(node, "GET", "/v1/dkim/"+domain, nil, &doc)
+	var doc signingKeysReply
+	c.mustRequest(node, "GET", "/v1/dkim/"+domain, nil, &doc)
 	return doc.Data.Selectors
 }
 
 // sign signs a message as a mail server does, with the key that a node gives.
-func (c *cluster) sign(node int, domain string) (message []byte, selector string) {
+func (c *cluster) signTestMessage(node int, domain string) (message []byte, selector string) {
 	c.Helper()
-	keys := c.signingKeys(node, domain)
+	keys := c.fetchSigningKeys(node, domain)
 	if len(keys) != 1 {
 		c.Fatalf("node %d gives %d signing keys for %s, not one", node, len(keys), domain)
 	}
@@ -92,26 +92,26 @@ func (c *cluster) sign(node int, domain string) (message []byte, selector string
 
 // verify verifies a message with two independent verifiers through the lab's
 // resolver.
-func (l *lab) verify(what string, message []byte) error {
+func (l *lab) verifyDKIM(desc string, message []byte) error {
 	l.Helper()
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{LookupTXT: lookupTXT})
 	if err != nil || len(results) != 1 {
-		return fmt.Errorf("%s: go-msgauth: %d signatures, %w", what, len(results), err)
+		return fmt.Errorf("%s: go-msgauth: %d signatures, %w", desc, len(results), err)
 	}
 	if results[0].Err != nil {
-		return fmt.Errorf("%s: go-msgauth: %w", what, results[0].Err)
+		return fmt.Errorf("%s: go-msgauth: %w", desc, results[0].Err)
 	}
-	script := l.write("verify.py", verifyScript)
+	script := l.writeFile("verify.py", dkimpyFileScript)
 	host, _, _ := strings.Cut(resolverAddress, ":")
-	out, err := exec.Command(debianPython, script, l.write("message.eml", string(message)), host).CombinedOutput()
+	out, err := exec.Command(debianPython, script, l.writeFile("message.eml", string(message)), host).CombinedOutput()
 	if err != nil || strings.TrimSpace(string(out)) != "verified" {
-		return fmt.Errorf("%s: dkimpy: %v %s", what, err, out)
+		return fmt.Errorf("%s: dkimpy: %v %s", desc, err, out)
 	}
 	return nil
 }
 
 // requirePython ends the test where the second verifier is missing.
-func requirePython(t *testing.T) bool {
+func requireDKIMPy(t *testing.T) bool {
 	t.Helper()
 	zonetest.RequirePrograms(t, debianPython) // skips with -short, before Python starts
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
@@ -124,87 +124,87 @@ func requirePython(t *testing.T) bool {
 // TestRotationBothKeysVerifyWhileOneIsRetired signs with the key of before and of
 // after a rotation, in both modes; both messages verify at every node, with two
 // verifiers, through a resolver that follows the customers' own DNS.
-func TestRotationBothKeysVerifyWhileOneIsRetired(t *testing.T) {
-	if !requirePython(t) {
+func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
+	if !requireDKIMPy(t) {
 		return
 	}
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build("")))
-	delegated, cname := w.addReady(delegatedDomain, "delegated", "default"), w.addReady(cnameDomain, "cname", "default")
-	w.customers(delegated.customerRecords(), cname.customerRecords())
+	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	delegated, cname := w.addDomainWithStandby(delegatedDomain, "delegated", "default"), w.addDomainWithStandby(cnameDomain, "cname", "default")
+	w.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	type mail struct {
-		what    string
+		desc    string
 		message []byte
 	}
 	var sent []mail
 	for _, domain := range []string{delegatedDomain, cnameDomain} {
-		message, before := w.sign(1, domain)
+		message, before := w.signTestMessage(1, domain)
 		sent = append(sent, mail{domain + " signed before", message})
-		w.rotate(domain, before)
-		message, after := w.sign(3, domain)
+		w.rotateKey(domain, before)
+		message, after := w.signTestMessage(3, domain)
 		if after == before {
 			w.Fatalf("%s: still signing with %s after its rotation", domain, before)
 		}
 		sent = append(sent, mail{domain + " signed after", message})
 	}
 	tampered := bytes.Replace(sent[0].message, []byte("Thank you."), []byte("Thank YOU."), 1)
-	for node := 1; node <= labNodes; node++ {
-		for _, f := range w.fronts {
-			f.set(w.dns(node))
+	for node := 1; node <= numLabNodes; node++ {
+		for _, f := range w.platformBackends {
+			f.set(w.dnsAddr(node))
 		}
-		u := w.resolve() // cold, so that this node is what answers
+		resolver := w.startResolver() // cold, so that this node is what answers
 		for _, m := range sent {
-			if err := l.verify(fmt.Sprintf("%s, at node %d", m.what, node), m.message); err != nil {
+			if err := l.verifyDKIM(fmt.Sprintf("%s, at node %d", m.desc, node), m.message); err != nil {
 				l.Fatal(err)
 			}
 		}
-		if l.verify("tampered with", tampered) == nil {
+		if l.verifyDKIM("tampered with", tampered) == nil {
 			l.Fatal("a message that was tampered with verifies")
 		}
-		u.SignalAndWait(syscall.SIGKILL)
+		resolver.SignalAndWait(syscall.SIGKILL)
 	}
 
 	// Signers read, and receivers verify, from one node that nobody answers.
 	w.killAll(1, 2, 3)
-	w.serve(2)
-	for _, f := range w.fronts {
-		f.set(w.dns(2))
+	w.serveNode(2)
+	for _, f := range w.platformBackends {
+		f.set(w.dnsAddr(2))
 	}
-	w.resolve()
+	w.startResolver()
 	for _, domain := range []string{delegatedDomain, cnameDomain} {
-		message, _ := w.sign(2, domain)
-		if err := l.verify(domain+" signed with one node left", message); err != nil {
+		message, _ := w.signTestMessage(2, domain)
+		if err := l.verifyDKIM(domain+" signed with one node left", message); err != nil {
 			l.Fatal(err)
 		}
 	}
-	t.Logf("%d messages verified at each of %d nodes with go-msgauth and dkimpy", len(sent), labNodes)
+	t.Logf("%d messages verified at each of %d nodes with go-msgauth and dkimpy", len(sent), numLabNodes)
 }
 
 // twoKeysReady matches the metrics of a node that has keys for a new domain.
-var twoKeysReady = regexp.MustCompile(`(?m)^authd_keys_ready ([2-9]|[1-9]\d+)$`)
+var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_keys_ready ([2-9]|[1-9]\d+)$`)
 
 // addReady claims a domain whose standby came with the domain: such a one may
 // sign as soon as every node is seen to answer it, any later one after the TTL of
 // its absence. A domain added before the first keys were made is ended again.
-func (c *cluster) addReady(domain, mode, pool string) (d domainReply) {
+func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainResponse) {
 	c.Helper()
-	c.eventually(labSettle, "a domain of "+domain+" with its standby", func() error {
-		if text := string(c.call(1, "GET", "/metrics", nil, nil).body); !twoKeysReady.MatchString(text) {
+	c.eventually(labSettleTimeout, "a domain of "+domain+" with its standby", func() error {
+		if text := string(c.mustRequest(1, "GET", "/metrics", nil, nil).body); !twoKeysReadyPattern.MatchString(text) {
 			return errors.New("the node is still making its first keys") // a standby that comes later must wait for caches
 		}
-		d = domainReply{}
-		c.call(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
-		if slices.ContainsFunc(d.Keys, func(k keyReply) bool { return k.Stage == "standby" }) {
+		d = domainResponse{}
+		c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
+		if slices.ContainsFunc(d.Keys, func(k keyResponse) bool { return k.Stage == "standby" }) {
 			return nil
 		}
-		c.call(1, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=lab", nil, nil)
+		c.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=lab", nil, nil)
 		return errors.New("no key was ready for it")
 	})
-	c.eventually(labSettle, "the standby of "+domain+" ready", func() error {
-		for _, k := range c.domain(1, domain).Keys {
+	c.eventually(labSettleTimeout, "the standby of "+domain+" ready", func() error {
+		for _, k := range c.getDomain(1, domain).Keys {
 			if k.Stage == "standby" && k.ReadyAt == "" {
 				return errors.New("it is not confirmed yet")
 			}
@@ -215,7 +215,7 @@ func (c *cluster) addReady(domain, mode, pool string) (d domainReply) {
 }
 
 // rotate rotates a domain's key and waits until every node answers with it.
-func (c *cluster) rotate(domain, from string) {
+func (c *cluster) rotateKey(domain, fromSelector string) {
 	c.Helper()
-	c.call(2, "POST", "/v1/domains/"+domain+"/rotate?wait=served", map[string]any{"from": from, "reason": "lab"}, nil)
+	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=served", map[string]any{"from": fromSelector, "reason": "lab"}, nil)
 }

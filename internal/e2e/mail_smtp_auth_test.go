@@ -23,7 +23,7 @@ import (
 // the milter stops them.
 func TestMilterRejectsForgedSenders(t *testing.T) {
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
-	if !requirePython(t) || !requireMailServers(t) {
+	if !requireDKIMPy(t) || !requireMailServers(t) {
 		return
 	}
 	l := enterLab(t)
@@ -32,45 +32,45 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	}
 	// The tenant acme has send.shop0.test (delegated) and shop1.test (CNAME mode). The tenant other
 	// has team.shop1.test.
-	m := startMailLab(l, mailCustomers(1)[:2], (*mailLab).postfixAlone)
-	for _, id := range []string{m.customers[0].id, m.customers[1].id, m.teamID} {
+	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
+	for _, id := range []string{m.customers[0].id, m.customers[1].id, m.nestedDomainID} {
 		m.verifyDomain(id, "verified")
 	}
 	s := m.senders[0]
-	s.shell(`echo 'logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
+	s.runShell(`echo 'logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
 	s.restartAgent()
-	s.shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startDovecot())
+	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot())
 	s.restartPostfix()
 	bounceHost := func(domain string) string {
-		for _, r := range m.domain(1, domain).Records {
+		for _, r := range m.getDomain(1, domain).Records {
 			if strings.Contains(r.Value, ".bounce.") {
 				return strings.TrimSuffix(r.Name, ".")
 			}
 		}
 		return "bounce." + domain
 	}
-	delegated, cname, team := "b@"+bounceHost("send.shop0.test"), "b@"+bounceHost("shop1.test"), "b@"+bounceHost(m.team)
+	delegated, cname, nested := "b@"+bounceHost("send.shop0.test"), "b@"+bounceHost("shop1.test"), "b@"+bounceHost(m.nestedDomain)
 
 	count := 0
 	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC.
 	send := func(login, from, mailFrom string) string {
 		count++
 		id := fmt.Sprintf("<%d@forgery.test>", count)
-		text := "From: " + from + "\r\nTo: " + recipient + "\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
-		err := submit(elsewhere, s.address+":25", login, mailFrom, []byte(text))
+		text := "From: " + from + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
+		err := submitSMTP(remoteClientAddress, s.address+":25", login, mailFrom, []byte(text))
 		switch {
-		case isNever(err):
+		case isPermanentSMTPError(err):
 			return "rejected"
-		case isLater(err):
+		case isTemporarySMTPError(err):
 			return "deferred"
 		case err == nil:
-			err = m.inbox.arrives(id)
+			err = m.inbox.waitForMessage(id)
 		}
 		if err != nil {
 			return err.Error()
 		}
-		m.inbox.judging.Wait()
-		r, _ := m.inbox.find(id)
+		m.inbox.verifications.Wait()
+		r, _ := m.inbox.lookupMessage(id)
 		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.err == nil)
 	}
 	const (
@@ -78,8 +78,8 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		onlySPF = "spf=true dkim=false"
 		neither = "spf=false dkim=false"
 	)
-	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.team} {
-		m.eventually(labStart, "signed mail from "+domain, func() error {
+	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.nestedDomain} {
+		m.eventually(labStartTimeout, "signed mail from "+domain, func() error {
 			if got := send(login, "a@"+domain, "b@"+bounceHost(domain)); got != both {
 				return errors.New(got)
 			}
@@ -87,22 +87,22 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		})
 	}
 	type attempt struct{ login, from, mailFrom, want string }
-	try := func(attempts []attempt) {
+	checkAttempts := func(attempts []attempt) {
 		for _, a := range attempts {
 			if got := send(a.login, a.from, a.mailFrom); got != a.want {
 				t.Errorf("login %s, From: %q, MAIL FROM <%s>: got %s, want %s", a.login, a.from, a.mailFrom, got, a.want)
 			}
 		}
 	}
-	try([]attempt{
+	checkAttempts([]attempt{
 		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
-		{"billing", "ceo@shop1.test", team, both},
+		{"billing", "ceo@shop1.test", nested, both},
 
 		{"acme", "ceo@shop0.test", delegated, both},
 		{"acme", "ceo@news.shop0.test", delegated, onlySPF},
 		{"acme", "ceo@shop1.test", cname, both},
 		{"acme", "ceo@shop1.test", "", "spf=false dkim=true"},
-		{"other", "ceo@stranger.test", team, neither},
+		{"other", "ceo@stranger.test", nested, neither},
 		{"other", "ceo@stranger.test", "", neither},
 		{"nobody", "ceo@stranger.test", "b@stranger.test", neither},
 
@@ -110,40 +110,40 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		{"other", "ceo@shop0.test", delegated, "rejected"},
 		{"other", "ceo@shop0.test", "", "rejected"},
 		{"nobody", "ceo@shop1.test", cname, "rejected"},
-		{"other", "ceo@shop1.test", team, "rejected"},
-		{"acme", "ceo@" + m.team, cname, "rejected"},
-		{"other", "ceo@p-dns.test", team, "rejected"},
-		{"other", "ceo@" + m.team, delegated, "rejected"},
+		{"other", "ceo@shop1.test", nested, "rejected"},
+		{"acme", "ceo@" + m.nestedDomain, cname, "rejected"},
+		{"other", "ceo@p-dns.test", nested, "rejected"},
+		{"other", "ceo@" + m.nestedDomain, delegated, "rejected"},
 		{"other", "ceo@stranger.test", strings.ToUpper(delegated) + ".", "rejected"},
 		{"other", "ceo@stranger.test", "@stranger.test:" + delegated, "rejected"},
 		{"other", "ceo@stranger.test", `"` + delegated + `"`, "rejected"},
 		{"other", "ceo@stranger.test", strings.Replace(delegated, "@", "%", 1), "rejected"},
-		{"other", "ceo@SHOP1.test.", team, "rejected"},
-		{"other", "ceo@ｓhop1。test", team, "rejected"},
-		{"other", `"a@stranger.test"@shop1.test`, team, "rejected"},
-		{"other", "<@stranger.test:ceo@shop1.test>", team, "rejected"},
-		{"other", "a@stranger.test, ceo@shop1.test", team, "rejected"},
-		{"other", "Board: ceo@shop1.test;", team, "rejected"},
-		{"other", "ceo@shop1.test <a@stranger.test>", team, "rejected"},
-		{"other", "a@stranger.test\r\nFrom : ceo@shop1.test", team, "rejected"},
+		{"other", "ceo@SHOP1.test.", nested, "rejected"},
+		{"other", "ceo@ｓhop1。test", nested, "rejected"},
+		{"other", `"a@stranger.test"@shop1.test`, nested, "rejected"},
+		{"other", "<@stranger.test:ceo@shop1.test>", nested, "rejected"},
+		{"other", "a@stranger.test, ceo@shop1.test", nested, "rejected"},
+		{"other", "Board: ceo@shop1.test;", nested, "rejected"},
+		{"other", "ceo@shop1.test <a@stranger.test>", nested, "rejected"},
+		{"other", "a@stranger.test\r\nFrom : ceo@shop1.test", nested, "rejected"},
 	})
 
 	// A removed domain no longer signs, but its SPF record is still served.
-	m.call(1, "DELETE", "/v1/domains/send.shop0.test?wait=served", nil, nil)
-	try([]attempt{
+	m.mustRequest(1, "DELETE", "/v1/domains/send.shop0.test?wait=served", nil, nil)
+	checkAttempts([]attempt{
 		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},
 	})
 
 	m.killAll(1, 2, 3)
-	try([]attempt{
+	checkAttempts([]attempt{
 		{"other", "ceo@shop1.test", cname, "deferred"},
-		{"other", "ceo@stranger.test", team, "deferred"},
+		{"other", "ceo@stranger.test", nested, "deferred"},
 	})
 }
 
 // spfScript prints pyspf's result for a client address and a MAIL FROM address.
-const spfScript = `
+const pyspfScript = `
 import sys, dns.resolver, spf
 dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
 dns.resolver.default_resolver.nameservers = [sys.argv[1]]
@@ -151,10 +151,10 @@ print(spf.check2(i=sys.argv[2], s=sys.argv[3], h="mx.platform.example")[0])
 `
 
 // poolAddress is in the SPF record of the lab's pool. The receiver acts as if mail came from there.
-const poolAddress = "198.51.100.0"
+const poolSPFAddress = "198.51.100.0"
 
 // passesAlignedSPF reports whether r passes DMARC through SPF, with relaxed alignment.
-func (m *mailLab) passesAlignedSPF(r received) bool {
+func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
 	m.Helper()
 	organization := func(address string) string {
 		domain := strings.ToLower(address[strings.LastIndex(address, "@")+1:])
@@ -162,11 +162,11 @@ func (m *mailLab) passesAlignedSPF(r received) bool {
 		return org
 	}
 	org := organization(r.mailFrom)
-	if org == "" || !slices.ContainsFunc(headerFields(r.text, "From"), func(from string) bool { return organization(from) == org }) {
+	if org == "" || !slices.ContainsFunc(headerValues(r.text, "From"), func(from string) bool { return organization(from) == org }) {
 		return false
 	}
 	resolver, _, _ := strings.Cut(resolverAddress, ":")
-	out, err := exec.Command(debianPython, "-c", spfScript, resolver, poolAddress, r.mailFrom).CombinedOutput()
+	out, err := exec.Command(debianPython, "-c", pyspfScript, resolver, poolSPFAddress, r.mailFrom).CombinedOutput()
 	if err != nil {
 		m.Fatalf("pyspf: %v\n%s", err, out)
 	}
@@ -174,26 +174,26 @@ func (m *mailLab) passesAlignedSPF(r received) bool {
 }
 
 // startDovecot plays a Dovecot that Postfix asks for each log-in, in version 1.1 of its protocol. Every password is right.
-func (m *mailLab) startDovecot() (address string) {
+func (m *mailLab) startFakeDovecot() (address string) {
 	m.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		m.Fatal(err)
 	}
-	m.Cleanup(func() { l.Close() })
+	m.Cleanup(func() { ln.Close() })
 	go func() {
 		for {
-			c, err := l.Accept()
+			c, err := ln.Accept()
 			if err != nil {
 				return
 			}
-			go answerLogins(c)
+			go serveDovecotAuth(c)
 		}
 	}()
-	return l.Addr().String()
+	return ln.Addr().String()
 }
 
-func answerLogins(c net.Conn) {
+func serveDovecotAuth(c net.Conn) {
 	defer c.Close()
 	fmt.Fprint(c, "VERSION\t1\t1\nMECH\tPLAIN\tplaintext\nSPID\t1\nCUID\t1\nDONE\n")
 	for lines := bufio.NewScanner(c); lines.Scan(); {
@@ -208,10 +208,10 @@ func answerLogins(c net.Conn) {
 }
 
 // plainLogin logs a user in. That of the standard library wants TLS.
-type plainLogin string
+type insecurePlainAuth string
 
-func (l plainLogin) Start(*smtp.ServerInfo) (string, []byte, error) {
-	return "PLAIN", []byte("\x00" + string(l) + "\x00password"), nil
+func (a insecurePlainAuth) Start(*smtp.ServerInfo) (string, []byte, error) {
+	return "PLAIN", []byte("\x00" + string(a) + "\x00password"), nil
 }
 
-func (plainLogin) Next([]byte, bool) ([]byte, error) { return nil, nil }
+func (insecurePlainAuth) Next([]byte, bool) ([]byte, error) { return nil, nil }

@@ -23,75 +23,75 @@ import (
 // message, and the signatures must be by the sender's own domain.
 //
 //	AUTHD_MAIL=1h go test ./internal/e2e -run MailWhileEverythingChanges -v -timeout 2h
-func TestMailWhileEverythingChanges(t *testing.T) {
-	if !requirePython(t) || !requireMailServers(t) {
+func TestMailSigningSoak(t *testing.T) {
+	if !requireDKIMPy(t) || !requireMailServers(t) {
 		return
 	}
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	length, err := time.ParseDuration(os.Getenv("AUTHD_MAIL"))
+	duration, err := time.ParseDuration(os.Getenv("AUTHD_MAIL"))
 	if err != nil {
-		length = 10 * time.Second
+		duration = 10 * time.Second
 	}
-	m := startMailLab(l, mailCustomers(2), (*mailLab).postfixAlone)
-	m.customers = append(m.customers, &mailCustomer{from: m.team, domain: m.team, id: m.teamID})
+	m := startMailLab(l, newMailCustomers(2), (*mailLab).startPostfixWithAgent)
+	m.customers = append(m.customers, &mailCustomer{from: m.nestedDomain, domain: m.nestedDomain, id: m.nestedDomainID})
 	for i, c := range m.customers {
-		c.rotate = waysToRotate[0]
+		c.rotateFlags = rotationVariants[0]
 		if c.mode == "delegated" { // with CNAMEs, each further emergency revokes the key that retired first, although mail may be on its way
-			c.rotate = waysToRotate[i%2]
+			c.rotateFlags = rotationVariants[i%2]
 		}
 		m.verifyDomain(c.id, "verified")
-		m.all(func(s *sender) error { return s.send(c.from) })
+		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
 	}
-	v := l.startVerifier()
+	v := l.startDKIMPyVerifier()
 	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }
 
-	streams, over := m.streams(), time.Now().Add(length)
+	streams, deadline := m.newMailStreams(), time.Now().Add(duration)
 	var sending sync.WaitGroup
 	for _, s := range streams {
-		sending.Go(func() { s.sendUntil(over) })
+		sending.Go(func() { s.sendUntil(deadline) })
 	}
-	said := m.changes(over)
+	summary := m.injectFaultsUntil(deadline)
 	sending.Wait()
-	m.judgeStreams(streams)
-	m.Logf("meanwhile: %s", said)
+	m.checkMailStreams(streams)
+	m.Logf("meanwhile: %s", summary)
 }
 
 // roundTime passes in each round of changes, so that next keys are ready. After maxRounds, nodes would need new certificates, which are not
 // valid yet for a receiver's clock.
 const (
-	roundTime = 8 * time.Hour
-	maxRounds = 140
+	soakRoundDuration = 8 * time.Hour
+	maxSoakRounds     = 140
 )
 
 // changes does to the platform and its mail server what may happen to them, over and over.
-func (m *mailLab) changes(over time.Time) (said string) {
+func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	m.Helper()
-	m.nextKeysReady(roundTime)
-	rotated, rounds, began := 0, 0, time.Now()
-	for ; rounds == 0 || time.Now().Before(over); rounds++ {
-		time.Sleep(time.Until(began.Add(over.Sub(began) * time.Duration(rounds) / maxRounds)))
-		m.passes(time.Duration(rounds+1) * roundTime)
-		killed, other := 1+rounds%labNodes, 1+(rounds+1)%labNodes
-		m.inbox.away.Store(true) // signed mail waits on the mail server while its key is replaced
+	m.makeStandbysReady(soakRoundDuration)
+	rotated, rounds, start := 0, 0, time.Now()
+	for ; rounds == 0 || time.Now().Before(deadline); rounds++ {
+		time.Sleep(time.Until(start.Add(deadline.Sub(start) * time.Duration(rounds) / maxSoakRounds)))
+		m.setClockOffset(time.Duration(rounds+1) * soakRoundDuration)
+		killed, other := 1+rounds%numLabNodes, 1+(rounds+1)%numLabNodes
+		m.inbox.unavailable.Store(true) // signed mail waits on the mail server while its key is replaced
 		for i, c := range m.customers {
 			if i == len(m.customers)/2 {
-				m.kill(killed)
+				m.killNode(killed)
 			}
-			if m.rotatesIfReady(c, other) {
+			if m.rotateIfReady(c, other) {
 				rotated++
 			}
 		}
-		m.inbox.away.Store(false)
-		m.serve(killed)
+		m.inbox.unavailable.Store(false)
+		m.serveNode(killed)
 		s := m.senders[0]
 		s.agent.SignalAndWait(syscall.SIGKILL)
-		old := s.token
-		s.keyless = !s.keyless // nodes sign in every other round
-		s.newToken()
-		m.call(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
+		old := s.tokenID
+		s.signsOnNodes = !s.signsOnNodes // nodes sign in every other round
+		s.replaceAgentToken()
+		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
 		s.restartPostfix()
 		m.Logf("%s: round %d is over, with %d rotations so far", time.Now().Format(time.TimeOnly), rounds+1, rotated)
 	}
@@ -102,14 +102,14 @@ func (m *mailLab) changes(over time.Time) (said string) {
 }
 
 // rotatesIfReady replaces a customer's key. Customers with CNAMEs have no next key for some weeks after two rotations.
-func (m *mailLab) rotatesIfReady(c *mailCustomer, node int) bool {
+func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	m.Helper()
-	ready := func(k keyReply) bool { return k.Stage == "standby" && k.ReadyAt != "" }
-	if !slices.ContainsFunc(m.domain(node, c.domain).Keys, ready) {
+	ready := func(k keyResponse) bool { return k.Stage == "standby" && k.ReadyAt != "" }
+	if !slices.ContainsFunc(m.getDomain(node, c.domain).Keys, ready) {
 		return false
 	}
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		if _, err := m.cli(node, append([]string{"rotate", c.domain}, c.rotate...)...); err == nil {
+	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		if _, err := m.runCLI(node, append([]string{"rotate", c.domain}, c.rotateFlags...)...); err == nil {
 			return true
 		} // otherwise there is no leader, or the nodes have not noticed that time has passed
 	}
@@ -119,43 +119,43 @@ func (m *mailLab) rotatesIfReady(c *mailCustomer, node int) bool {
 // mailStream is a program that sends mail in its own way, one message after the other.
 type mailStream struct {
 	*mailLab
-	way    string
-	give   func(s *mailStream, bounce string, text []byte) error
-	local  string // its address
-	client *smtp.Client
-	tried  int
-	sent   []sentMail
-	later  int           // messages that the mail server did not take then
-	since  time.Time     // the first of them after one that it took
-	waited time.Duration // the longest time in which it took none
-	err    error
+	name          string
+	deliver       func(s *mailStream, mailFrom string, text []byte) error
+	localIP       string // its address
+	client        *smtp.Client
+	numAttempts   int
+	sent          []sentMail
+	numDeferred   int           // messages that the mail server did not take then
+	deferredSince time.Time     // the first of them after one that it took
+	longestOutage time.Duration // the longest time in which it took none
+	err           error
 }
 
 // sentMail is a message that the mail server took, or perhaps took.
 type sentMail struct {
 	id       string
 	customer *mailCustomer
-	taken    bool
-	refused  bool // nobody may get it
+	accepted bool
+	forged   bool // nobody may get it
 }
 
-func (m *mailLab) streams() []*mailStream {
+func (m *mailLab) newMailStreams() []*mailStream {
 	return []*mailStream{
-		{mailLab: m, way: "smtp", give: (*mailStream).speak, local: "127.0.0.1"},
-		{mailLab: m, way: "elsewhere", give: (*mailStream).speak, local: elsewhere},
-		{mailLab: m, way: "sendmail", give: (*mailStream).pipe},
+		{mailLab: m, name: "smtp", deliver: (*mailStream).sendViaSMTP, localIP: "127.0.0.1"},
+		{mailLab: m, name: "elsewhere", deliver: (*mailStream).sendViaSMTP, localIP: remoteClientAddress},
+		{mailLab: m, name: "sendmail", deliver: (*mailStream).sendViaSendmail},
 	}
 }
 
 const (
 	// mailPause is between two messages of a program.
-	mailPause = 250 * time.Millisecond
+	mailSendInterval = 250 * time.Millisecond
 	// mailsPerConnection come from different customers.
 	mailsPerConnection = 7
 )
 
 // careless are messages as careless programs write them.
-var careless = []string{
+var sloppyMessages = []string{
 	"From: Shop <news@FROM>\r\nTo: someone@receiver.example\r\nSubject: Your order\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
 	// Text in two character sets, without a word about it
 	"From: Gesch\xe4ft <news@FROM>\r\nTo: M\xfcller <someone@receiver.example>\r\nSubject: Für Sie, f\xfcr Sie\r\nMessage-ID: <ID>\r\n\r\nDanke schön. Danke sch\xf6n.\r\n",
@@ -176,13 +176,13 @@ var careless = []string{
 }
 
 // forged are messages that nobody may sign: another customer is in From: too.
-var forged = []string{
+var forgedMessages = []string{
 	"From: news@FROM\r\nMessage-ID: <ID>\r\nFrom: news@shop0.test\r\n\r\nThank you.\r\n",
 	"From: news@FROM, news@shop0.test\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
 }
 
 // lineEnds are ways to end a line. The last two change within a message.
-var lineEnds = []func(text string) string{
+var lineEndingVariants = []func(text string) string{
 	func(text string) string { return text },
 	func(text string) string { return strings.ReplaceAll(text, "\r\n", "\n") },
 	func(text string) string { return strings.Replace(text, "\r\n", "\n", 2) },
@@ -190,47 +190,47 @@ var lineEnds = []func(text string) string{
 }
 
 // next is a message that the program has not sent yet.
-func (s *mailStream) next() (sent sentMail, text string) {
-	n := s.tried
-	s.tried++
+func (s *mailStream) nextMessage() (sent sentMail, text string) {
+	n := s.numAttempts
+	s.numAttempts++
 	c := s.customers[n%len(s.customers)]
-	texts := careless
+	texts := sloppyMessages
 	if n%10 == 9 && c != s.customers[0] {
-		texts, sent.refused = forged, true
+		texts, sent.forged = forgedMessages, true
 	}
-	text, change := texts[(n+n/len(s.customers))%len(texts)], lineEnds[n/len(careless)%len(lineEnds)]
-	sent.id, sent.customer = fmt.Sprintf("<%d.%s@%s>", n, s.way, c.from), c
-	return sent, change(strings.NewReplacer("FROM", c.from, "<ID>", sent.id).Replace(text))
+	text, convert := texts[(n+n/len(s.customers))%len(texts)], lineEndingVariants[n/len(sloppyMessages)%len(lineEndingVariants)]
+	sent.id, sent.customer = fmt.Sprintf("<%d.%s@%s>", n, s.name, c.from), c
+	return sent, convert(strings.NewReplacer("FROM", c.from, "<ID>", sent.id).Replace(text))
 }
 
-func (s *mailStream) sendUntil(over time.Time) {
-	for ; s.err == nil && time.Now().Before(over); time.Sleep(mailPause) {
-		sent, text := s.next()
-		err := s.give(s, "bounces@"+sent.customer.from, []byte(text))
+func (s *mailStream) sendUntil(deadline time.Time) {
+	for ; s.err == nil && time.Now().Before(deadline); time.Sleep(mailSendInterval) {
+		sent, text := s.nextMessage()
+		err := s.deliver(s, "bounces@"+sent.customer.from, []byte(text))
 		switch {
-		case err == nil && sent.refused && s.way != "sendmail": // which always takes a message
+		case err == nil && sent.forged && s.name != "sendmail": // which always takes a message
 			s.err = fmt.Errorf("the mail server took %q", text)
-		case isNever(err) && !sent.refused:
+		case isPermanentSMTPError(err) && !sent.forged:
 			s.err = fmt.Errorf("%.300q: %w", text, err)
-		case err != nil && !isNever(err): // also if the connection ended: then nobody knows
-			s.later++
-			if s.since.IsZero() {
-				s.since = time.Now()
+		case err != nil && !isPermanentSMTPError(err): // also if the connection ended: then nobody knows
+			s.numDeferred++
+			if s.deferredSince.IsZero() {
+				s.deferredSince = time.Now()
 			}
 		default:
-			if !s.since.IsZero() {
-				s.waited = max(s.waited, time.Since(s.since))
+			if !s.deferredSince.IsZero() {
+				s.longestOutage = max(s.longestOutage, time.Since(s.deferredSince))
 			}
-			s.since = time.Time{}
+			s.deferredSince = time.Time{}
 		}
-		sent.taken = err == nil
+		sent.accepted = err == nil
 		s.sent = append(s.sent, sent)
 	}
-	s.hangUp()
+	s.closeSMTPClient()
 }
 
-func (s *mailStream) pipe(bounce string, text []byte) error {
-	c := s.senders[0].command(s.senders[0].sendmail, "-i", "-f", bounce, recipient)
+func (s *mailStream) sendViaSendmail(mailFrom string, text []byte) error {
+	c := s.senders[0].hostCommand(s.senders[0].sendmail, "-i", "-f", mailFrom, recipientAddress)
 	c.Stdin = bytes.NewReader(text)
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
@@ -239,9 +239,9 @@ func (s *mailStream) pipe(bounce string, text []byte) error {
 }
 
 // speak sends a message over SMTP as it is, with its line ends. Some connections change their mind before a message.
-func (s *mailStream) speak(bounce string, text []byte) error {
+func (s *mailStream) sendViaSMTP(mailFrom string, text []byte) error {
 	if s.client == nil {
-		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.local)}, Timeout: labSettle}).Dial("tcp", s.senders[0].address+":25")
+		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.localIP)}, Timeout: labSettleTimeout}).Dial("tcp", s.senders[0].address+":25")
 		if err != nil {
 			return err
 		}
@@ -250,20 +250,20 @@ func (s *mailStream) speak(bounce string, text []byte) error {
 			return err
 		}
 	}
-	err := s.transaction(bounce, text)
-	if err != nil || s.tried%mailsPerConnection == 0 {
-		s.hangUp()
+	err := s.runSMTPTransaction(mailFrom, text)
+	if err != nil || s.numAttempts%mailsPerConnection == 0 {
+		s.closeSMTPClient()
 	}
 	return err
 }
 
-func (s *mailStream) transaction(bounce string, text []byte) error {
-	if s.tried%mailsPerConnection == 3 {
+func (s *mailStream) runSMTPTransaction(mailFrom string, text []byte) error {
+	if s.numAttempts%mailsPerConnection == 3 {
 		if err := errors.Join(s.client.Mail("other@other.test"), s.client.Reset()); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(s.client.Mail(bounce), s.client.Rcpt(recipient)); err != nil {
+	if err := errors.Join(s.client.Mail(mailFrom), s.client.Rcpt(recipientAddress)); err != nil {
 		return err
 	}
 	wire := s.client.Text
@@ -273,15 +273,15 @@ func (s *mailStream) transaction(bounce string, text []byte) error {
 	if _, _, err := wire.ReadResponse(354); err != nil {
 		return err
 	}
-	doubled := bytes.ReplaceAll(append([]byte("\n"), text...), []byte("\n."), []byte("\n.."))[1:]
-	if err := wire.PrintfLine("%s\r\n.", bytes.TrimSuffix(doubled, []byte("\r\n"))); err != nil {
+	stuffed := bytes.ReplaceAll(append([]byte("\n"), text...), []byte("\n."), []byte("\n.."))[1:]
+	if err := wire.PrintfLine("%s\r\n.", bytes.TrimSuffix(stuffed, []byte("\r\n"))); err != nil {
 		return err
 	}
 	_, _, err := wire.ReadResponse(250)
 	return err
 }
 
-func (s *mailStream) hangUp() {
+func (s *mailStream) closeSMTPClient() {
 	if s.client != nil {
 		s.client.Close()
 		s.client = nil
@@ -289,21 +289,21 @@ func (s *mailStream) hangUp() {
 }
 
 // judgeStreams waits for all messages, and says what was wrong with them.
-func (m *mailLab) judgeStreams(streams []*mailStream) {
+func (m *mailLab) checkMailStreams(streams []*mailStream) {
 	m.Helper()
 	for _, s := range streams {
 		if s.err != nil {
-			m.Errorf("%s: %v", s.way, s.err)
+			m.Errorf("%s: %v", s.name, s.err)
 		}
 	}
-	m.eventually(2*labSettle, "all messages", func() error {
+	m.eventually(2*labSettleTimeout, "all messages", func() error {
 		// Postfix leaves a message for minutes if it was to send it again while it still did.
-		if out, err := m.senders[0].command("postqueue", "-f").CombinedOutput(); err != nil { // after a start, port 25 is open first
+		if out, err := m.senders[0].hostCommand("postqueue", "-f").CombinedOutput(); err != nil { // after a start, port 25 is open first
 			return fmt.Errorf("postqueue -f: %w: %s", err, out)
 		}
 		for _, s := range streams {
 			for _, sent := range s.sent {
-				if _, ok := m.inbox.find(sent.id); !ok && sent.taken && !sent.refused {
+				if _, ok := m.inbox.lookupMessage(sent.id); !ok && sent.accepted && !sent.forged {
 					time.Sleep(time.Second)
 					return fmt.Errorf("%s has not arrived", sent.id)
 				}
@@ -311,40 +311,40 @@ func (m *mailLab) judgeStreams(streams []*mailStream) {
 		}
 		return nil
 	})
-	m.inbox.judging.Wait()
+	m.inbox.verifications.Wait()
 	var table strings.Builder
 	table.WriteString("| Way | Messages | Unsigned | Invalid | Signed for another tenant | Later | Longest wait | Refused |\n|---|---|---|---|---|---|---|---|\n")
 	for _, s := range streams {
-		arrived, refused, unsigned, invalid, wrong := 0, 0, 0, 0, 0
+		arrived, numForged, unsigned, invalid, wrongSigner := 0, 0, 0, 0, 0
 		for _, sent := range s.sent {
-			r, ok := m.inbox.find(sent.id)
-			if sent.refused {
-				refused++
+			r, ok := m.inbox.lookupMessage(sent.id)
+			if sent.forged {
+				numForged++
 			}
 			if !ok {
 				continue
 			}
 			arrived++
 			switch {
-			case sent.refused || slices.ContainsFunc(r.keys, func(key string) bool { _, by, _ := strings.Cut(key, "."); return by != sent.customer.domain }):
-				wrong++
-			case len(r.keys) != signatures["milter"]:
+			case sent.forged || slices.ContainsFunc(r.keys, func(key string) bool { _, domain, _ := strings.Cut(key, "."); return domain != sent.customer.domain }):
+				wrongSigner++
+			case len(r.keys) != signaturesPerMessage["milter"]:
 				unsigned++
 			case r.err != nil:
 				invalid++
 			default:
 				continue
 			}
-			m.Errorf("%s at %s, signed with %v: %v\n%.1500q", sent.id, r.at.Format(time.TimeOnly), r.keys, r.err, r.text)
+			m.Errorf("%s at %s, signed with %v: %v\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.keys, r.err, r.text)
 		}
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.way, arrived, unsigned, invalid, wrong, s.later, s.waited.Round(100*time.Millisecond), refused)
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.name, arrived, unsigned, invalid, wrongSigner, s.numDeferred, s.longestOutage.Round(100*time.Millisecond), numForged)
 	}
 	m.Logf("\n%s", table.String())
 }
 
 // verifierScript verifies all signatures of messages with dkimpy, asking one resolver. A receiver that reaches no name server tries again
 // later (RFC 6376 section 6.1.2).
-const verifierScript = `
+const dkimpyStreamScript = `
 import sys, time, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers = [sys.argv[1]]
@@ -375,17 +375,17 @@ while size := sys.stdin.buffer.readline():
 `
 
 // verifier is a process that verifies messages.
-type verifier struct {
+type dkimpyVerifier struct {
 	mu  sync.Mutex
 	in  io.Writer
 	out *bufio.Reader
 }
 
 // startVerifier starts one, and checks that it refuses what a receiver must refuse.
-func (l *lab) startVerifier() *verifier {
+func (l *lab) startDKIMPyVerifier() *dkimpyVerifier {
 	l.Helper()
 	host, _, _ := strings.Cut(resolverAddress, ":")
-	c := exec.Command(debianPython, "-c", verifierScript, host)
+	c := exec.Command(debianPython, "-c", dkimpyStreamScript, host)
 	in, err := c.StdinPipe()
 	if err != nil {
 		l.Fatal(err)
@@ -402,18 +402,18 @@ func (l *lab) startVerifier() *verifier {
 		in.Close()
 		_ = c.Wait()
 	})
-	return &verifier{in: in, out: bufio.NewReader(out)}
+	return &dkimpyVerifier{in: in, out: bufio.NewReader(out)}
 }
 
-func (v *verifier) verify(text []byte) error {
+func (v *dkimpyVerifier) verify(text []byte) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if _, err := fmt.Fprintf(v.in, "%d\n%s", len(text), text); err != nil {
 		return err
 	}
-	said, err := v.out.ReadString('\n')
-	if err == nil && said != "verified\n" {
-		err = errors.New(strings.TrimSpace(said))
+	result, err := v.out.ReadString('\n')
+	if err == nil && result != "verified\n" {
+		err = errors.New(strings.TrimSpace(result))
 	}
 	return err
 }

@@ -20,7 +20,7 @@ import (
 // TestEveryStartAnswersPrometheusAndHTTP2 starts nodes again and again, each with its
 // local socket and its API over TLS. Every start must answer the clients that people have:
 // HTTP/1.1, HTTP/2, and Debian's Prometheus as it comes. In the end no alert is left.
-func TestEveryStartAnswersPrometheusAndHTTP2(t *testing.T) {
+func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -29,35 +29,35 @@ func TestEveryStartAnswersPrometheusAndHTTP2(t *testing.T) {
 		zonetest.FailUnlessShort(t, "%v: apt-get install prometheus", err)
 		return
 	}
-	c := l.startDev(l.build("lab"))
-	p := c.prometheus()
+	c := l.startDev(l.buildAuthd("lab"))
+	p := c.startPrometheus()
 	const starts = 20
 	for start := range starts {
-		node := 1 + start%labNodes
-		if start >= labNodes { // authd dev has started each once
-			c.kill(node)
-			c.serve(node)
+		node := 1 + start%numLabNodes
+		if start >= numLabNodes { // authd dev has started each once
+			c.killNode(node)
+			c.serveNode(node)
 		}
-		began := time.Now()
+		since := time.Now()
 		for _, major := range []int{1, 2} {
-			if err := c.speaks(node, major); err != nil {
+			if err := c.checkHTTPVersion(node, major); err != nil {
 				t.Fatalf("start %d of %d, node %d, HTTP/%d: %v", start+1, starts, node, major, err)
 			}
 		}
-		l.eventually(labSettle, fmt.Sprintf("start %d of %d, node %d scraped", start+1, starts, node), func() error {
-			return p.scraped(c.apiURL(node), began)
+		l.eventually(labSettleTimeout, fmt.Sprintf("start %d of %d, node %d scraped", start+1, starts, node), func() error {
+			return p.checkScrapedSince(c.apiURL(node), since)
 		})
 	}
-	if out, err := c.cli(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
+	if out, err := c.runCLI(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
 		t.Fatalf("saving a backup, whose absence is an alert: %v\n%s", err, out)
 	}
-	began := time.Now()
-	l.eventually(labSettle, "no alert with all nodes up", func() error { return p.quiet(began) })
-	l.eventually(labSettle, "data for each panel of the Grafana dashboard", p.fillsDashboard)
+	since := time.Now()
+	l.eventually(labSettleTimeout, "no alert with all nodes up", func() error { return p.checkNoAlertsSince(since) })
+	l.eventually(labSettleTimeout, "data for each panel of the Grafana dashboard", p.checkDashboardHasData)
 }
 
 // fillsDashboard wants data for each expression of the dashboard that we ship.
-func (p prometheus) fillsDashboard() error {
+func (p prometheusAPI) checkDashboardHasData() error {
 	text, err := os.ReadFile("../../deploy/grafana.json")
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func (p prometheus) fillsDashboard() error {
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
 			var found struct{ Result []json.RawMessage }
-			if err := p.get("query?query="+url.QueryEscape(target.Expr), &found); err != nil || len(found.Result) == 0 {
+			if err := p.getData("query?query="+url.QueryEscape(target.Expr), &found); err != nil || len(found.Result) == 0 {
 				errs = append(errs, fmt.Errorf("%s: %s finds nothing: %v", panel.Title, target.Expr, err))
 			}
 		}
@@ -87,11 +87,11 @@ func (p prometheus) fillsDashboard() error {
 }
 
 // speaks asks a node over TLS with a client of one version of HTTP, on a new connection.
-func (c *cluster) speaks(node, major int) error {
-	transport := &http.Transport{TLSClientConfig: c.trust(), DisableKeepAlives: true, Protocols: new(http.Protocols)}
+func (c *cluster) checkHTTPVersion(node, major int) error {
+	transport := &http.Transport{TLSClientConfig: c.clientTLSConfig(), DisableKeepAlives: true, Protocols: new(http.Protocols)}
 	transport.Protocols.SetHTTP1(major == 1)
 	transport.Protocols.SetHTTP2(major == 2)
-	reply, err := (&http.Client{Transport: transport, Timeout: labSettle}).Get(c.apiURL(node) + "/health")
+	reply, err := (&http.Client{Transport: transport, Timeout: labSettleTimeout}).Get(c.apiURL(node) + "/health")
 	if err != nil {
 		return err
 	}
@@ -103,21 +103,21 @@ func (c *cluster) speaks(node, major int) error {
 }
 
 // prometheus is a running Prometheus, by the address of its API.
-type prometheus string
+type prometheusAPI string
 
 // prometheus starts Debian's Prometheus. It scrapes every node as it does by default, but
 // for the CA and a pace that a test can wait for, and has the alerts that we ship.
-func (c *cluster) prometheus() prometheus {
+func (c *cluster) startPrometheus() prometheusAPI {
 	c.Helper()
 	alerts, err := filepath.Abs("../../deploy/alerts.yml")
 	if err != nil {
 		c.Fatal(err)
 	}
 	var targets []string
-	for i := range labNodes {
+	for i := range numLabNodes {
 		targets = append(targets, strings.TrimPrefix(c.apiURL(i+1), "https://"))
 	}
-	config := c.write("prometheus/prometheus.yml", fmt.Sprintf(`
+	config := c.writeFile("prometheus/prometheus.yml", fmt.Sprintf(`
 global: {scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 1s}
 rule_files: [%q]
 scrape_configs:
@@ -126,15 +126,15 @@ scrape_configs:
     tls_config: {ca_file: %q}
     authorization: {credentials: %q}
     static_configs: [{targets: [%s]}]
-`, alerts, c.ca(), c.token, strings.Join(targets, ", ")))
-	const at = "127.0.0.1:9090"
-	c.start("prometheus", exec.Command(c.program("prometheus"), "--config.file="+config,
-		"--storage.tsdb.path="+filepath.Join(filepath.Dir(config), "data"), "--web.listen-address="+at))
-	return prometheus("http://" + at + "/api/v1/")
+`, alerts, c.caFile(), c.token, strings.Join(targets, ", ")))
+	const addr = "127.0.0.1:9090"
+	c.startProcess("prometheus", exec.Command(c.programPath("prometheus"), "--config.file="+config,
+		"--storage.tsdb.path="+filepath.Join(filepath.Dir(config), "data"), "--web.listen-address="+addr))
+	return prometheusAPI("http://" + addr + "/api/v1/")
 }
 
 // get reads the data of a reply of Prometheus.
-func (p prometheus) get(path string, into any) error {
+func (p prometheusAPI) getData(path string, v any) error {
 	reply, err := http.Get(string(p) + path)
 	if err != nil {
 		return err
@@ -144,19 +144,19 @@ func (p prometheus) get(path string, into any) error {
 	if err != nil {
 		return err
 	}
-	whole := struct{ Data any }{into}
-	return json.Unmarshal(text, &whole)
+	envelope := struct{ Data any }{v}
+	return json.Unmarshal(text, &envelope)
 }
 
 // scraped wants the last scrape of a node to be newer than since, and good.
-func (p prometheus) scraped(url string, since time.Time) error {
+func (p prometheusAPI) checkScrapedSince(url string, since time.Time) error {
 	var reply struct {
 		ActiveTargets []struct {
 			ScrapeURL, Health, LastError string
 			LastScrape                   time.Time
 		}
 	}
-	if err := p.get("targets", &reply); err != nil {
+	if err := p.getData("targets", &reply); err != nil {
 		return err
 	}
 	for _, target := range reply.ActiveTargets {
@@ -171,7 +171,7 @@ func (p prometheus) scraped(url string, since time.Time) error {
 }
 
 // quiet wants every alert to have been looked at since, and none to fire.
-func (p prometheus) quiet(since time.Time) error {
+func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 	var reply struct {
 		Groups []struct {
 			Rules []struct {
@@ -180,7 +180,7 @@ func (p prometheus) quiet(since time.Time) error {
 			}
 		}
 	}
-	if err := p.get("rules?type=alert", &reply); err != nil {
+	if err := p.getData("rules?type=alert", &reply); err != nil {
 		return err
 	}
 	var errs []error

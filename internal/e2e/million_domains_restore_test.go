@@ -12,65 +12,65 @@ import (
 
 // aroundEnd is how long before and after the end of a restore commits are looked at: it
 // frees a state, and others follow it.
-const aroundEnd = 5 * time.Second
+const restoreEndWindow = 5 * time.Second
 
 // restoreBesideWrites saves a backup and restores it, writing all the while.
-func (m *million) restoreBesideWrites() {
+func (m *scaleBench) measureRestoreUnderWrites() {
 	m.Helper()
-	leader := m.leader(1, 2, 3)
-	backup := filepath.Join(m.work, "backup")
-	began := time.Now()
-	if text, err := m.cli(leader, "backup", "save", backup); err != nil {
-		m.Fatalf("saving a backup: %v\n%s", err, text)
+	leader := m.waitForLeader(1, 2, 3)
+	backup := filepath.Join(m.workDir, "backup")
+	start := time.Now()
+	if out, err := m.runCLI(leader, "backup", "save", backup); err != nil {
+		m.Fatalf("saving a backup: %v\n%s", err, out)
 	}
-	took := time.Since(began)
+	took := time.Since(start)
 	info, err := os.Stat(backup)
 	if err != nil {
 		m.Fatal(err)
 	}
-	m.row("backup save", "", fmt.Sprintf("%s, %d MiB", took.Round(100*time.Millisecond), info.Size()>>20))
+	m.addRow("backup save", "", fmt.Sprintf("%s, %d MiB", took.Round(100*time.Millisecond), info.Size()>>20))
 
-	before := m.cpu(leader)
-	var text string
-	ended := make(chan struct{})
-	began = time.Now()
+	before := m.cpuTime(leader)
+	var out string
+	done := make(chan struct{})
+	start = time.Now()
 	go func() {
-		defer close(ended)
-		text, err = m.cli(leader, "backup", "restore", "--yes", backup)
-		took = time.Since(began)
+		defer close(done)
+		out, err = m.runCLI(leader, "backup", "restore", "--yes", backup)
+		took = time.Since(start)
 	}()
 	commits, peak := m.writeUntil(leader, func() bool {
 		select {
-		case <-ended:
-			return time.Since(began) > took+aroundEnd
+		case <-done:
+			return time.Since(start) > took+restoreEndWindow
 		default:
 			return false
 		}
 	})
 	if err != nil {
-		m.Fatalf("restoring a backup: %v\n%s", err, text)
+		m.Fatalf("restoring a backup: %v\n%s", err, out)
 	}
-	m.row("backup restore, 8 clients writing", "", took.Round(100*time.Millisecond).String())
-	m.row("processors that took, of the leader", "", (m.cpu(leader) - before).Round(100*time.Millisecond).String())
-	m.row("VmRSS of the leader, most meanwhile", "", gib(peak))
-	at := m.replacedAt(leader)
-	var coming, end time.Duration
+	m.addRow("backup restore, 8 clients writing", "", took.Round(100*time.Millisecond).String())
+	m.addRow("processors that took, of the leader", "", (m.cpuTime(leader) - before).Round(100*time.Millisecond).String())
+	m.addRow("VmRSS of the leader, most meanwhile", "", formatGiB(peak))
+	replacedAt := m.stateReplacedAt(leader)
+	var maxTransferGap, maxEndGap time.Duration
 	for i, c := range commits[1:] {
 		gap := c.at.Sub(commits[i].at)
-		if c.at.After(at.Add(-aroundEnd)) {
-			end = max(end, gap)
+		if c.at.After(replacedAt.Add(-restoreEndWindow)) {
+			maxEndGap = max(maxEndGap, gap)
 		} else {
-			coming = max(coming, gap)
+			maxTransferGap = max(maxTransferGap, gap)
 		}
 	}
-	m.row("longest gap between commits while it is read and sent", "", coming.Round(time.Millisecond).String())
-	m.row("longest gap between commits at its end", "1 s", end.Round(time.Millisecond).String())
+	m.addRow("longest gap between commits while it is read and sent", "", maxTransferGap.Round(time.Millisecond).String())
+	m.addRow("longest gap between commits at its end", "1 s", maxEndGap.Round(time.Millisecond).String())
 }
 
 // replacedAt is when a node's state was replaced by a restore, by its log.
-func (m *million) replacedAt(i int) time.Time {
+func (m *scaleBench) stateReplacedAt(i int) time.Time {
 	m.Helper()
-	text, err := os.ReadFile(m.run[i].LogFile)
+	text, err := os.ReadFile(m.procs[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

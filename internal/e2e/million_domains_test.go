@@ -27,153 +27,153 @@ const millionDomains = 1_000_000
 // tail of the log, backup and restore. It prints the table of bench/RESULTS.md:
 //
 //	go test -tags lab -run MillionCluster -timeout 40m -v ./internal/e2e
-func TestMillionCluster(t *testing.T) {
+func TestMillionDomainCluster(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	m := &million{cluster: l.startDev(l.build("")), maker: l.build("lab")}
-	m.work = filepath.Join(l.dir, "million")
-	m.dev.SignalAndWait(syscall.SIGTERM)
-	m.populate()
+	b := &scaleBench{cluster: l.startDev(l.buildAuthd("")), labBinary: l.buildAuthd("lab")}
+	b.workDir = filepath.Join(l.dir, "million")
+	b.dev.SignalAndWait(syscall.SIGTERM)
+	b.populate()
 
-	m.row("first right answer, cold page cache", "10 s", m.starts(1))
-	m.run[1].SignalAndWait(syscall.SIGKILL)
-	m.row("first right answer, warm", "10 s", m.starts(1))
-	m.start(2)
+	b.addRow("first right answer, cold page cache", "10 s", b.startNodeAndReport(1))
+	b.procs[1].SignalAndWait(syscall.SIGKILL)
+	b.addRow("first right answer, warm", "10 s", b.startNodeAndReport(1))
+	b.startNode(2)
 	time.Sleep(30 * time.Second) // a steady state is what is asked for
-	steady := m.memory(1, "VmRSS")
-	m.row("VmRSS, steady", "3 GiB", gib(steady))
-	before := m.cpu(1)
+	steady := b.memoryKiB(1, "VmRSS")
+	b.addRow("VmRSS, steady", "3 GiB", formatGiB(steady))
+	before := b.cpuTime(1)
 	time.Sleep(30 * time.Second)
-	m.row("CPU at rest, of a core, everything included", "2 % for the collector", fmt.Sprintf("%.1f %%", (m.cpu(1)-before).Seconds()/30*100))
+	b.addRow("CPU at rest, of a core, everything included", "2 % for the collector", fmt.Sprintf("%.1f %%", (b.cpuTime(1)-before).Seconds()/30*100))
 
-	m.row("install to an empty follower: exec to its first right answer", "60 s", m.start(3).String())
-	m.row("VmHWM of the follower by then", gib(steady*21/10), gib(m.memory(3, "VmHWM")))
+	b.addRow("install to an empty follower: exec to its first right answer", "60 s", b.startNode(3).String())
+	b.addRow("VmHWM of the follower by then", formatGiB(steady*21/10), formatGiB(b.memoryKiB(3, "VmHWM")))
 
-	m.snapshotBesideWrites()
-	m.startsBehindTails()
-	m.restoreBesideWrites()
-	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", m.total, m.table.String())
+	b.measureSnapshotUnderWrites()
+	b.measureLogReplay()
+	b.measureRestoreUnderWrites()
+	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", b.numDomains, b.table.String())
 }
 
-type million struct {
+type scaleBench struct {
 	*cluster
-	maker  string // a binary that makes keys at no cost
-	pool   string // of the domains
-	work   string // for what bench/data makes
-	total  int
-	names  []string // with a DKIM record
-	tokens []string // of their domains
-	run    map[int]*zonetest.Process
-	dirs   map[*zonetest.Process]string // in /proc
-	table  strings.Builder
+	labBinary  string // a binary that makes keys at no cost
+	pool       string // of the domains
+	workDir    string // for what bench/data makes
+	numDomains int
+	queryNames []string // with a DKIM record
+	domainIDs  []string // of their domains
+	procs      map[int]*zonetest.Process
+	procDirs   map[*zonetest.Process]string // in /proc
+	table      strings.Builder
 }
 
-func (m *million) row(what, aim, got string) {
-	fmt.Fprintf(&m.table, "| %s | %s | %s |\n", what, aim, got)
-	m.Logf("%s: %s (aim %s)", what, got, aim)
+func (b *scaleBench) addRow(metric, target, got string) {
+	fmt.Fprintf(&b.table, "| %s | %s | %s |\n", metric, target, got)
+	b.Logf("%s: %s (aim %s)", metric, got, target)
 }
 
-func gib(kib int) string { return fmt.Sprintf("%.2f GiB", float64(kib)/(1<<20)) }
+func formatGiB(kib int) string { return fmt.Sprintf("%.2f GiB", float64(kib)/(1<<20)) }
 
 // populate gives nodes 1 and 2 the fleet as a snapshot, node 3 a state without it.
-func (m *million) populate() {
-	m.Helper()
-	m.total, m.run, m.dirs = millionDomains, map[int]*zonetest.Process{}, map[*zonetest.Process]string{}
+func (b *scaleBench) populate() {
+	b.Helper()
+	b.numDomains, b.procs, b.procDirs = millionDomains, map[int]*zonetest.Process{}, map[*zonetest.Process]string{}
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
-		m.total = n
+		b.numDomains = n
 	}
-	if err := os.MkdirAll(m.work, 0o700); err != nil {
-		m.Fatal(err)
+	if err := os.MkdirAll(b.workDir, 0o700); err != nil {
+		b.Fatal(err)
 	}
-	data := filepath.Join(m.work, "bench-data")
+	data := filepath.Join(b.workDir, "bench-data")
 	build := exec.Command("go", "build", "-buildvcs=false", "-tags", "lab", "-o", data, "authd/bench/data")
 	if text, err := build.CombinedOutput(); err != nil {
-		m.Fatalf("building bench/data: %v\n%s", err, text)
+		b.Fatalf("building bench/data: %v\n%s", err, text)
 	}
-	fill := exec.Command(data, "-bare", "-behind", "node-3", "-dir", m.work, "-cluster", m.dir,
-		"-n", strconv.Itoa(m.total*7/10), "-m", strconv.Itoa(m.total*3/10))
+	fill := exec.Command(data, "-bare", "-behind", "node-3", "-dir", b.workDir, "-cluster", b.dir,
+		"-n", strconv.Itoa(b.numDomains*7/10), "-m", strconv.Itoa(b.numDomains*3/10))
 	if text, err := fill.CombinedOutput(); err != nil {
-		m.Fatalf("making the fleet: %v\n%s", err, text)
+		b.Fatalf("making the fleet: %v\n%s", err, text)
 	}
-	text, err := os.ReadFile(filepath.Join(m.work, "names"))
+	text, err := os.ReadFile(filepath.Join(b.workDir, "names"))
 	if err != nil {
-		m.Fatal(err)
+		b.Fatal(err)
 	}
 	for line := range strings.Lines(string(text)) {
-		name, token, _ := strings.Cut(strings.TrimSpace(line), " ")
-		m.names, m.tokens = append(m.names, name), append(m.tokens, token)
+		name, id, _ := strings.Cut(strings.TrimSpace(line), " ")
+		b.queryNames, b.domainIDs = append(b.queryNames, name), append(b.domainIDs, id)
 	}
 }
 
 // start starts a node and gives the time from exec to its first right answer. No
 // answer before may be wrong.
-func (m *million) start(i int) time.Duration { return m.startOf(m.binary, i) }
+func (b *scaleBench) startNode(i int) time.Duration { return b.startNodeWithBinary(b.binary, i) }
 
 // starts is start for the table: what it and its peers took of the processors tells a
 // slow node from a busy machine.
-func (m *million) starts(i int) string {
-	m.Helper()
-	before := m.peersCPU(i)
-	took := m.start(i)
-	return fmt.Sprintf("%s, %s of processors; peers %s", took, m.cpu(i), m.peersCPU(i)-before)
+func (b *scaleBench) startNodeAndReport(i int) string {
+	b.Helper()
+	before := b.peersCPUTime(i)
+	took := b.startNode(i)
+	return fmt.Sprintf("%s, %s of processors; peers %s", took, b.cpuTime(i), b.peersCPUTime(i)-before)
 }
 
 // peersCPU is the processor time of the other nodes that run.
-func (m *million) peersCPU(i int) (sum time.Duration) {
-	m.Helper()
-	for peer, p := range m.run {
+func (b *scaleBench) peersCPUTime(i int) (sum time.Duration) {
+	b.Helper()
+	for peer, p := range b.procs {
 		if peer != i && p.IsRunning() {
-			sum += m.cpu(peer)
+			sum += b.cpuTime(peer)
 		}
 	}
 	return sum
 }
 
-func (m *million) startOf(binary string, i int) time.Duration {
-	m.Helper()
-	m.forget(i)
-	began := time.Now()
-	m.run[i] = m.lab.start(fmt.Sprintf("node-%d", i),
-		exec.Command(binary, "serve", "--config", filepath.Join(m.dir, fmt.Sprintf("node-%d.toml", i))))
+func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
+	b.Helper()
+	b.dropSnapshotCache(i)
+	start := time.Now()
+	b.procs[i] = b.lab.startProcess(fmt.Sprintf("node-%d", i),
+		exec.Command(binary, "serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i))))
 	client := dns.Client{Timeout: 100 * time.Millisecond}
-	for n := 0; time.Since(began) < 10*time.Minute; n++ {
-		if !m.run[i].IsRunning() {
-			m.Fatalf("node %d ended: %v", i, m.run[i].Err)
+	for n := 0; time.Since(start) < 10*time.Minute; n++ {
+		if !b.procs[i].IsRunning() {
+			b.Fatalf("node %d ended: %v", i, b.procs[i].Err)
 		}
-		q := new(dns.Msg).SetQuestion(m.names[n%len(m.names)], dns.TypeTXT)
-		r, _, err := client.Exchange(q, m.dns(i))
+		q := new(dns.Msg).SetQuestion(b.queryNames[n%len(b.queryNames)], dns.TypeTXT)
+		r, _, err := client.Exchange(q, b.dnsAddr(i))
 		if err != nil {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
 		if r.Rcode != dns.RcodeSuccess || len(r.Answer) != 1 {
-			m.Fatalf("node %d answers %s with %s", i, q.Question[0].Name, r)
+			b.Fatalf("node %d answers %s with %s", i, q.Question[0].Name, r)
 		}
-		return time.Since(began).Round(10 * time.Millisecond)
+		return time.Since(start).Round(10 * time.Millisecond)
 	}
-	m.Fatalf("node %d does not answer", i)
+	b.Fatalf("node %d does not answer", i)
 	return 0
 }
 
 // forget drops a node's snapshots from the page cache.
-func (m *million) forget(i int) {
-	m.Helper()
-	files, err := filepath.Glob(filepath.Join(m.dir, fmt.Sprintf("node-%d", i), "snapshots", "*", "state.bin"))
+func (b *scaleBench) dropSnapshotCache(i int) {
+	b.Helper()
+	files, err := filepath.Glob(filepath.Join(b.dir, fmt.Sprintf("node-%d", i), "snapshots", "*", "state.bin"))
 	if err != nil {
-		m.Fatal(err)
+		b.Fatal(err)
 	}
 	for _, path := range files {
 		f, err := os.Open(path)
 		if err != nil {
-			m.Fatal(err)
+			b.Fatal(err)
 		}
-		if m.run[i] == nil { // the first start; later ones find it warm
+		if b.procs[i] == nil { // the first start; later ones find it warm
 			err = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 		}
 		if f.Close(); err != nil {
-			m.Fatal(err)
+			b.Fatal(err)
 		}
 	}
 }
@@ -181,61 +181,61 @@ func (m *million) forget(i int) {
 // proc reads a file of a node's process. The namespace has process ids of its own,
 // but /proc has those outside. To look through all of it costs milliseconds, which
 // would be felt in what is measured, so it is done once a process.
-func (m *million) proc(i int, file string) string {
-	m.Helper()
-	if m.dirs[m.run[i]] == "" {
-		m.dirs[m.run[i]] = m.find("serve", "--config", filepath.Join(m.dir, fmt.Sprintf("node-%d.toml", i)))
+func (b *scaleBench) readProcFile(i int, file string) string {
+	b.Helper()
+	if b.procDirs[b.procs[i]] == "" {
+		b.procDirs[b.procs[i]] = b.findProcDir("serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i)))
 	}
-	text, err := os.ReadFile(filepath.Join(m.dirs[m.run[i]], file))
+	text, err := os.ReadFile(filepath.Join(b.procDirs[b.procs[i]], file))
 	if err != nil {
-		m.Fatal(err)
+		b.Fatal(err)
 	}
 	return string(text)
 }
 
 // find is the directory in /proc of the process with these arguments.
-func (m *million) find(args ...string) string {
-	m.Helper()
-	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
+func (b *scaleBench) findProcDir(args ...string) string {
+	b.Helper()
+	cmdlines, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
-		m.Fatal(err)
+		b.Fatal(err)
 	}
 	want := "\x00" + strings.Join(args, "\x00") + "\x00"
-	for _, line := range lines {
-		if text, err := os.ReadFile(line); err == nil && strings.Contains(string(text), want) {
-			return filepath.Dir(line)
+	for _, path := range cmdlines {
+		if text, err := os.ReadFile(path); err == nil && strings.Contains(string(text), want) {
+			return filepath.Dir(path)
 		}
 	}
-	m.Fatalf("no process has the arguments %q", args)
+	b.Fatalf("no process has the arguments %q", args)
 	return ""
 }
 
 // memory reads a field of a node's status, in KiB.
-func (m *million) memory(i int, field string) int {
-	m.Helper()
-	text := m.proc(i, "status")
+func (b *scaleBench) memoryKiB(i int, field string) int {
+	b.Helper()
+	text := b.readProcFile(i, "status")
 	for line := range strings.Lines(text) {
 		if rest, ok := strings.CutPrefix(line, field+":"); ok {
 			n, err := strconv.Atoi(strings.Fields(rest)[0])
 			if err != nil {
-				m.Fatal(err)
+				b.Fatal(err)
 			}
 			return n
 		}
 	}
-	m.Fatalf("no %s", field)
+	b.Fatalf("no %s", field)
 	return 0
 }
 
 // cpu is what a node has used.
-func (m *million) cpu(i int) time.Duration {
-	m.Helper()
-	_, rest, _ := strings.Cut(m.proc(i, "stat"), ") ")
+func (b *scaleBench) cpuTime(i int) time.Duration {
+	b.Helper()
+	_, rest, _ := strings.Cut(b.readProcFile(i, "stat"), ") ")
 	fields := strings.Fields(rest)
 	user, err1 := strconv.Atoi(fields[11])
 	system, err2 := strconv.Atoi(fields[12])
 	if err1 != nil || err2 != nil {
-		m.Fatal(err1, err2)
+		b.Fatal(err1, err2)
 	}
 	return time.Duration(user+system) * time.Second / 100
 }

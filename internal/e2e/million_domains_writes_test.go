@@ -17,98 +17,98 @@ import (
 )
 
 // commit is one acknowledged write.
-type commit struct {
-	at   time.Time // of the reply
-	took time.Duration
+type commitSample struct {
+	at      time.Time // of the reply
+	latency time.Duration
 }
 
 // window is when a node wrote a snapshot.
-type window struct{ from, to time.Time }
+type snapshotWindow struct{ from, to time.Time }
 
 // snapshotBesideWrites writes until the leader has made a snapshot by itself, and
 // compares the commits while any node wrote one with those before and between.
-func (m *million) snapshotBesideWrites() {
+func (m *scaleBench) measureSnapshotUnderWrites() {
 	m.Helper()
-	leader := m.leader(1, 2, 3)
-	before := len(m.windows(leader))
-	commits, peak := m.writeUntil(leader, func() bool { return len(m.windows(leader)) > before })
-	var all []window
-	for i := range m.run {
-		all = append(all, m.windows(i)...)
+	leader := m.waitForLeader(1, 2, 3)
+	before := len(m.snapshotWindows(leader))
+	commits, peak := m.writeUntil(leader, func() bool { return len(m.snapshotWindows(leader)) > before })
+	var all []snapshotWindow
+	for i := range m.procs {
+		all = append(all, m.snapshotWindows(i)...)
 	}
-	own := m.windows(leader)
-	last := own[len(own)-1]
-	var idle, busy, beside []time.Duration
-	var gap, calm time.Duration
+	leaderWindows := m.snapshotWindows(leader)
+	last := leaderWindows[len(leaderWindows)-1]
+	var idle, busy, followerBusy []time.Duration
+	var maxGap, maxIdleGap time.Duration
 	for i, c := range commits {
 		since := c.at.Sub(commits[max(i-1, 0)].at)
-		switch in := func(w window) bool { return c.at.After(w.from) && c.at.Before(w.to) }; {
-		case in(last):
-			busy = append(busy, c.took)
-			gap = max(gap, since)
+		switch within := func(w snapshotWindow) bool { return c.at.After(w.from) && c.at.Before(w.to) }; {
+		case within(last):
+			busy = append(busy, c.latency)
+			maxGap = max(maxGap, since)
 			if since > 30*time.Millisecond {
 				m.Logf("no commit for %s, %s into the snapshot", since, c.at.Sub(last.from))
 			}
-		case slices.ContainsFunc(all, in):
-			beside = append(beside, c.took)
+		case slices.ContainsFunc(all, within):
+			followerBusy = append(followerBusy, c.latency)
 		default:
-			idle = append(idle, c.took)
-			calm = max(calm, since)
+			idle = append(idle, c.latency)
+			maxIdleGap = max(maxIdleGap, since)
 		}
 	}
 	if len(idle) == 0 || len(busy) == 0 {
 		m.Fatalf("%d commits beside no snapshot and %d during the leader's: too few to compare", len(idle), len(busy))
 	}
-	m.row("the leader's snapshot, 8 clients writing, takes", "", last.to.Sub(last.from).Round(10*time.Millisecond).String())
-	m.row("VmRSS, most during it", "3.5 GiB", gib(peak))
-	m.row("longest gap between commits during it", "50 ms", gap.Round(100*time.Microsecond).String())
-	m.row("the same while no node makes one", "", calm.Round(100*time.Microsecond).String())
-	m.row("commit p99 during it", "2 × "+p99(idle).String(), p99(busy).String())
-	if len(beside) > 0 {
-		m.row("commit p99 during a follower's", "2 × "+p99(idle).String(), p99(beside).String())
+	m.addRow("the leader's snapshot, 8 clients writing, takes", "", last.to.Sub(last.from).Round(10*time.Millisecond).String())
+	m.addRow("VmRSS, most during it", "3.5 GiB", formatGiB(peak))
+	m.addRow("longest gap between commits during it", "50 ms", maxGap.Round(100*time.Microsecond).String())
+	m.addRow("the same while no node makes one", "", maxIdleGap.Round(100*time.Microsecond).String())
+	m.addRow("commit p99 during it", "2 × "+p99(idle).String(), p99(busy).String())
+	if len(followerBusy) > 0 {
+		m.addRow("commit p99 during a follower's", "2 × "+p99(idle).String(), p99(followerBusy).String())
 	}
 }
 
 // writeUntil makes small writes with eight clients, and gives them in order and
 // the most memory that the node had.
-func (m *million) writeUntil(node int, done func() bool) (commits []commit, peak int) {
+func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSample, peak int) {
 	m.Helper()
 	var stop atomic.Bool
 	var mu sync.Mutex // guards commits
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for w := range 8 {
-		all.Go(func() {
+		wg.Go(func() {
 			for n := w; !stop.Load(); n += 8 {
-				began := time.Now()
+				start := time.Now()
 				body := json.RawMessage(fmt.Sprintf(`{"labels":{"n":"%d"}}`, n))
-				r, err := m.try(node, "PATCH", "/v1/domains/"+m.tokens[n%len(m.tokens)], body)
+				r, err := m.tryRequest(node, "PATCH", "/v1/domains/"+m.domainIDs[n%len(m.domainIDs)], body)
 				if err != nil || r.status != 200 {
 					m.Errorf("write %d: %v %v", n, err, r)
 					return
 				}
 				mu.Lock()
-				commits = append(commits, commit{time.Now(), time.Since(began)})
+				commits = append(commits, commitSample{time.Now(), time.Since(start)})
 				mu.Unlock()
 			}
 		})
 	}
-	began := time.Now()
-	for !done() && time.Since(began) < 10*time.Minute && !m.Failed() {
-		peak = max(peak, m.memory(node, "VmRSS"))
+	start := time.Now()
+	for !done() && time.Since(start) < 10*time.Minute && !m.Failed() {
+		peak = max(peak, m.memoryKiB(node, "VmRSS"))
 		time.Sleep(20 * time.Millisecond)
 	}
 	stop.Store(true)
-	all.Wait()
+	wg.Wait()
 	if !done() {
 		m.Fatal("ten minutes of writes were not enough")
 	}
-	slices.SortFunc(commits, func(a, b commit) int { return a.at.Compare(b.at) })
+	slices.SortFunc(commits, func(a, b commitSample) int { return a.at.Compare(b.at) })
 	return commits, peak
 }
 
 // windows are when a node wrote snapshots, by its log.
-func (m *million) windows(i int) (list []window) {
-	text, err := os.ReadFile(m.run[i].LogFile)
+func (m *scaleBench) snapshotWindows(i int) (list []snapshotWindow) {
+	text, err := os.ReadFile(m.procs[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func (m *million) windows(i int) (list []window) {
 		if err != nil || err2 != nil {
 			m.Fatalf("reading %q: %v %v", line, err, err2)
 		}
-		list = append(list, window{at.Add(-took), at})
+		list = append(list, snapshotWindow{at.Add(-took), at})
 	}
 	return list
 }
@@ -133,57 +133,59 @@ func logField(line, name string) string {
 }
 
 const (
-	importers  = 4
-	importSize = 500
-	importLong = 20_000 // domains of a bulk import
+	numImportClients  = 4
+	importBatchSize   = 500
+	bulkImportDomains = 20_000 // domains of a bulk import
 )
 
 // startsBehindTails kills node 1 when a bulk import has just ended, and when it has
 // nearly written a snapshot in the midst of one, which is when the log is longest.
 // Node 2 makes the keys, so it runs a binary that makes them at no cost.
-func (m *million) startsBehindTails() {
+func (m *scaleBench) measureLogReplay() {
 	m.Helper()
-	m.run[2].SignalAndWait(syscall.SIGTERM)
-	m.startOf(m.maker, 2)
-	m.leader(2)
+	m.procs[2].SignalAndWait(syscall.SIGTERM)
+	m.startNodeWithBinary(m.labBinary, 2)
+	m.waitForLeader(2)
 
-	var like struct{ Pool string }
-	m.call(2, "GET", "/v1/domains/"+m.tokens[0], nil, &like)
-	m.pool = like.Pool
+	var sample struct{ Pool string }
+	m.mustRequest(2, "GET", "/v1/domains/"+m.domainIDs[0], nil, &sample)
+	m.pool = sample.Pool
 
 	var imported atomic.Int64
-	began := time.Now()
-	m.importUntil(func() bool { return imported.Load() >= importLong }, &imported)
-	m.row(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()), "", time.Since(began).Round(100*time.Millisecond).String())
-	m.run[1].SignalAndWait(syscall.SIGKILL)
-	m.row("first right answer, right after a bulk import", "10 s", m.starts(1))
-	m.row("the tail it replayed", "", m.tail(1))
+	start := time.Now()
+	m.importUntil(func() bool { return imported.Load() >= bulkImportDomains }, &imported)
+	m.addRow(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()), "", time.Since(start).Round(100*time.Millisecond).String())
+	m.procs[1].SignalAndWait(syscall.SIGKILL)
+	m.addRow("first right answer, right after a bulk import", "10 s", m.startNodeAndReport(1))
+	m.addRow("the tail it replayed", "", m.describeLogTail(1))
 
-	m.importUntil(func() bool { return m.written(1) > 9*m.size(1)/10 || time.Since(began) > 5*time.Minute }, &imported)
-	if m.written(1) == 0 {
+	m.importUntil(func() bool {
+		return m.partialSnapshotSize(1) > 9*m.largestSnapshotSize(1)/10 || time.Since(start) > 5*time.Minute
+	}, &imported)
+	if m.partialSnapshotSize(1) == 0 {
 		m.Fatal("node 1 began no snapshot")
 	}
-	m.run[1].SignalAndWait(syscall.SIGKILL)
-	m.row("first right answer, behind the longest tail", "10 s", m.starts(1))
-	m.row("the tail it replayed", "", m.tail(1))
+	m.procs[1].SignalAndWait(syscall.SIGKILL)
+	m.addRow("first right answer, behind the longest tail", "10 s", m.startNodeAndReport(1))
+	m.addRow("the tail it replayed", "", m.describeLogTail(1))
 }
 
 // importUntil imports domains through node 2; their names are what is asked from
 // then on.
-func (m *million) importUntil(done func() bool, imported *atomic.Int64) {
+func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 	m.Helper()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex // guards names
 	var names []string
-	for range importers {
-		all.Go(func() {
+	for range numImportClients {
+		wg.Go(func() {
 			for !done() && !m.Failed() {
-				items := make([]map[string]any, importSize)
-				from := imported.Add(importSize) - importSize
+				items := make([]map[string]any, importBatchSize)
+				from := imported.Add(importBatchSize) - importBatchSize
 				for k := range items {
 					items[k] = map[string]any{"tenant": "importer", "pool": m.pool, "mode": "cname", "domain": fmt.Sprintf("imported-%d.test", from+int64(k))}
 				}
-				r, err := m.try(2, "POST", "/v1/import", map[string]any{"items": items})
+				r, err := m.tryRequest(2, "POST", "/v1/import", map[string]any{"items": items})
 				var got struct {
 					Added   int
 					Results []struct{ ID string }
@@ -191,21 +193,21 @@ func (m *million) importUntil(done func() bool, imported *atomic.Int64) {
 				if err == nil && r.status == 200 {
 					err = json.Unmarshal(r.body, &got)
 				}
-				if err != nil || got.Added != importSize {
-					m.Errorf("import from %d on: %v %.500s", from, err, text(r))
+				if err != nil || got.Added != importBatchSize {
+					m.Errorf("import from %d on: %v %.500s", from, err, formatReply(r))
 					return
 				}
 				mu.Lock()
-				names = append(names, fmt.Sprintf("k1.%s.dkim.platform.test.", got.Results[importSize-1].ID))
+				names = append(names, fmt.Sprintf("k1.%s.dkim.platform.test.", got.Results[importBatchSize-1].ID))
 				mu.Unlock()
 			}
 		})
 	}
-	all.Wait()
-	m.names = names
+	wg.Wait()
+	m.queryNames = names
 }
 
-func text(r *reply) string {
+func formatReply(r *apiResponse) string {
 	if r == nil {
 		return "no reply"
 	}
@@ -213,7 +215,7 @@ func text(r *reply) string {
 }
 
 // written is how much of a snapshot a node has written; 0: it writes none.
-func (m *million) written(i int) (size int64) {
+func (m *scaleBench) partialSnapshotSize(i int) (size int64) {
 	files, _ := filepath.Glob(filepath.Join(m.dir, fmt.Sprintf("node-%d", i), "snapshots", "*.tmp", "state.bin"))
 	for _, path := range files {
 		if info, err := os.Stat(path); err == nil {
@@ -224,7 +226,7 @@ func (m *million) written(i int) (size int64) {
 }
 
 // size is that of the largest snapshot that a node has.
-func (m *million) size(i int) (total int64) {
+func (m *scaleBench) largestSnapshotSize(i int) (total int64) {
 	files, _ := filepath.Glob(filepath.Join(m.dir, fmt.Sprintf("node-%d", i), "snapshots", "*[0-9]", "state.bin"))
 	for _, path := range files {
 		if info, err := os.Stat(path); err == nil {
@@ -235,9 +237,9 @@ func (m *million) size(i int) (total int64) {
 }
 
 // tail is how much of the log a node replayed at its start, or would at the next.
-func (m *million) tail(i int) string {
+func (m *scaleBench) describeLogTail(i int) string {
 	m.Helper()
-	r := m.call(i, "GET", "/metrics", nil, nil)
+	r := m.mustRequest(i, "GET", "/metrics", nil, nil)
 	value := func(name string) float64 {
 		for line := range strings.Lines(string(r.body)) {
 			if rest, ok := strings.CutPrefix(line, name+" "); ok {
@@ -251,13 +253,13 @@ func (m *million) tail(i int) string {
 		m.Fatalf("node %d has no metric %s", i, name)
 		return 0
 	}
-	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_log_tail_entries"), value("authd_log_tail_bytes")/(1<<20), m.built(i))
+	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_log_tail_entries"), value("authd_log_tail_bytes")/(1<<20), m.describeStartupPhases(i))
 }
 
 // built is what a node's start took, by its log.
-func (m *million) built(i int) string {
+func (m *scaleBench) describeStartupPhases(i int) string {
 	m.Helper()
-	text, err := os.ReadFile(m.run[i].LogFile)
+	text, err := os.ReadFile(m.procs[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

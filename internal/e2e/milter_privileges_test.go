@@ -63,14 +63,14 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	if l == nil {
 		return
 	}
-	binary := l.build("lab")
-	w := &world{cluster: &cluster{lab: l}}
+	binary := l.buildAuthd("lab")
+	w := &internetEnv{cluster: &cluster{lab: l}}
 	h := w.newMailHost("first", "192.0.2.11", "authd-dns-agent")
 	// The milter's user cannot enter the directory with the program.
-	h.shell("mkdir -m 700 /run/home; cp " + binary + " /run/home/authd; mount --bind /run/home /root")
+	h.runShell("mkdir -m 700 /run/home; cp " + binary + " /run/home/authd; mount --bind /run/home /root")
 	start := func() *zonetest.Process {
-		p := h.start("start", h.command("env", "AUTHD_SECRET=for-root-only", "/root/authd", "start", "p.acme.example", "--address", h.address, "--yes"))
-		h.eventually(labStart, "the milter", func() error {
+		p := h.startProcess("start", h.hostCommand("env", "AUTHD_SECRET=for-root-only", "/root/authd", "start", "p.acme.example", "--address", h.address, "--yes"))
+		h.eventually(labStartTimeout, "the milter", func() error {
 			log := zonetest.TailFile(p.LogFile, 1000)
 			switch {
 			case !p.IsRunning():
@@ -80,18 +80,18 @@ func TestMilterDropsPrivileges(t *testing.T) {
 			}
 			return nil
 		})
-		h.shell(checkMilterScript + checkForegroundScript + "/root/authd agent check --config milter.toml")
+		h.runShell(checkMilterScript + checkForegroundScript + "/root/authd agent check --config milter.toml")
 		return p
 	}
 	// noMilter waits until the milter's port is closed.
-	noMilter := func() {
-		h.eventually(labStart, "the end of the milter", func() error {
-			return h.command("bash", "-c", "! : </dev/tcp/127.0.0.1/8891").Run()
+	waitMilterGone := func() {
+		h.eventually(labStartTimeout, "the end of the milter", func() error {
+			return h.hostCommand("bash", "-c", "! : </dev/tcp/127.0.0.1/8891").Run()
 		})
 	}
 	// logged waits until p has printed text n times.
-	logged := func(p *zonetest.Process, text string, n int) {
-		h.eventually(labStart, text, func() error {
+	waitLogged := func(p *zonetest.Process, text string, n int) {
+		h.eventually(labStartTimeout, text, func() error {
 			if got := strings.Count(zonetest.TailFile(p.LogFile, 1000), text); got < n {
 				return fmt.Errorf("printed %d times, want %d", got, n)
 			}
@@ -103,28 +103,28 @@ func TestMilterDropsPrivileges(t *testing.T) {
 
 	// The milter comes back after a crash, also once a reload has replaced the node's process. The
 	// script checks that the node still answers.
-	h.shell("old=$(cat /var/lib/authd-dns/lock); " + fmt.Sprintf(signalNode, "HUP") + "; timeout 120 tail --pid $old -f /dev/null")
-	h.shell(checkMilterScript + "kill -KILL ${pid#/proc/}")
-	logged(p, `msg="signing mail"`, 2)
-	h.shell(checkMilterScript + checkForegroundScript)
+	h.runShell("old=$(cat /var/lib/authd-dns/lock); " + fmt.Sprintf(signalNode, "HUP") + "; timeout 120 tail --pid $old -f /dev/null")
+	h.runShell(checkMilterScript + "kill -KILL ${pid#/proc/}")
+	waitLogged(p, `msg="signing mail"`, 2)
+	h.runShell(checkMilterScript + checkForegroundScript)
 
 	// authd start does not wait for the delegation of a node that has ended.
-	h.shell(fmt.Sprintf(signalNode, "TERM"))
-	logged(p, "the node has stopped", 1)
+	h.runShell(fmt.Sprintf(signalNode, "TERM"))
+	waitLogged(p, "the node has stopped", 1)
 	if <-p.Done; p.Err == nil {
 		t.Error("authd start succeeded after its node had stopped, want an error")
 	}
-	noMilter()
+	waitMilterGone()
 	p = start()
 
 	// The next start replaces a revoked token.
-	h.shell(`/root/authd token revoke --yes $(/root/authd token list | awk '/milter on node-1/ {print $1}')`)
+	h.runShell(`/root/authd token revoke --yes $(/root/authd token list | awk '/milter on node-1/ {print $1}')`)
 	p.SignalAndWait(syscall.SIGINT)
-	noMilter()
+	waitMilterGone()
 	p = start()
 
 	// The milter does not outlive authd start.
 	p.SignalAndWait(syscall.SIGKILL)
-	noMilter()
-	h.shell(fmt.Sprintf(signalNode, "KILL"))
+	waitMilterGone()
+	h.runShell(fmt.Sprintf(signalNode, "KILL"))
 }

@@ -21,7 +21,7 @@ import (
 // and nothing else.
 //
 //	AUTHD_SIGNATURES=5000 go test ./internal/e2e -run ProcessorTimeOfASignature -v -timeout 1h
-func TestProcessorTimeOfASignature(t *testing.T) {
+func TestMilterSigningCPUCost(t *testing.T) {
 	if !requireMailServers(t) {
 		return
 	}
@@ -30,39 +30,39 @@ func TestProcessorTimeOfASignature(t *testing.T) {
 		return
 	}
 	const rounds = 10
-	each := 2
+	perRound := 2
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_SIGNATURES")); err == nil {
-		each = max(each, n/rounds)
+		perRound = max(perRound, n/rounds)
 	}
-	m := startMailLab(l, mailCustomers(1)[:2], func(m *mailLab) []*mailHost {
-		m.must("pool", "set", "default", "--algorithm", "rsa2048")
-		return m.allMilters()
+	m := startMailLab(l, newMailCustomers(1)[:2], func(m *mailLab) []*mailHost {
+		m.mustRunCLI("pool", "set", "default", "--algorithm", "rsa2048")
+		return m.startAllMilters()
 	})
 	from := m.customers[0].from
 	m.verifyDomain(m.customers[0].id, "verified")
-	m.all(func(s *sender) error { return s.says(from, func(err error) bool { return err == nil }) })
-	alone, took := time.Duration(0), map[*sender]time.Duration{}
+	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply(from, func(err error) bool { return err == nil }) })
+	baseline, took := time.Duration(0), map[*mailSender]time.Duration{}
 	for range rounds {
-		alone += bareSignatures(l, each)
+		baseline += bareRSASigningTime(l, perRound)
 		for _, s := range m.senders {
-			began := s.processorTime()
-			for range each {
-				if err := s.kilobyte(from); err != nil {
+			before := s.signerCPUTime()
+			for range perRound {
+				if err := s.sendTypicalMessage(from); err != nil {
 					m.Fatalf("%s: %v", s.name, err)
 				}
 			}
-			took[s] += s.processorTime() - began
+			took[s] += s.signerCPUTime() - before
 		}
 	}
-	n := time.Duration(rounds * each)
-	m.Logf("processor time of a signature, of %d:\nGo alone: %v", n, (alone / n).Round(time.Microsecond))
+	n := time.Duration(rounds * perRound)
+	m.Logf("processor time of a signature, of %d:\nGo alone: %v", n, (baseline / n).Round(time.Microsecond))
 	for _, s := range m.senders {
-		m.Logf("%s: %v, %.2f times that", s.name, (took[s] / n).Round(time.Microsecond), float64(took[s])/float64(alone))
+		m.Logf("%s: %v, %.2f times that", s.name, (took[s] / n).Round(time.Microsecond), float64(took[s])/float64(baseline))
 		for _, id := range s.sent {
-			if err := m.inbox.arrives(id); err != nil {
+			if err := m.inbox.waitForMessage(id); err != nil {
 				m.Fatal(err)
 			}
-			if r, _ := m.inbox.find(id); len(r.keys) != 1 {
+			if r, _ := m.inbox.lookupMessage(id); len(r.keys) != 1 {
 				m.Errorf("%s is signed with %v", id, r.keys)
 			}
 		}
@@ -70,16 +70,16 @@ func TestProcessorTimeOfASignature(t *testing.T) {
 }
 
 // kilobyte sends a usual message.
-func (s *sender) kilobyte(from string) error {
+func (s *mailSender) sendTypicalMessage(from string) error {
 	id := fmt.Sprintf("<%d.%s@%s>", len(s.sent), s.name, from)
-	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipient+"\r\nSubject: Your order\r\nDate: Thu, 1 Jan 2026 00:00:00 +0000\r\nMessage-ID: %s\r\n"+
+	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order\r\nDate: Thu, 1 Jan 2026 00:00:00 +0000\r\nMessage-ID: %s\r\n"+
 		"MIME-Version: 1.0\r\nContent-Type: text/plain\r\n\r\n%s", from, id, strings.Repeat("Thank you for your order, which we send soon.\r\n", 18))
 	s.sent = append(s.sent, id)
-	return submit("127.0.0.1", s.address+":25", "", "bounces@"+from, []byte(text))
+	return submitSMTP("127.0.0.1", s.address+":25", "", "bounces@"+from, []byte(text))
 }
 
 // bareSignatures is the processor time of signatures without anything else.
-func bareSignatures(l *lab, n int) time.Duration {
+func bareRSASigningTime(l *lab, n int) time.Duration {
 	l.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -88,7 +88,7 @@ func bareSignatures(l *lab, n int) time.Duration {
 	hash := sha256.Sum256(nil)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	used := func() time.Duration {
+	threadTime := func() time.Duration {
 		const thread = 1 // RUSAGE_THREAD
 		var r syscall.Rusage
 		if err := syscall.Getrusage(thread, &r); err != nil {
@@ -96,20 +96,20 @@ func bareSignatures(l *lab, n int) time.Duration {
 		}
 		return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 	}
-	began := used()
+	before := threadTime()
 	for range n {
 		if _, err := key.Sign(rand.Reader, hash[:], crypto.SHA256); err != nil {
 			l.Fatal(err)
 		}
 	}
-	return used() - began
+	return threadTime() - before
 }
 
 // processorTime is what the agent and the milter used so far, with all their processes.
-func (h *mailHost) processorTime() (used time.Duration) {
+func (h *mailHost) signerCPUTime() (used time.Duration) {
 	h.Helper()
 	const tick = time.Second / 100 // of all Linux systems
-	files, err := filepath.Glob(h.path("/proc/[0-9]*/stat"))
+	files, err := filepath.Glob(h.hostPath("/proc/[0-9]*/stat"))
 	if err != nil {
 		h.Fatal(err)
 	}

@@ -15,18 +15,18 @@ import (
 )
 
 // TestSettingsOfANodeWork starts a node with settings that deploy/authd.toml has, and that no other test gives to the program.
-func TestSettingsOfANodeWork(t *testing.T) {
-	long(t)
-	binary := build(t)
-	o := operate(t, binary, "", func(o *operated) string {
-		words := filepath.Join(o.dir, "node-1", "words")
-		if err := os.Mkdir(words, 0o700); err != nil {
+func TestNodeSettingsTakeEffect(t *testing.T) {
+	markLongParallel(t)
+	binary := buildAuthd(t)
+	o := startSingleNode(t, binary, "", func(o *singleNode) string {
+		textDir := filepath.Join(o.dir, "node-1", "words")
+		if err := os.Mkdir(textDir, 0o700); err != nil {
 			o.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(words, "nl.json"), []byte(`{"done": "Klaar! Laat deze records staan."}`), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(textDir, "nl.json"), []byte(`{"done": "Klaar! Laat deze records staan."}`), 0o600); err != nil {
 			o.Fatal(err)
 		}
-		provider := startProvider(t, o.console()+"/login/return", "a-secret", "roles-of-staff", map[string]map[string]any{
+		provider := startFakeOIDCProvider(t, o.consoleURL()+"/login/return", "a-secret", "roles-of-staff", map[string]map[string]any{
 			"ada": {"roles": []string{"/staff", "/dns-admins"}}, // as Keycloak writes groups
 			// As Microsoft Entra leaves out those of people who are in too many.
 			"eve": {"_claim_names": map[string]any{"roles": "src1"}, "_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}}},
@@ -34,8 +34,8 @@ func TestSettingsOfANodeWork(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			o.Fatal(err)
 		}
-		o.hasOldAudit()
-		return provider.section(o.console()) + `
+		o.createOldAuditFiles()
+		return provider.nodeConfigSection(o.consoleURL()) + `
 [dns]
 nsid = "n1-fra"
 catch_up = "1s"
@@ -55,21 +55,21 @@ level = "debug"
 format = "json"
 `
 	})
-	o.started()
-	o.must("server", "set", "ns1", "192.0.2.53", "--force")
-	o.must("zone", "set", "p-dns.test")
-	o.must("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
-	o.must("tenant", "set", "acme")
-	o.must("add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
-	o.removedOldAudit()
-	o.readsRoles()
-	o.saysInDutch("shop.example")
-	o.showsAppearance("shop.example", "acme")
-	o.offersAName("acme")
-	o.knowsClientsOfAProxy()
-	o.saysItsName("n1-fra")
-	o.limitsAnswers()
-	for line := range strings.Lines(o.said()) {
+	o.waitReady()
+	o.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
+	o.mustRunCLI("zone", "set", "p-dns.test")
+	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	o.mustRunCLI("tenant", "set", "acme")
+	o.mustRunCLI("add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	o.checkAuditRetention()
+	o.checkOIDCRolesClaim()
+	o.checkCustomTranslation("shop.example")
+	o.checkBranding("shop.example", "acme")
+	o.checkFallbackDomain("acme")
+	o.checkTrustedProxy()
+	o.checkNSID("n1-fra")
+	o.checkResponseRateLimit()
+	for line := range strings.Lines(o.readLog()) {
 		if !json.Valid([]byte(line)) {
 			t.Errorf("the log has a line that is no JSON: %s", line)
 		}
@@ -77,7 +77,7 @@ format = "json"
 }
 
 // hasOldAudit gives the node audit files of earlier years, before it starts for the first time. The newest two always stay.
-func (o *operated) hasOldAudit() {
+func (o *singleNode) createOldAuditFiles() {
 	o.Helper()
 	dir := filepath.Join(o.dir, "data", "audit")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -89,68 +89,68 @@ func (o *operated) hasOldAudit() {
 		size int64
 	}{{401 * day, 0}, {399 * day, 200 << 20}, {300 * day, 100 << 20}, {200 * day, 100 << 20}, {day, 0}, {0, 0}} {
 		name := filepath.Join(dir, fmt.Sprintf("audit-%04d.jsonl", i+1))
-		at := time.Now().Add(-f.age)
+		modTime := time.Now().Add(-f.age)
 		file, err := os.Create(name)
 		if err != nil {
 			o.Fatal(err)
 		}
 		_, err = file.WriteAt(fmt.Appendf(nil, "\n{\"hash\":\"%064d\"}\n", 0), f.size) // before the first change
-		if err := errors.Join(err, file.Close(), os.Chtimes(name, at, at)); err != nil {
+		if err := errors.Join(err, file.Close(), os.Chtimes(name, modTime, modTime)); err != nil {
 			o.Fatal(err)
 		}
 	}
 }
 
 // removedOldAudit sees that audit.keep ended the first file, and audit.max_size the second.
-func (o *operated) removedOldAudit() {
+func (o *singleNode) checkAuditRetention() {
 	o.Helper()
-	left, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))
+	remaining, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))
 	if err != nil {
 		o.Fatal(err)
 	}
-	if len(left) != 4 || filepath.Base(left[0]) != "audit-0003.jsonl" {
-		o.Errorf("left are the audit files %q", left)
+	if len(remaining) != 4 || filepath.Base(remaining[0]) != "audit-0003.jsonl" {
+		o.Errorf("left are the audit files %q", remaining)
 	}
 }
 
 // readsRoles logs people in at a provider that tells groups in the claim roles, and only if it is asked for a scope of its own.
-func (o *operated) readsRoles() {
+func (o *singleNode) checkOIDCRolesClaim() {
 	o.Helper()
-	ada := o.staff()
+	ada := o.newConsoleUser()
 	if status, page := ada.logIn("ada"); status != http.StatusOK {
 		o.Errorf("Ada logs in: %d %s", status, page)
 	}
-	ada.mustRead("/domains", http.StatusOK, "ada (ada), by their account")
-	if status, page := o.staff().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
+	ada.mustGetPage("/domains", http.StatusOK, "ada (ada), by their account")
+	if status, page := o.newConsoleUser().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
 		o.Errorf("Eve logs in: %d %s", status, page)
 	}
-	if said := o.said(); !strings.Contains(said, `left out the claim \"roles\"`) || !strings.Contains(said, "Groups assigned to the application") {
+	if log := o.readLog(); !strings.Contains(log, `left out the claim \"roles\"`) || !strings.Contains(log, "Groups assigned to the application") {
 		o.Error("the log does not say why Eve may not log in")
 	}
 }
 
 // saysInDutch reads a sentence of the platform's own on the set-up page.
-func (o *operated) saysInDutch(domain string) {
+func (o *singleNode) checkCustomTranslation(domain string) {
 	o.Helper()
 	var link struct{ Secret string }
-	if err := json.Unmarshal([]byte(o.must("show", domain, "--link", "--language", "nl", "-o", "json")), &link); err != nil {
+	if err := json.Unmarshal([]byte(o.mustRunCLI("show", domain, "--link", "--language", "nl", "-o", "json")), &link); err != nil {
 		o.Fatal(err)
 	}
-	o.staff().mustRead("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
+	o.newConsoleUser().mustGetPage("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
 }
 
 // knowsClientsOfAProxy signs in with a token that is limited to one client of a proxy.
-func (o *operated) knowsClientsOfAProxy() {
+func (o *singleNode) checkTrustedProxy() {
 	o.Helper()
-	saved := filepath.Join(o.dir, "limited.token")
-	o.must("token", "create", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", saved)
-	token, err := os.ReadFile(saved)
+	tokenFile := filepath.Join(o.dir, "limited.token")
+	o.mustRunCLI("token", "create", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", tokenFile)
+	token, err := os.ReadFile(tokenFile)
 	if err != nil {
 		o.Fatal(err)
 	}
-	s := o.staff()
+	s := o.newConsoleUser()
 	for client, want := range map[string]int{"198.51.100.7": http.StatusSeeOther, "198.51.100.8": http.StatusUnauthorized} {
-		r, err := http.NewRequest("POST", o.console()+"/login", strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
+		r, err := http.NewRequest("POST", o.consoleURL()+"/login", strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
 		if err != nil {
 			o.Fatal(err)
 		}
@@ -168,15 +168,15 @@ func (o *operated) knowsClientsOfAProxy() {
 }
 
 // saysItsName asks which server answers (RFC 5001).
-func (o *operated) saysItsName(name string) {
+func (o *singleNode) checkNSID(name string) {
 	o.Helper()
-	conn, err := net.Dial("udp", loopback(o.dns))
+	conn, err := net.Dial("udp", loopbackAddr(o.dnsPort))
 	if err != nil {
 		o.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(scriptWait))
-	query := append(soaQuery(7), "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x04\x00\x03\x00\x00"...)
+	conn.SetDeadline(time.Now().Add(scriptTimeout))
+	query := append(newSOAQuery(7), "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x04\x00\x03\x00\x00"...)
 	query[11] = 1 // additional record
 	reply := make([]byte, 1500)
 	n := 0
@@ -189,18 +189,18 @@ func (o *operated) saysItsName(name string) {
 }
 
 // limitsAnswers asks the same question over and over. Soon, the node says that it has to come over TCP.
-func (o *operated) limitsAnswers() {
+func (o *singleNode) checkResponseRateLimit() {
 	o.Helper()
-	conn, err := net.Dial("udp", loopback(o.dns))
+	conn, err := net.Dial("udp", loopbackAddr(o.dnsPort))
 	if err != nil {
 		o.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetReadDeadline(time.Now().Add(scriptWait))
+	conn.SetReadDeadline(time.Now().Add(scriptTimeout))
 	reply := make([]byte, 1500)
 	const truncated = 2
 	for id := range uint16(100) {
-		if _, err := conn.Write(soaQuery(id)); err != nil {
+		if _, err := conn.Write(newSOAQuery(id)); err != nil {
 			o.Fatal(err)
 		}
 		if id < 50 { // some questions get no answer at all
@@ -209,7 +209,7 @@ func (o *operated) limitsAnswers() {
 		if n, err := conn.Read(reply); err != nil {
 			o.Fatal(err)
 		} else if n > 2 && reply[2]&truncated != 0 {
-			if err := askSOA("tcp", loopback(o.dns), 1); err != nil {
+			if err := querySOA("tcp", loopbackAddr(o.dnsPort), 1); err != nil {
 				o.Errorf("over TCP: %v", err)
 			}
 			return

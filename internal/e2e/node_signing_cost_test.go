@@ -22,21 +22,21 @@ import (
 // compares how many questions the node answers beside as many signatures as possible, and without them.
 //
 //	AUTHD_SIGNING=10s taskset -c 1 go test ./internal/e2e -run WhatSignaturesOfANodeCost -v
-func TestWhatSignaturesOfANodeCost(t *testing.T) {
+func TestNodeSigningCost(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	long, err := time.ParseDuration(os.Getenv("AUTHD_SIGNING"))
+	duration, err := time.ParseDuration(os.Getenv("AUTHD_SIGNING"))
 	if err != nil {
-		long = time.Second
+		duration = time.Second
 	}
-	s := newNodeSigner(l)
-	load := filepath.Join(l.dir, "dnsload")
-	l.run("gcc", "-O2", "-o", load, "../../bench/dnsload.c", "-lpthread")
-	questions := l.write("questions", s.Selector+"._domainkey."+s.Domain+" TXT\n")
-	ask := func() (rate float64) { // before those who want signatures, as if they were elsewhere
-		out := l.run("nice", "-n", "-19", load, "-p", fmt.Sprint(labDNSPort+1), "-d", questions, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(long.Seconds()))
+	s := newSignatureClient(l)
+	dnsload := filepath.Join(l.dir, "dnsload")
+	l.runProgram("gcc", "-O2", "-o", dnsload, "../../bench/dnsload.c", "-lpthread")
+	queryFile := l.writeFile("questions", s.Selector+"._domainkey."+s.Domain+" TXT\n")
+	measureQPS := func() (rate float64) { // before those who want signatures, as if they were elsewhere
+		out := l.runProgram("nice", "-n", "-19", dnsload, "-p", fmt.Sprint(labDNSPort+1), "-d", queryFile, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(duration.Seconds()))
 		if _, err := fmt.Sscanf(out, "qps=%f", &rate); err != nil {
 			l.Fatal(out, err)
 		}
@@ -44,49 +44,49 @@ func TestWhatSignaturesOfANodeCost(t *testing.T) {
 	}
 
 	const rounds = 5
-	var share, p50, p99, beside []float64
+	var signRatio, p50, p99, qpsRatio []float64
 	for range rounds {
-		bare := 1 / (bareSignatures(l, 1000) / 1000).Seconds()
-		most := float64(len(s.asks(long, 0))) / long.Seconds()
-		took := s.asks(long, most/2)
+		bare := 1 / (bareRSASigningTime(l, 1000) / 1000).Seconds()
+		maxRate := float64(len(s.runSigningLoad(duration, 0))) / duration.Seconds()
+		took := s.runSigningLoad(duration, maxRate/2)
 		slices.Sort(took)
-		idle := ask()
-		var asking sync.WaitGroup
-		asking.Go(func() { s.asks(long, 0) })
-		busy := ask()
-		asking.Wait()
-		share, p50, p99 = append(share, most/bare), append(p50, ms(took[len(took)/2])), append(p99, ms(took[len(took)*99/100]))
-		beside = append(beside, busy/idle)
+		idle := measureQPS()
+		var wg sync.WaitGroup
+		wg.Go(func() { s.runSigningLoad(duration, 0) })
+		busy := measureQPS()
+		wg.Wait()
+		signRatio, p50, p99 = append(signRatio, maxRate/bare), append(p50, milliseconds(took[len(took)/2])), append(p99, milliseconds(took[len(took)*99/100]))
+		qpsRatio = append(qpsRatio, busy/idle)
 		l.Logf("%.0f signatures a second, %.2f of the %.0f that Go makes. At half of that: p50 %.2f ms, p99 %.2f ms. Answers: %.0f a second, and %.3f of it beside signatures",
-			most, share[len(share)-1], bare, p50[len(p50)-1], p99[len(p99)-1], idle, beside[len(beside)-1])
+			maxRate, signRatio[len(signRatio)-1], bare, p50[len(p50)-1], p99[len(p99)-1], idle, qpsRatio[len(qpsRatio)-1])
 	}
-	for _, all := range [][]float64{share, p50, p99, beside} {
-		slices.Sort(all)
+	for _, samples := range [][]float64{signRatio, p50, p99, qpsRatio} {
+		slices.Sort(samples)
 	}
-	l.Logf("medians: %.2f of Go's signatures; p50 %.2f ms, p99 %.2f ms; %.3f of the answers", share[rounds/2], p50[rounds/2], p99[rounds/2], beside[rounds/2])
-	if beside[rounds-1] < 0.5 { // the best round: other tests may have the processor in any. The aim is 0.95, on a quiet machine
+	l.Logf("medians: %.2f of Go's signatures; p50 %.2f ms, p99 %.2f ms; %.3f of the answers", signRatio[rounds/2], p50[rounds/2], p99[rounds/2], qpsRatio[rounds/2])
+	if qpsRatio[rounds-1] < 0.5 { // the best round: other tests may have the processor in any. The aim is 0.95, on a quiet machine
 		l.Error("signatures take the time of answers")
 	}
 }
 
-func ms(d time.Duration) float64 { return d.Seconds() * 1000 }
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 
 // nodeSigner asks the first node for signatures.
-type nodeSigner struct {
+type signatureClient struct {
 	*cluster
 	token            string
 	Domain, Selector string
 }
 
-func newNodeSigner(l *lab) *nodeSigner {
+func newSignatureClient(l *lab) *signatureClient {
 	l.Helper()
-	s := &nodeSigner{cluster: l.startDev(l.build("")), Domain: "news.shop.example"}
-	if out, err := s.cli(1, "add", s.Domain, "--tenant", "shop"); err != nil {
+	s := &signatureClient{cluster: l.startDev(l.buildAuthd("")), Domain: "news.shop.example"}
+	if out, err := s.runCLI(1, "add", s.Domain, "--tenant", "shop"); err != nil {
 		l.Fatal(out)
 	}
-	var d domainReply
-	l.eventually(labSettle, "a key that signs", func() error {
-		s.call(1, "GET", "/v1/domains/"+s.Domain, nil, &d)
+	var d domainResponse
+	l.eventually(labSettleTimeout, "a key that signs", func() error {
+		s.mustRequest(1, "GET", "/v1/domains/"+s.Domain, nil, &d)
 		for _, k := range d.Keys {
 			if k.Stage == "active" && k.Algorithm == "rsa2048" {
 				s.Selector = k.Selector
@@ -95,49 +95,49 @@ func newNodeSigner(l *lab) *nodeSigner {
 		}
 		return fmt.Errorf("%+v", d.Keys)
 	})
-	var made struct{ Token string }
-	s.call(1, "POST", "/v1/tokens", map[string]any{"scope": "signer", "keys": "nodes", "checks_from": true}, &made)
-	s.token = made.Token
-	s.kill(1)
-	s.start("node-1", exec.Command("taskset", "-c", "0", s.binary, "serve", "--config", filepath.Join(s.dir, "node-1.toml")))
-	l.eventually(labStart, "the node with a processor of its own", s.ask)
+	var created struct{ Token string }
+	s.mustRequest(1, "POST", "/v1/tokens", map[string]any{"scope": "signer", "keys": "nodes", "checks_from": true}, &created)
+	s.token = created.Token
+	s.killNode(1)
+	s.startProcess("node-1", exec.Command("taskset", "-c", "0", s.binary, "serve", "--config", filepath.Join(s.dir, "node-1.toml")))
+	l.eventually(labStartTimeout, "the node with a processor of its own", s.requestSignature)
 	return s
 }
 
 // asks asks at a rate, in signatures a second, and says how long each took. At rate 0, eight are always on their way.
-func (s *nodeSigner) asks(long time.Duration, rate float64) (took []time.Duration) {
+func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (took []time.Duration) {
 	s.Helper()
 	const clients = 8
 	var mu sync.Mutex // guards took and failed
-	var all sync.WaitGroup
-	var failed error
-	began := time.Now()
+	var wg sync.WaitGroup
+	var firstErr error
+	start := time.Now()
 	for i := range clients {
-		all.Go(func() {
-			for n := 0; time.Since(began) < long; n++ {
+		wg.Go(func() {
+			for n := 0; time.Since(start) < duration; n++ {
 				due := time.Now()
 				if rate > 0 {
-					due = began.Add(time.Duration(float64(n*clients+i) / rate * float64(time.Second)))
+					due = start.Add(time.Duration(float64(n*clients+i) / rate * float64(time.Second)))
 					time.Sleep(time.Until(due))
 				}
-				err := s.ask()
+				err := s.requestSignature()
 				mu.Lock()
-				if took = append(took, time.Since(due)); failed == nil {
-					failed = err
+				if took = append(took, time.Since(due)); firstErr == nil {
+					firstErr = err
 				}
 				mu.Unlock()
 			}
 		})
 	}
-	all.Wait()
-	if failed != nil {
-		s.Fatal(failed)
+	wg.Wait()
+	if firstErr != nil {
+		s.Fatal(firstErr)
 	}
 	return took
 }
 
 // ask has one message signed.
-func (s *nodeSigner) ask() error {
+func (s *signatureClient) requestSignature() error {
 	digest := sha256.Sum256([]byte(time.Now().String()))
 	text, err := json.Marshal(map[string]any{"from": s.Domain, "domain": s.Domain, "selector": s.Selector, "digest": digest[:]})
 	if err != nil {
@@ -149,14 +149,14 @@ func (s *nodeSigner) ask() error {
 	}
 	r.Header.Set("Authorization", "Bearer "+s.token)
 	r.Header.Set("Content-Type", "application/json")
-	got, err := s.client.Do(r)
+	resp, err := s.client.Do(r)
 	if err != nil {
 		return err
 	}
-	defer got.Body.Close()
-	said, err := io.ReadAll(got.Body)
-	if err == nil && (got.StatusCode != http.StatusOK || !strings.Contains(string(said), "signature")) {
-		err = fmt.Errorf("%s: %s", got.Status, said)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err == nil && (resp.StatusCode != http.StatusOK || !strings.Contains(string(body), "signature")) {
+		err = fmt.Errorf("%s: %s", resp.Status, body)
 	}
 	return err
 }

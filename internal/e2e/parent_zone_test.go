@@ -8,7 +8,7 @@ import (
 )
 
 // parentReply is what the lab reads of GET /v1/zones/{zone}/parent.
-type parentReply struct {
+type parentCheckReply struct {
 	Status      string `json:"status"`
 	Detail      string `json:"detail"`
 	Differences []struct {
@@ -21,53 +21,53 @@ type parentReply struct {
 
 // TestParentZoneIsToldAsItIs has a real parent zone delegate the platform's zone well, with
 // an old address, without one of its name servers, with a DS record, and not answer at all.
-func TestParentZoneIsToldAsItIs(t *testing.T) {
+func TestParentDelegationCheck(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := &world{cluster: l.startDev(l.build(""))}
+	w := &internetEnv{cluster: l.startDev(l.buildAuthd(""))}
 	both := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})
-	right := both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
+	correct := both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
 	parents := []struct {
 		name, delegation string
 		status, faults   string
-		says             string // in the output of authd zone show
+		wantOutput       string // in the output of authd zone show
 	}{
-		{"right", right, "same", "", "p-dns.test: its parent test has the same"},
+		{"right", correct, "same", "", "p-dns.test: its parent test has the same"},
 		{"stale glue", both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent gives 192.0.2.99 2001:db8::99, authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
 		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + serverRecords("ns1.p-dns", 31), "differs", "missing ns2.p-dns.test.",
 			"ns2.p-dns.test: this name server is not listed: add it, with 192.0.2.32 2001:db8::32"},
-		{"DS", right + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "differs", "ds p-dns.test.",
+		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "differs", "ds p-dns.test.",
 			"p-dns.test: there is a DS record, and the zone is not signed"},
 		{"no delegation", "", "differs", "undelegated p-dns.test.", "the parent does not delegate the zone"},
 		{"silent", "", "unknown", "", "p-dns.test: its parent could not be asked"},
 	}
-	w.knot("root", "127.0.0.10:5353", map[string]string{".": soa + rootZone})
-	w.relay(&w.g, "root", newBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	test := newBackend("")
-	w.relay(&w.g, "test.", test, "192.0.2.11", "2001:db8::11")
+	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
+	w.startRelay(&w.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	tldBackend := newRelayBackend("")
+	w.startRelay(&w.queries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
-		w.relay(&w.g, "platform", newBackend(w.dns(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
-		w.call(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
+		w.startRelay(&w.queries, "platform", newRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
+		w.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	w.resolve()
-	w.serveWithResolver()
-	if c := w.parent(); c.Status != "none" || !strings.Contains(c.Detail, "authd dev") {
+	w.startResolver()
+	w.restartWithLabResolver()
+	if c := w.checkParentDelegation(); c.Status != "none" || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("a cluster to try things with: %+v", c)
 	}
-	w.call(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
-	w.caughtUp(1, 2, 3)
+	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	w.waitForReplication(1, 2, 3)
 	for i, p := range parents {
-		at := fmt.Sprintf("127.0.0.11:%d", 5400+i)
+		addr := fmt.Sprintf("127.0.0.11:%d", 5400+i)
 		if p.name != "silent" {
-			w.knot("tld-test-"+fmt.Sprint(i), at, map[string]string{"test.": soa + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation})
+			w.startKnot("tld-test-"+fmt.Sprint(i), addr, map[string]string{"test.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation})
 		}
-		test.set(at)
-		c := w.parent()
+		tldBackend.set(addr)
+		c := w.checkParentDelegation()
 		var faults []string
 		for _, d := range c.Differences {
 			faults = append(faults, d.Kind+" "+d.Name)
@@ -75,16 +75,16 @@ func TestParentZoneIsToldAsItIs(t *testing.T) {
 		if got := strings.Join(slices.Compact(faults), ", "); c.Status != p.status || got != p.faults {
 			t.Errorf("%s: %s, %q: %+v", p.name, c.Status, got, c)
 		}
-		out, err := w.cli(2, "zone", "show")
-		if err != nil || !strings.Contains(out, p.says) {
+		out, err := w.runCLI(2, "zone", "show")
+		if err != nil || !strings.Contains(out, p.wantOutput) {
 			t.Errorf("%s: %v\n%s", p.name, err, out)
 		}
 		t.Logf("%s:\n%s", p.name, out)
 	}
 }
 
-func (w *world) parent() (c parentReply) {
+func (w *internetEnv) checkParentDelegation() (c parentCheckReply) {
 	w.Helper()
-	w.call(2, "GET", "/v1/zones/p-dns.test/parent", nil, &c)
+	w.mustRequest(2, "GET", "/v1/zones/p-dns.test/parent", nil, &c)
 	return c
 }

@@ -15,23 +15,23 @@ import (
 // What an operator sets for the whole platform with commands, and what others see of it then.
 
 // showsAppearance gives the platform and one tenant an appearance, as docs/setup-page.md says. Their customers see it.
-func (o *operated) showsAppearance(domain, tenant string) {
+func (o *singleNode) checkBranding(domain, tenant string) {
 	o.Helper()
 	logo := filepath.Join(o.dir, "logo.svg")
 	const image = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 64 64"><circle cx="32" cy="32" r="30" fill="#0a7d4f"/></svg>`
 	if err := os.WriteFile(logo, []byte(image), 0o600); err != nil {
 		o.Fatal(err)
 	}
-	o.must("settings", "--address", o.console(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--contact", "help@acme.example",
+	o.mustRunCLI("settings", "--address", o.consoleURL(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--contact", "help@acme.example",
 		"--home", "https://acme.example", "--return", "https://app.acme.example/done", "--lead", "Your newsletters then come from your own name.", "--lead-language", "en")
-	o.must("tenant", "set", tenant, "--frame", "https://app.acme.example", "--language", "en")
-	page := func() string {
+	o.mustRunCLI("tenant", "set", tenant, "--frame", "https://app.acme.example", "--language", "en")
+	fetchSetupPage := func() string {
 		o.Helper()
-		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.must("show", domain, "--link"))
-		if !strings.HasPrefix(address, o.console()) {
+		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("show", domain, "--link"))
+		if !strings.HasPrefix(address, o.consoleURL()) {
 			o.Fatalf("the link to a set-up page is %q", address)
 		}
-		reply, err := o.staff().browser.Get(address)
+		reply, err := o.newConsoleUser().browser.Get(address)
 		if err != nil {
 			o.Fatal(err)
 		}
@@ -45,36 +45,36 @@ func (o *operated) showsAppearance(domain, tenant string) {
 		}
 		return html.UnescapeString(string(body))
 	}
-	text := page()
+	text := fetchSetupPage()
 	for _, want := range []string{"Acme Mail", "help@acme.example", "https://acme.example", "https://app.acme.example/done", base64.StdEncoding.EncodeToString([]byte(image))} {
 		if !strings.Contains(text, want) {
 			o.Errorf("the set-up page lacks %s: %s", want, text)
 		}
 	}
-	o.must("settings", "--tenant", tenant, "--name", "Initech", "--contact", "help@initech.example")
-	if text := page(); !strings.Contains(text, "Initech") || strings.Contains(text, "Acme Mail") {
+	o.mustRunCLI("settings", "--tenant", tenant, "--name", "Initech", "--contact", "help@initech.example")
+	if text := fetchSetupPage(); !strings.Contains(text, "Initech") || strings.Contains(text, "Acme Mail") {
 		o.Errorf("the tenant's customers don't see the tenant's appearance: %s", text)
 	}
 }
 
 // offersAName has a tenant send before its customer's records are in DNS, as docs/signing.md says.
-func (o *operated) offersAName(tenant string) {
+func (o *singleNode) checkFallbackDomain(tenant string) {
 	o.Helper()
-	o.must("tenant", "set", "platform")
-	o.must("add", "notify-platform.example", "--tenant", "platform", "--override")
-	o.must("settings", "--rewrite-below", "notify-platform.example")
-	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopback(o.api)+"/v1/tenants/"+tenant+"/dkim/new-customer.example", nil)
+	o.mustRunCLI("tenant", "set", "platform")
+	o.mustRunCLI("add", "notify-platform.example", "--tenant", "platform", "--override")
+	o.mustRunCLI("settings", "--rewrite-below", "notify-platform.example")
+	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/dkim/new-customer.example", nil)
 	if err != nil {
 		o.Fatal(err)
 	}
 	request.Header.Set("Authorization", "Bearer "+o.token)
-	client := o.staff().browser
-	for until := time.Now().Add(scriptWait); ; time.Sleep(time.Second) { // the name needs a key, and a busy machine makes it late
-		text, err := read(client.Do(request))
+	client := o.newConsoleUser().browser
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(time.Second) { // the name needs a key, and a busy machine makes it late
+		text, err := readPageText(client.Do(request))
 		if err == nil && strings.Contains(text, `"domain":"`+tenant+`.notify-platform.example"`) {
 			return
 		}
-		if time.Now().After(until) {
+		if time.Now().After(deadline) {
 			o.Fatalf("a mail server is offered no name for a customer without records: %v: %s", err, text)
 		}
 	}

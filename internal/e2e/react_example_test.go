@@ -11,72 +11,72 @@ import (
 )
 
 // schema is a part of an OpenAPI document.
-type schema struct {
+type openAPISchema struct {
 	Ref        string `json:"$ref"`
-	Properties map[string]schema
-	Items      *schema
+	Properties map[string]openAPISchema
+	Items      *openAPISchema
 	Enum       []any
 }
 
 // contract is the API's own document.
-type contract struct {
+type openAPIDocument struct {
 	Paths      map[string]map[string]any
-	Components struct{ Schemas map[string]schema }
+	Components struct{ Schemas map[string]openAPISchema }
 }
 
-func (c *contract) resolve(s schema) schema {
+func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 	if name, ok := strings.CutPrefix(s.Ref, "#/components/schemas/"); ok {
-		return c.Components.Schemas[name]
+		return d.Components.Schemas[name]
 	}
 	return s
 }
 
 // variables of docs/react.md, with the schemas of what they hold.
-var variables = map[string]string{"setup": "Setup", "record": "Record", "data": "Link", "error": "Problem"}
+var reactVariableSchemas = map[string]string{"setup": "Setup", "record": "Record", "data": "Link", "error": "Problem"}
 
 var (
-	codeBlock = regexp.MustCompile("(?s)```tsx?\n(.*?)```")
-	member    = regexp.MustCompile(`\b(setup|record|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
-	called    = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
-	typeOf    = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
+	typeScriptBlockPattern = regexp.MustCompile("(?s)```tsx?\n(.*?)```")
+	fieldAccessPattern     = regexp.MustCompile(`\b(setup|record|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
+	apiCallPattern         = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
+	schemaTypePattern      = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
 )
 
 // misuses are the places where the code of a document uses what the API does not have. used counts all that was checked.
-func (c *contract) misuses(document string) (list []string, used int) {
-	for _, block := range codeBlock.FindAllStringSubmatch(document, -1) {
-		for _, m := range called.FindAllStringSubmatch(block[1], -1) {
-			if used++; c.Paths[m[2]][strings.ToLower(m[1])] == nil {
-				list = append(list, m[1]+" "+m[2])
+func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, numChecked int) {
+	for _, block := range typeScriptBlockPattern.FindAllStringSubmatch(document, -1) {
+		for _, m := range apiCallPattern.FindAllStringSubmatch(block[1], -1) {
+			if numChecked++; d.Paths[m[2]][strings.ToLower(m[1])] == nil {
+				invalid = append(invalid, m[1]+" "+m[2])
 			}
 		}
-		for _, m := range typeOf.FindAllStringSubmatch(block[1], -1) {
-			if used++; c.Components.Schemas[m[1]].Properties == nil {
-				list = append(list, m[1])
+		for _, m := range schemaTypePattern.FindAllStringSubmatch(block[1], -1) {
+			if numChecked++; d.Components.Schemas[m[1]].Properties == nil {
+				invalid = append(invalid, m[1])
 			}
 		}
-		for _, m := range member.FindAllStringSubmatch(block[1], -1) {
-			used++
-			at := c.Components.Schemas[variables[m[1]]]
+		for _, m := range fieldAccessPattern.FindAllStringSubmatch(block[1], -1) {
+			numChecked++
+			current := d.Components.Schemas[reactVariableSchemas[m[1]]]
 			for field := range strings.SplitSeq(strings.ReplaceAll(m[2], "?", "")[1:], ".") {
-				if at.Properties == nil { // a method of a text or a list
+				if current.Properties == nil { // a method of a text or a list
 					break
 				}
-				next, ok := at.Properties[field]
+				next, ok := current.Properties[field]
 				if !ok {
-					list = append(list, m[0])
+					invalid = append(invalid, m[0])
 				}
-				at = c.resolve(next)
+				current = d.resolveRef(next)
 			}
-			if m[3] != "" && !slices.Contains(at.Enum, any(m[3])) {
-				list = append(list, m[0])
+			if m[3] != "" && !slices.Contains(current.Enum, any(m[3])) {
+				invalid = append(invalid, m[0])
 			}
 		}
 	}
-	return list, used
+	return invalid, numChecked
 }
 
 // People copy this code. Nothing here compiles TypeScript, so its calls, fields and values are compared with the API's document.
-func TestTheReactPageUsesWhatTheAPIHas(t *testing.T) {
+func TestReactExampleMatchesOpenAPI(t *testing.T) {
 	text, err := os.ReadFile("../../docs/react.md")
 	if err != nil {
 		t.Fatal(err)
@@ -85,19 +85,19 @@ func TestTheReactPageUsesWhatTheAPIHas(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var c contract
-	if err := json.Unmarshal(raw, &c); err != nil {
+	var d openAPIDocument
+	if err := json.Unmarshal(raw, &d); err != nil {
 		t.Fatal(err)
 	}
-	wrong, used := c.misuses(string(text))
-	if len(wrong) > 0 || used < 15 {
-		t.Errorf("of %d uses, the API does not have %q", used, wrong)
+	invalid, numChecked := d.findInvalidUses(string(text))
+	if len(invalid) > 0 || numChecked < 15 {
+		t.Errorf("of %d uses, the API does not have %q", numChecked, invalid)
 	}
-	for right, mistake := range map[string]string{
+	for original, mutated := range map[string]string{
 		`"/v1/setup"`: `"/v1/set-up"`, "setup.sends_as": "setup.sendsAs", "domain.records": "domain.customerRecords", `=== "found"`: `=== "ok"`, `"]["Setup"]`: `"]["SetUp"]`,
 	} {
-		if wrong, _ := c.misuses(strings.Replace(string(text), right, mistake, 1)); len(wrong) != 1 {
-			t.Errorf("with %s in place of %s, the check finds %s", mistake, right, fmt.Sprint(wrong))
+		if invalid, _ := d.findInvalidUses(strings.Replace(string(text), original, mutated, 1)); len(invalid) != 1 {
+			t.Errorf("with %s in place of %s, the check finds %s", mutated, original, fmt.Sprint(invalid))
 		}
 	}
 }

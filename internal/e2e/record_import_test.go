@@ -63,32 +63,32 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 	if l == nil {
 		return
 	}
-	source := l.write("source.zone", bindZone)
+	source := l.writeFile("source.zone", bindZone)
 	styles := []string{"full", "relative", "axfr"}
 	var config strings.Builder
 	for _, style := range styles {
 		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n", style, source)
 	}
-	named := l.in().StartSecondary("bind", "192.0.2.62", config.String())
-	c := l.startDev(l.build(""))
+	named := l.zonetestLab().StartSecondary("bind", "192.0.2.62", config.String())
+	c := l.startDev(l.buildAuthd(""))
 
 	for _, style := range styles {
 		apex := style + ".test"
-		l.eventually(labStart, "named answering for "+apex, func() error {
+		l.eventually(labStartTimeout, "named answering for "+apex, func() error {
 			_, err := zonetest.QuerySerial(named.Address+":53", apex)
 			return err
 		})
-		transfer := l.run("dig", "@"+named.Address, apex, "AXFR")
-		export := l.write(apex+".txt", transfer)
+		transfer := l.runProgram("dig", "@"+named.Address, apex, "AXFR")
+		export := l.writeFile(apex+".txt", transfer)
 		skipped := 4 // A transfer has the SOA record twice.
 		if style != "axfr" {
-			l.run("named-compilezone", "-i", "local", "-k", "ignore", "-s", style, "-o", export, apex, source)
+			l.runProgram("named-compilezone", "-i", "local", "-k", "ignore", "-s", style, "-o", export, apex, source)
 			skipped = 3
 		}
-		if out, err := c.cli(1, "zone", "set", apex, "--no-customers"); err != nil {
+		if out, err := c.runCLI(1, "zone", "set", apex, "--no-customers"); err != nil {
 			t.Fatalf("authd zone set %s: %v\n%s", apex, err, out)
 		}
-		out, err := c.cli(1, "record", "import", apex, export, "--wait")
+		out, err := c.runCLI(1, "record", "import", apex, export, "--wait")
 		if err != nil || strings.Count(out, "skipped") != skipped {
 			t.Fatalf("authd record import %s = %v, want success with %d notes\n%s", apex, err, skipped, out)
 		}
@@ -99,7 +99,7 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 				if name == apex+"." && qtype == dns.TypeNS {
 					continue // authd has its own
 				}
-				got := comparableReply(t, c.dns(1), name, qtype)
+				got := comparableReply(t, c.dnsAddr(1), name, qtype)
 				want := comparableReply(t, named.Address+":53", name, qtype)
 				if got != want {
 					t.Errorf("%s %s: authd answers\n%s\nwant\n%s", name, dns.Type(qtype), got, want)

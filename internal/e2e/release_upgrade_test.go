@@ -12,13 +12,13 @@ import (
 	"authd/api"
 )
 
-const releases = "../../testdata/releases"
+const releasesDir = "../../testdata/releases"
 
 // A running cluster of each release is upgraded to today's program, goes back, and is upgraded for good. No query
 // and no change is lost.
-func TestClustersOfAllReleasesAreUpgraded(t *testing.T) {
-	long(t)
-	commits, err := filepath.Glob(releases + "/*/commit")
+func TestUpgradeFromEachRelease(t *testing.T) {
+	markLongParallel(t)
+	commits, err := filepath.Glob(releasesDir + "/*/commit")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,35 +31,35 @@ func TestClustersOfAllReleasesAreUpgraded(t *testing.T) {
 		}
 		commit := strings.TrimSpace(string(text))
 		t.Run(release, func(t *testing.T) {
-			u := startOld(t, release, func(path string) { buildCommit(t, path, commit) },
-				"today", func(path string) { buildEdited(t, path, faster) })
-			u.version(`{"pin":true}`)
-			l, end := u.load(), u.write()
-			u.install(u.new, 1)
-			u.leadInTurn()
-			u.clients(u.old, 1)
-			u.clients(u.new, 2)
-			link := u.link(2)
-			u.install(u.new, 2, 3)
-			u.leadInTurn()
-			u.install(u.old, 1, 2, 3)
-			u.leadInTurn()
-			u.clients(u.old, 1)
-			u.install(u.new, 3, 2, 1)
-			u.version(`{"pin":false}`)
-			u.until("the newest storage version", func() error {
+			u := startUpgradeCluster(t, release, func(path string) { buildCommit(t, path, commit) },
+				"today", func(path string) { buildWithEdits(t, path, speedupEdits) })
+			u.storageVersionRequest(`{"pin":true}`)
+			l, stopWriting := u.startQueryLoad(), u.startWriter()
+			u.reloadWithBinary(u.newBinary, 1)
+			u.checkWithEachLeader()
+			u.checkClientsWork(u.oldBinary, 1)
+			u.checkClientsWork(u.newBinary, 2)
+			link := u.createSetupLink(2)
+			u.reloadWithBinary(u.newBinary, 2, 3)
+			u.checkWithEachLeader()
+			u.reloadWithBinary(u.oldBinary, 1, 2, 3)
+			u.checkWithEachLeader()
+			u.checkClientsWork(u.oldBinary, 1)
+			u.reloadWithBinary(u.newBinary, 3, 2, 1)
+			u.storageVersionRequest(`{"pin":false}`)
+			u.waitFor("the newest storage version", func() error {
 				var version api.StorageVersion
-				if text := u.version(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.Next || len(version.Nodes) != scriptNodes {
+				if text := u.storageVersionRequest(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.Next || len(version.Nodes) != numDevNodes {
 					return errors.New(text)
 				}
 				return nil
 			})
-			u.leadInTurn()
-			u.clients(u.new, 3)
-			u.follow(link)
-			end()
-			u.step("%d queries, %d changes", l.end(), u.wrote)
-			u.calm()
+			u.checkWithEachLeader()
+			u.checkClientsWork(u.newBinary, 3)
+			u.checkSetupLinkOnAllNodes(link)
+			stopWriting()
+			u.logStep("%d queries, %d changes", l.stopAndCount(), u.numWrites)
+			u.checkNeverFenced()
 		})
 	}
 }
@@ -69,8 +69,8 @@ func buildCommit(t *testing.T, path, commit string) {
 	t.Helper()
 	source := t.TempDir()
 	archive := filepath.Join(source, "source.tar")
-	if said, err := exec.Command("git", "-C", "../..", "archive", "--output", archive, commit).CombinedOutput(); err != nil {
-		t.Fatalf("commit %s is not in the history. A shallow clone gets it with \"git fetch --unshallow\". %s", commit, said)
+	if out, err := exec.Command("git", "-C", "../..", "archive", "--output", archive, commit).CombinedOutput(); err != nil {
+		t.Fatalf("commit %s is not in the history. A shallow clone gets it with \"git fetch --unshallow\". %s", commit, out)
 	}
 	if out, err := exec.Command("tar", "-xf", archive, "-C", source).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -16,7 +16,7 @@ import (
 // coldRounds is how often each case is measured with a new resolver: unbound
 // chooses among servers at random, so that counts differ. With none given, authd alone is
 // asked, once: nobody's questions may become many more than was measured.
-func coldRounds() (n int, all bool) {
+func coldCacheRounds() (n int, allLayouts bool) {
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_COLD_ROUNDS")); err == nil && n > 0 {
 		return n, true
 	}
@@ -25,21 +25,21 @@ func coldRounds() (n int, all bool) {
 
 // coldMost is how many questions a resolver may send for one customer: twice the highest median of authd
 // in bench/RESULTS.md.
-const coldMost = 42
+const maxColdCacheQueries = 42
 
 // layout is one way of naming servers, in the measurement.
-type layout struct {
+type delegationLayout struct {
 	title string
 	// ns are the targets of the customers' NS records ("%s" is the domain's
 	// ID); none means CNAME mode.
 	ns []string
 	// crossed: each platform zone's own NS set names a server of the other,
 	// for which its parent has no in-domain glue (RFC 9471 section 2).
-	crossed bool
+	crossedNS bool
 }
 
 // coldLayouts are the candidates; P1 is p-dns.test, P2 is p-dns.example.
-var coldLayouts = []layout{
+var candidateLayouts = []delegationLayout{
 	{"delegated, ID names in P1 and P2", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.example."}, false},
 	{"delegated, ID names in P1 alone", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.test."}, false},
 	{"delegated, shared names in P1 and P2", []string{"ns1.p-dns.test.", "ns2.p-dns.example."}, false},
@@ -51,9 +51,9 @@ var coldLayouts = []layout{
 }
 
 // coldTokens are the domains of the two customers, customer.test and customer2.test.
-var coldTokens = []string{"aaaaaaaaaaaaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbbbbbbbbbbbb"}
+var coldCacheDomainIDs = []string{"aaaaaaaaaaaaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbbbbbbbbbbbb"}
 
-var coldCustomers = []string{"customer.test.", "customer2.test."}
+var coldCacheCustomers = []string{"customer.test.", "customer2.test."}
 
 // TestColdResolverUpstreamQueries counts what a cold unbound asks to reach a
 // DKIM TXT in each mode and prints the table of bench/RESULTS.md.
@@ -65,48 +65,48 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 	var table strings.Builder
 	fmt.Fprintf(&table, "| Layout | glue of P | QNAME minimisation | first customer: until answered | in all | by server | second customer: until answered | in all | by server |\n")
 	fmt.Fprintf(&table, "|---|---|---|---|---|---|---|---|---|\n")
-	rounds, all := coldRounds()
-	for i, y := range coldLayouts {
-		if !all {
+	rounds, allLayouts := coldCacheRounds()
+	for i, layout := range candidateLayouts {
+		if !allLayouts {
 			break
 		}
 		l.Run(fmt.Sprint(i), func(t *testing.T) {
-			w := startColdWorld(&lab{T: t, dir: t.TempDir()}, y)
+			w := startColdCacheBench(&lab{T: t, dir: t.TempDir()}, layout)
 			for _, strict := range []string{"no", "yes"} {
-				w.measure(&table, y, strict)
+				w.measureLayout(&table, layout, strict)
 			}
 		})
 	}
-	l.Run("authd", func(t *testing.T) { measureAuthd(&lab{T: t, dir: t.TempDir()}, &table) })
+	l.Run("authd", func(t *testing.T) { measureAuthdColdCache(&lab{T: t, dir: t.TempDir()}, &table) })
 	t.Logf("upstream queries of a cold unbound for one DKIM TXT; median (min–max) of %d rounds\n%s", rounds, table.String())
 }
 
 // measureAuthd measures what the candidates became: authd itself behind the
 // platform's addresses, with the names that it gave the customers.
-func measureAuthd(l *lab, table *strings.Builder) {
-	binary := l.build("lab")
+func measureAuthdColdCache(l *lab, table *strings.Builder) {
+	binary := l.buildAuthd("lab")
 	for _, mode := range []string{"delegated", "cname"} {
 		l.Run(mode, func(t *testing.T) {
-			world := startWorld((&lab{T: t, dir: t.TempDir()}).startDev(binary))
-			y := layout{title: "authd, " + mode}
-			w := &coldWorld{lab: world.lab, g: &world.g}
+			world := startInternetEnv((&lab{T: t, dir: t.TempDir()}).startDev(binary))
+			layout := delegationLayout{title: "authd, " + mode}
+			w := &coldCacheBench{lab: world.lab, log: &world.queries}
 			var zones []string
-			for _, c := range coldCustomers {
+			for _, c := range coldCacheCustomers {
 				domain := strings.TrimSuffix(c, ".")
 				if mode == "delegated" {
 					domain = "send." + domain
 				}
-				d := world.add(domain, mode)
+				d := world.addDomain(domain, mode)
 				zones = append(zones, d.customerRecords())
-				w.names = append(w.names, world.keyName(domain))
+				w.keyNames = append(w.keyNames, world.activeKeyName(domain))
 			}
-			world.customers(zones[0], zones[1])
-			world.caughtUp(1, 2, 3)
+			world.startDefaultCustomerZones(zones[0], zones[1])
+			world.waitForReplication(1, 2, 3)
 			for _, strict := range []string{"no", "yes"} {
-				if most := w.measure(table, y, strict); most > coldMost {
-					t.Errorf("%d questions for one customer, want at most %d", most, coldMost)
+				if maxQueries := w.measureLayout(table, layout, strict); maxQueries > maxColdCacheQueries {
+					t.Errorf("%d questions for one customer, want at most %d", maxQueries, maxColdCacheQueries)
 				}
-				if _, all := coldRounds(); !all {
+				if _, allLayouts := coldCacheRounds(); !allLayouts {
 					break
 				}
 			}
@@ -115,10 +115,10 @@ func measureAuthd(l *lab, table *strings.Builder) {
 }
 
 // keyName is the name at which receivers look for a domain's active key. A busy machine may need some time to make the key.
-func (c *cluster) keyName(domain string) (name string) {
+func (c *cluster) activeKeyName(domain string) (name string) {
 	c.Helper()
-	c.eventually(labSettle, "a key of "+domain, func() error {
-		for _, k := range c.domain(1, domain).Keys {
+	c.eventually(labSettleTimeout, "a key of "+domain, func() error {
+		for _, k := range c.getDomain(1, domain).Keys {
 			if k.Stage == "active" {
 				name = k.Selector + "._domainkey." + domain + "."
 				return nil
@@ -130,67 +130,67 @@ func (c *cluster) keyName(domain string) (name string) {
 }
 
 // coldWorld is the servers of one layout.
-type coldWorld struct {
+type coldCacheBench struct {
 	*lab
-	g     *ledger
-	names []string // of the customers' keys
+	log      *queryLog
+	keyNames []string // of the customers' keys
 }
 
-func startColdWorld(l *lab, y layout) *coldWorld {
-	w := &coldWorld{lab: l, g: new(ledger)}
+func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
+	w := &coldCacheBench{lab: l, log: new(queryLog)}
 	tld := map[string]string{
-		"test.":    soa + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n",
-		"example.": soa + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n",
+		"test.":    soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n",
+		"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n",
 	}
 	platform := map[string]string{}
 	for i, p := range []string{"p-dns.test.", "p-dns.example."} {
 		_, parent, _ := strings.Cut(p, ".")
 		ns := []string{"ns1." + p, "ns2." + p}
-		if y.crossed {
+		if layout.crossedNS {
 			ns = []string{"ns1.p-dns.test.", "ns2.p-dns.example."}
 		}
-		platform[p] = soa + nsRecords("@", ns) + serverRecords("ns1", 31) + serverRecords("ns2", 32)
+		platform[p] = soaRecord + nsRecords("@", ns) + serverRecords("ns1", 31) + serverRecords("ns2", 32)
 		tld[parent] += nsRecords(p, ns)
 		for n, name := range ns {
 			if strings.HasSuffix(name, p) {
 				tld[parent] += serverRecords(name, 31+n)
 			}
 		}
-		for _, token := range coldTokens {
-			platform[p] += serverRecords(token+".ns1", 31) + serverRecords(token+".ns2", 32)
+		for _, id := range coldCacheDomainIDs {
+			platform[p] += serverRecords(id+".ns1", 31) + serverRecords(id+".ns2", 32)
 			if i == 0 {
-				platform[p] += fmt.Sprintf("k1.%s.dkim TXT \"v=DKIM1; k=ed25519; p=AAAA\"\n", token)
+				platform[p] += fmt.Sprintf("k1.%s.dkim TXT \"v=DKIM1; k=ed25519; p=AAAA\"\n", id)
 			}
 		}
 	}
 	customers := map[string]string{}
-	for i, c := range coldCustomers {
-		w.names = append(w.names, "k1._domainkey."+c)
+	for i, c := range coldCacheCustomers {
+		w.keyNames = append(w.keyNames, "k1._domainkey."+c)
 		tld["test."] += nsRecords(c, []string{"ns1." + c, "ns2." + c}) +
 			serverRecords("ns1."+c, 21) + serverRecords("ns2."+c, 22)
-		customers[c] = soa + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22)
-		if y.ns == nil {
-			customers[c] += fmt.Sprintf("k1._domainkey CNAME k1.%s.dkim.p-dns.test.\n", coldTokens[i])
+		customers[c] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + serverRecords("ns1", 21) + serverRecords("ns2", 22)
+		if layout.ns == nil {
+			customers[c] += fmt.Sprintf("k1._domainkey CNAME k1.%s.dkim.p-dns.test.\n", coldCacheDomainIDs[i])
 			continue
 		}
-		w.names[i] = "k1._domainkey.send." + c
+		w.keyNames[i] = "k1._domainkey.send." + c
 		var ns []string
-		for _, pattern := range y.ns {
-			ns = append(ns, strings.ReplaceAll(pattern, "%s", coldTokens[i]))
+		for _, pattern := range layout.ns {
+			ns = append(ns, strings.ReplaceAll(pattern, "%s", coldCacheDomainIDs[i]))
 		}
 		customers[c] += nsRecords("send", ns)
-		platform["send."+c] = soa + nsRecords("@", ns) + "k1._domainkey TXT \"v=DKIM1; k=ed25519; p=AAAA\"\n"
+		platform["send."+c] = soaRecord + nsRecords("@", ns) + "k1._domainkey TXT \"v=DKIM1; k=ed25519; p=AAAA\"\n"
 	}
-	w.knot("root", "127.0.0.10:5353", map[string]string{".": soa + rootZone})
-	w.knot("tld-test", "127.0.0.11:5353", map[string]string{"test.": tld["test."]})
-	w.knot("tld-example", "127.0.0.12:5353", map[string]string{"example.": tld["example."]})
-	w.knot("customers", "127.0.0.21:5353", customers)
-	w.knot("platform", "127.0.0.31:5353", platform)
-	w.relay(w.g, "root", newBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	w.relay(w.g, "test.", newBackend("127.0.0.11:5353"), "192.0.2.11", "2001:db8::11")
-	w.relay(w.g, "example.", newBackend("127.0.0.12:5353"), "192.0.2.12", "2001:db8::12")
-	w.relay(w.g, "customer", newBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
-	w.relay(w.g, "platform", newBackend("127.0.0.31:5353"), "192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
+	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
+	w.startKnot("tld-test", "127.0.0.11:5353", map[string]string{"test.": tld["test."]})
+	w.startKnot("tld-example", "127.0.0.12:5353", map[string]string{"example.": tld["example."]})
+	w.startKnot("customers", "127.0.0.21:5353", customers)
+	w.startKnot("platform", "127.0.0.31:5353", platform)
+	w.startRelay(w.log, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
+	w.startRelay(w.log, "test.", newRelayBackend("127.0.0.11:5353"), "192.0.2.11", "2001:db8::11")
+	w.startRelay(w.log, "example.", newRelayBackend("127.0.0.12:5353"), "192.0.2.12", "2001:db8::12")
+	w.startRelay(w.log, "customer", newRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	w.startRelay(w.log, "platform", newRelayBackend("127.0.0.31:5353"), "192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
 	return w
 }
 
@@ -227,80 +227,80 @@ func serverRecords(owner string, n int) string {
 
 // count is one measurement: questions until the answer, and with those that the
 // resolver asked in the background after it.
-type count struct {
-	answered, all int
-	servers       map[string]int // of all
+type queryCount struct {
+	untilAnswer, total int
+	byServer           map[string]int // of all
 }
 
 // measure adds a row: the first customer with a cold cache, then the second with
 // the cache that the first left. It returns the most questions that one of them took.
-func (w *coldWorld) measure(table *strings.Builder, y layout, strict string) (most int) {
+func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegationLayout, strict string) (maxQueries int) {
 	w.Helper()
-	var first, second []count
-	rounds, _ := coldRounds()
+	var first, second []queryCount
+	rounds, _ := coldCacheRounds()
 	for range rounds {
-		u := w.unbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: "+strict)
-		first = append(first, w.count(y, 0))
-		second = append(second, w.count(y, 1))
-		u.SignalAndWait(9)
+		resolver := w.startUnbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: "+strict)
+		first = append(first, w.countUpstreamQueries(layout, 0))
+		second = append(second, w.countUpstreamQueries(layout, 1))
+		resolver.SignalAndWait(9)
 	}
 	glue := "in-domain"
-	if y.crossed {
+	if layout.crossedNS {
 		glue = "none for the second"
 	}
 	minimisation := map[string]string{"no": "default", "yes": "strict"}[strict]
-	fmt.Fprintf(table, "| %s | %s | %s | %s | %s |\n", y.title, glue, minimisation, cells(first), cells(second))
+	fmt.Fprintf(table, "| %s | %s | %s | %s | %s |\n", layout.title, glue, minimisation, formatCountCells(first), formatCountCells(second))
 	for _, c := range append(first, second...) {
-		most = max(most, c.answered)
+		maxQueries = max(maxQueries, c.untilAnswer)
 	}
-	return most
+	return maxQueries
 }
 
 // count asks for one customer's DKIM TXT.
-func (w *coldWorld) count(y layout, customer int) count {
+func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer int) queryCount {
 	w.Helper()
-	w.g.forget()
-	name := w.names[customer]
-	r, err := ask("udp", resolverAddress, name, dns.TypeTXT)
+	w.log.reset()
+	name := w.keyNames[customer]
+	r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
 	if err != nil {
 		w.Fatalf("asking unbound for %s: %v", name, err)
 	}
-	c := count{answered: len(w.g.all()), servers: map[string]int{}}
+	c := queryCount{untilAnswer: len(w.log.snapshot()), byServer: map[string]int{}}
 	if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeTXT }) {
-		w.Fatalf("no TXT at %s:\n%s\nasked: %v", name, r, w.g.all())
+		w.Fatalf("no TXT at %s:\n%s\nasked: %v", name, r, w.log.snapshot())
 	}
-	w.g.settle(200 * time.Millisecond)
-	all := w.g.all()
-	for _, a := range all {
-		c.servers[a.server]++
+	w.log.waitUntilIdle(200 * time.Millisecond)
+	queries := w.log.snapshot()
+	for _, a := range queries {
+		c.byServer[a.server]++
 	}
-	c.all = len(all)
+	c.total = len(queries)
 	if testing.Verbose() {
-		w.Logf("%s, customer %d: %d until answered: %v", y.title, customer+1, c.answered, all)
+		w.Logf("%s, customer %d: %d until answered: %v", layout.title, customer+1, c.untilAnswer, queries)
 	}
 	return c
 }
 
 // cells are the three cells of a row for one customer.
-func cells(counts []count) string {
-	slices.SortFunc(counts, func(a, b count) int { return a.all - b.all })
-	middle := counts[len(counts)/2]
-	var by []string
+func formatCountCells(counts []queryCount) string {
+	slices.SortFunc(counts, func(a, b queryCount) int { return a.total - b.total })
+	medianCount := counts[len(counts)/2]
+	var perServer []string
 	for _, s := range []string{"root", "test.", "example.", "customer", "platform"} {
-		if n := middle.servers[s]; n > 0 {
-			by = append(by, fmt.Sprintf("%s %d", s, n))
+		if n := medianCount.byServer[s]; n > 0 {
+			perServer = append(perServer, fmt.Sprintf("%s %d", s, n))
 		}
 	}
 	return fmt.Sprintf("%s | %s | %s",
-		spread(counts, func(c count) int { return c.answered }),
-		spread(counts, func(c count) int { return c.all }), strings.Join(by, ", "))
+		formatMedianRange(counts, func(c queryCount) int { return c.untilAnswer }),
+		formatMedianRange(counts, func(c queryCount) int { return c.total }), strings.Join(perServer, ", "))
 }
 
 // spread is the median with the smallest and largest value.
-func spread(counts []count, of func(count) int) string {
+func formatMedianRange(counts []queryCount, value func(queryCount) int) string {
 	var values []int
 	for _, c := range counts {
-		values = append(values, of(c))
+		values = append(values, value(c))
 	}
 	slices.Sort(values)
 	return fmt.Sprintf("%d (%d–%d)", values[len(values)/2], values[0], values[len(values)-1])

@@ -13,7 +13,7 @@ import (
 )
 
 // s3Path is where "make programs" puts versitygw, a store that speaks S3 and checks each signature and right.
-const s3Path = "../../.tools/versitygw-v1.8.0"
+const s3ServerPath = "../../.tools/versitygw-v1.8.0"
 
 // The operator's store, and the key that writes backups there.
 const (
@@ -28,7 +28,7 @@ const s3Policy = `{"Statement": [
   {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::authd-backups"]}]}`
 
 // storesBackups starts the store. The operator's machine knows its name, and trusts its certificate.
-func (i *installer) storesBackups() {
+func (i *installEnv) startBackupStore() {
 	i.Helper()
 	i.Setenv("AWS_CA_BUNDLE", "") // of this machine; rclone does not work with it
 	dir := filepath.Join(i.dir, "store")
@@ -37,20 +37,20 @@ func (i *installer) storesBackups() {
 			i.Fatal(err)
 		}
 	}
-	i.run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Name, "-addext", "subjectAltName=DNS:"+s3Name,
+	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Name, "-addext", "subjectAltName=DNS:"+s3Name,
 		"-keyout", dir+"/key", "-out", dir+"/certificate")
-	i.start("store", exec.Command(s3Path, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
+	i.startProcess("store", exec.Command(s3ServerPath, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
 		"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
-	i.write("store/policy", s3Policy)
-	program, err := filepath.Abs(s3Path)
+	i.writeFile("store/policy", s3Policy)
+	program, err := filepath.Abs(s3ServerPath)
 	if err != nil {
 		i.Fatal(err)
 	}
-	i.eventually(labSettle, "the store", func() error {
-		_, err := i.shell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
+	i.eventually(labSettleTimeout, "the store", func() error {
+		_, err := i.runOperatorShell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
 		return err
 	})
-	if out, err := i.shell(`echo "` + s3Address + " " + s3Name + `" >>/etc/hosts
+	if out, err := i.runOperatorShell(`echo "` + s3Address + " " + s3Name + `" >>/etc/hosts
 cat ` + dir + `/certificate >>/etc/ssl/certs/ca-certificates.crt
 ` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3Key + ` --secret ` + s3Secret + ` --role user
 curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-file ` + dir + `/policy \
@@ -60,7 +60,7 @@ curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-
 }
 
 // runbookBlocks are the commands of a section of the runbook.
-func runbookBlocks(t *testing.T, title string) (blocks []string) {
+func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
@@ -76,73 +76,73 @@ func runbookBlocks(t *testing.T, title string) (blocks []string) {
 
 // TestBackupIsRestoredElsewhere loses a whole cluster, and the operator's machine. What is left is the folder in the safe
 // place and the store with the backups. A node with another address then answers all customers, and opens their keys.
-func TestBackupIsRestoredElsewhere(t *testing.T) {
+func TestRestoreOnNewMachine(t *testing.T) {
 	l := enterLab(t)
-	if l == nil || !needsPrograms(t) {
+	if l == nil || !requireInstallPrograms(t) {
 		return
 	}
-	i := newInstaller(l)
-	i.installs()
-	safe := filepath.Join(i.dir, "safe")
-	if out, err := i.shell("authd check --records " + secondDomain + "; mkdir " + safe + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safe); err != nil {
+	i := newInstallEnv(l)
+	i.runInstallSteps()
+	safeDir := filepath.Join(i.dir, "safe")
+	if out, err := i.runOperatorShell("authd check --records " + secondDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	for _, domain := range []string{"send.customer.test", secondDomain} { // the backup has the next keys too
-		i.eventually(labSettle, "the next key of "+domain, func() error {
-			out, err := i.shell("authd show " + domain)
+		i.eventually(labSettleTimeout, "the next key of "+domain, func() error {
+			out, err := i.runOperatorShell("authd show " + domain)
 			if !regexp.MustCompile(`(?m)^\S+ +\S+ +standby +\S+ +20`).MatchString(out) {
 				return fmt.Errorf("%s (%v)", out, err)
 			}
 			return nil
 		})
 	}
-	i.backsUp()
+	i.runBackupSteps()
 	// What receivers and mail servers get.
-	const keys = "authd key fetch send.customer.test; authd key fetch " + secondDomain
+	const fetchKeys = "authd key fetch send.customer.test; authd key fetch " + secondDomain
 	answers := func(address string) string {
 		t.Helper()
-		out, err := i.shell(`for name in $(ssh root@` + address + ` authd show -o json ` + secondDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
+		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + secondDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
 dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
 		if err != nil || strings.Count(out, "\n") < 4 {
 			t.Fatalf("%v\n%s", err, out)
 		}
 		return out
 	}
-	before, keysBefore := answers("192.0.2.11"), i.on("192.0.2.11", keys, "LAB KEY")
+	before, keysBefore := answers("192.0.2.11"), i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
 
-	if out, err := i.shell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safe + "; mv " + safe + "/authd-dns_*.deb " + safe + "/authd-dns.deb"); err != nil {
+	if out, err := i.runOperatorShell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
-		i.on(address, "systemctl disable --now authd-dns; rm -rf /etc/authd-dns /var/lib/authd-dns")
+		i.runOnNode(address, "systemctl disable --now authd-dns; rm -rf /etc/authd-dns /var/lib/authd-dns")
 	}
-	if out, err := i.shell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
+	if out, err := i.runOperatorShell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	i.source, i.page = safe, "the runbook"
-	i.write("safe/env", "")
-	i.machine("192.0.2.14")
+	i.sourceDir, i.docPath = safeDir, "the runbook"
+	i.writeFile("safe/env", "")
+	i.startMachine("192.0.2.14")
 
-	i.blocks = runbookBlocks(t, "**Can you open the last backup?**")[:1]
-	i.types("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
-	i.blocks = runbookBlocks(t, "\n### Restore into a new cluster\n")
-	i.types("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
-	i.on("192.0.2.14", i.blocks[0], "ns1.p-dns.test.", "192.0.2.14")
+	i.pendingBlocks = runbookCommandBlocks(t, "**Can you open the last backup?**")[:1]
+	i.runNextBlock("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
+	i.pendingBlocks = runbookCommandBlocks(t, "\n### Restore into a new cluster\n")
+	i.runNextBlock("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
+	i.runOnNode("192.0.2.14", i.pendingBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
 
 	if after := answers("192.0.2.14"); after != before {
 		t.Errorf("the new node answers\n%s\nand the old ones answered\n%s", after, before)
 	}
-	if after := i.on("192.0.2.14", keys); after != keysBefore {
+	if after := i.runOnNode("192.0.2.14", fetchKeys); after != keysBefore {
 		t.Error("mail servers get other keys than before")
 	}
 }
 
 // needsPrograms says whether the installation page can be typed here.
-func needsPrograms(t *testing.T) bool {
+func requireInstallPrograms(t *testing.T) bool {
 	t.Helper()
-	for program, debian := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3Path: ""} {
+	for program, pkg := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3ServerPath: ""} {
 		if _, err := zonetest.FindProgram(program); err != nil {
-			zonetest.FailUnlessShort(t, "%v: apt-get install %s", err, debian)
+			zonetest.FailUnlessShort(t, "%v: apt-get install %s", err, pkg)
 			return false
 		}
 	}

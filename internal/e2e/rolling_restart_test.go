@@ -24,43 +24,45 @@ import (
 )
 
 // liveCluster is a cluster that "authd dev" runs for a test.
-type liveCluster struct {
+type devCluster struct {
 	*testing.T
 	binary, dir      string
 	dnsPort, apiPort int
 }
 
-func startLive(t *testing.T) *liveCluster {
+func startDevCluster(t *testing.T) *devCluster {
 	t.Helper()
-	return startLiveIn(t, filepath.Join(t.TempDir(), "live"))
+	return startDevClusterIn(t, filepath.Join(t.TempDir(), "live"))
 }
 
-func startLiveIn(t *testing.T, dir string, flags ...string) *liveCluster {
+func startDevClusterIn(t *testing.T, dir string, flags ...string) *devCluster {
 	t.Helper()
-	binary := build(t)
-	return startProgram(t, binary, dir, flags...)
+	binary := buildAuthd(t)
+	return startDevClusterWithBinary(t, binary, dir, flags...)
 }
 
 // startProgram is startLiveIn with a program that the test has built.
-func startProgram(t *testing.T, binary, dir string, flags ...string) *liveCluster {
+func startDevClusterWithBinary(t *testing.T, binary, dir string, flags ...string) *devCluster {
 	t.Helper()
-	c := &liveCluster{T: t, binary: binary, dir: dir}
-	c.dnsPort, c.apiPort = startDev(t, binary, dir, flags...)
+	c := &devCluster{T: t, binary: binary, dir: dir}
+	c.dnsPort, c.apiPort = startAuthdDev(t, binary, dir, flags...)
 	t.Cleanup(func() {
-		for i := 1; t.Failed() && i <= scriptNodes; i++ {
-			text, _ := os.ReadFile(c.path(i, "log"))
+		for i := 1; t.Failed() && i <= numDevNodes; i++ {
+			text, _ := os.ReadFile(c.nodePath(i, "log"))
 			t.Logf("node-%d:\n%s", i, text)
 		}
 	})
 	return c
 }
 
-func (c *liveCluster) path(i int, name string) string { return filepath.Join(c.dir, nodeName(i), name) }
-func (c *liveCluster) dns(i int) string               { return loopback(c.dnsPort + i - 1) }
+func (c *devCluster) nodePath(i int, name string) string {
+	return filepath.Join(c.dir, nodeName(i), name)
+}
+func (c *devCluster) dnsAddr(i int) string { return loopbackAddr(c.dnsPort + i - 1) }
 
-func (c *liveCluster) pid(i int) int {
+func (c *devCluster) nodePID(i int) int {
 	c.Helper()
-	pid, err := readPID(c.path(i, "pid"))
+	pid, err := readPID(c.nodePath(i, "pid"))
 	if err != nil {
 		c.Fatal(err)
 	}
@@ -68,65 +70,65 @@ func (c *liveCluster) pid(i int) int {
 }
 
 // until waits for something to become true.
-func (c *liveCluster) until(what string, check func() error) {
+func (c *devCluster) waitFor(desc string, check func() error) {
 	c.Helper()
-	c.within(scriptWait, what, check)
+	c.waitForWithin(scriptTimeout, desc, check)
 }
 
 // within is until with a patience of its own.
-func (c *liveCluster) within(patience time.Duration, what string, check func() error) {
+func (c *devCluster) waitForWithin(timeout time.Duration, desc string, check func() error) {
 	c.Helper()
 	var err error
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(scriptPoll) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 		if err = check(); err == nil {
 			return
 		}
 	}
-	c.Fatalf("%s: not after %s: %v", what, patience, err)
+	c.Fatalf("%s: not after %s: %v", desc, timeout, err)
 }
 
-func (c *liveCluster) ready(i int) error {
-	_, err := c.api(i, http.MethodGet, "/ready", "")
+func (c *devCluster) checkReady(i int) error {
+	_, err := c.adminRequest(i, http.MethodGet, "/ready", "")
 	return err
 }
 
 // api makes a request to node i as admin; a status that is no success is an error. On a busy machine, the nodes may elect another
 // leader at any time, or have no key ready. Then a node says that it changed nothing, and api tries again as all clients do.
-func (c *liveCluster) api(i int, method, path, body string) (text string, err error) {
-	for end := time.Now().Add(scriptWait); ; time.Sleep(scriptPoll) {
-		text, err = c.keyed(i, "", method, path, body)
-		if err == nil || !unchanged.MatchString(err.Error()) || time.Now().After(end) {
+func (c *devCluster) adminRequest(i int, method, path, body string) (text string, err error) {
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
+		text, err = c.idempotentRequest(i, "", method, path, body)
+		if err == nil || !retryableErrorPattern.MatchString(err.Error()) || time.Now().After(deadline) {
 			return text, err
 		}
 	}
 }
 
 // unchanged is in a reply that says that a change was not made, and can be later.
-var unchanged = regexp.MustCompile(`"code":"(no_leader|not_committed|no_keys)"`)
+var retryableErrorPattern = regexp.MustCompile(`"code":"(no_leader|not_committed|no_keys)"`)
 
 // keyed is api with an Idempotency-Key; empty: without one.
-func (c *liveCluster) keyed(i int, key, method, path, body string) (string, error) {
+func (c *devCluster) idempotentRequest(i int, key, method, path, body string) (string, error) {
 	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
 	if err != nil {
 		return "", err
 	}
-	return c.as(i, strings.TrimSpace(string(token)), key, method, path, body)
+	return c.requestWithToken(i, strings.TrimSpace(string(token)), key, method, path, body)
 }
 
 // as is keyed with another token.
-func (c *liveCluster) as(i int, token, key, method, path, body string) (string, error) {
-	q, err := http.NewRequest(method, fmt.Sprintf("http://%s%s", loopback(c.apiPort+i-1), path), strings.NewReader(body))
+func (c *devCluster) requestWithToken(i int, token, key, method, path, body string) (string, error) {
+	req, err := http.NewRequest(method, fmt.Sprintf("http://%s%s", loopbackAddr(c.apiPort+i-1), path), strings.NewReader(body))
 	if err != nil {
 		return "", err
 	}
-	q.Header.Set("Authorization", "Bearer "+token)
+	req.Header.Set("Authorization", "Bearer "+token)
 	if body != "" {
-		q.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", "application/json")
 	}
 	if key != "" {
-		q.Header.Set("Idempotency-Key", key)
+		req.Header.Set("Idempotency-Key", key)
 	}
-	reply, err := http.DefaultClient.Do(q)
+	reply, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return "", err
 	}
@@ -139,71 +141,71 @@ func (c *liveCluster) as(i int, token, key, method, path, body string) (string, 
 }
 
 // succeeded waits until another process than that one runs node i, and answers.
-func (c *liveCluster) succeeded(i, pid int) {
+func (c *devCluster) waitForSuccessor(i, pid int) {
 	c.Helper()
-	c.until("successor of "+nodeName(i), func() error {
-		if c.pid(i) == pid {
+	c.waitFor("successor of "+nodeName(i), func() error {
+		if c.nodePID(i) == pid {
 			return errors.New("the old process is the node still")
 		}
-		if alive(pid) {
+		if processExists(pid) {
 			return errors.New("the old process has not ended")
 		}
-		return c.ready(i)
+		return c.checkReady(i)
 	})
 }
 
 // load asks nodes over UDP and TCP until it is stopped. Every question is
 // sent once; one that is not answered fails the test.
-type load struct {
-	t     *testing.T
-	stop  atomic.Bool
-	asked atomic.Int64
-	wg    sync.WaitGroup
+type queryLoad struct {
+	t        *testing.T
+	stopped  atomic.Bool
+	answered atomic.Int64
+	wg       sync.WaitGroup
 }
 
 // load asks some nodes; none named: all.
-func (c *liveCluster) load(nodes ...int) *load {
+func (c *devCluster) startQueryLoad(nodes ...int) *queryLoad {
 	if len(nodes) == 0 {
 		nodes = []int{1, 2, 3}
 	}
-	l := &load{t: c.T}
+	l := &queryLoad{t: c.T}
 	for _, i := range nodes {
 		for _, network := range []string{"udp", "tcp"} {
-			l.wg.Go(func() { l.ask(network, c.dns(i)) })
+			l.wg.Go(func() { l.queryLoop(network, c.dnsAddr(i)) })
 		}
 	}
-	c.Cleanup(func() { l.end() })
+	c.Cleanup(func() { l.stopAndCount() })
 	return l
 }
 
-func (l *load) ask(network, to string) {
-	for id := uint16(1); !l.stop.Load(); id++ {
-		if err := askSOA(network, to, id); err != nil {
-			l.t.Errorf("%s %s, query %d of all: %v", network, to, l.asked.Load(), err)
+func (l *queryLoad) queryLoop(network, addr string) {
+	for id := uint16(1); !l.stopped.Load(); id++ {
+		if err := querySOA(network, addr, id); err != nil {
+			l.t.Errorf("%s %s, query %d of all: %v", network, addr, l.answered.Load(), err)
 			return
 		}
-		l.asked.Add(1)
+		l.answered.Add(1)
 	}
 }
 
-func (l *load) end() int64 {
-	l.stop.Store(true)
+func (l *queryLoad) stopAndCount() int64 {
+	l.stopped.Store(true)
 	l.wg.Wait()
-	return l.asked.Load()
+	return l.answered.Load()
 }
 
 // askSOA asks for the SOA of p-dns.test once, over a socket of its own.
-func askSOA(network, to string, id uint16) error {
-	query, skip := soaQuery(id), 0
+func querySOA(network, addr string, id uint16) error {
+	query, skip := newSOAQuery(id), 0
 	if network == "tcp" {
 		query, skip = append([]byte{0, byte(len(query))}, query...), 2
 	}
-	conn, err := net.DialTimeout(network, to, scriptWait)
+	conn, err := net.DialTimeout(network, addr, scriptTimeout)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(scriptWait))
+	conn.SetDeadline(time.Now().Add(scriptTimeout))
 	if _, err := conn.Write(query); err != nil {
 		return err
 	}
@@ -212,17 +214,17 @@ func askSOA(network, to string, id uint16) error {
 	if err != nil {
 		return err
 	}
-	return soaReply(reply[min(skip, n):n])
+	return validateSOAReply(reply[min(skip, n):n])
 }
 
-func soaQuery(id uint16) []byte {
+func newSOAQuery(id uint16) []byte {
 	query := binary.BigEndian.AppendUint16(nil, id)
 	query = append(query, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0)
 	return append(query, "\x05p-dns\x04test\x00\x00\x06\x00\x01"...)
 }
 
 // soaReply says what is wrong with a reply to soaQuery.
-func soaReply(reply []byte) error {
+func validateSOAReply(reply []byte) error {
 	const noError, oneAnswer = 0, 1
 	if len(reply) < 12 || reply[3]&0xf != noError || binary.BigEndian.Uint16(reply[6:]) != oneAnswer {
 		return fmt.Errorf("reply %x", reply)
@@ -232,26 +234,26 @@ func soaReply(reply []byte) error {
 
 // At the node itself, that is: nobody asks another one instead.
 func TestRollingRestartLosesNoQuery(t *testing.T) {
-	long(t)
-	c := startLive(t)
-	l := c.load()
-	for i := 1; i <= scriptNodes; i++ {
-		pid := c.pid(i)
+	markLongParallel(t)
+	c := startDevCluster(t)
+	l := c.startQueryLoad()
+	for i := 1; i <= numDevNodes; i++ {
+		pid := c.nodePID(i)
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
-		c.succeeded(i, pid)
+		c.waitForSuccessor(i, pid)
 	}
-	t.Logf("%d queries", l.end())
+	t.Logf("%d queries", l.stopAndCount())
 }
 
 // Who asks it gets an answer, or hears from the kernel that nobody listens.
-func TestStoppedLeaderHandsOverAndAnswersAllThatCame(t *testing.T) {
-	long(t)
-	c := startLive(t)
-	leads := func(at int) (leader string) {
-		c.until("a leader", func() error {
-			text, err := c.api(at, http.MethodGet, "/v1/cluster", "")
+func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
+	markLongParallel(t)
+	c := startDevCluster(t)
+	waitForLeader := func(node int) (leader string) {
+		c.waitFor("a leader", func() error {
+			text, err := c.adminRequest(node, http.MethodGet, "/v1/cluster", "")
 			if err != nil {
 				return err
 			}
@@ -268,14 +270,14 @@ func TestStoppedLeaderHandsOverAndAnswersAllThatCame(t *testing.T) {
 		})
 		return leader
 	}
-	leader := leads(1)
+	leader := waitForLeader(1)
 	i := slices.IndexFunc([]int{1, 2, 3}, func(i int) bool { return nodeName(i) == leader }) + 1
-	pid, answered := c.pid(i), atomic.Int64{}
+	pid, answered := c.nodePID(i), atomic.Int64{}
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for id := uint16(1); ; id++ {
-				err := askSOA("udp", c.dns(i), id)
+				err := querySOA("udp", c.dnsAddr(i), id)
 				if errors.Is(err, syscall.ECONNREFUSED) {
 					return
 				}
@@ -287,7 +289,7 @@ func TestStoppedLeaderHandsOverAndAnswersAllThatCame(t *testing.T) {
 			}
 		})
 	}
-	c.until("queries", func() error {
+	c.waitFor("queries", func() error {
 		if answered.Load() < 200 {
 			return errors.New("too few")
 		}
@@ -297,16 +299,16 @@ func TestStoppedLeaderHandsOverAndAnswersAllThatCame(t *testing.T) {
 		t.Fatal(err)
 	}
 	wg.Wait()
-	c.until("the process gone", func() error {
-		if alive(pid) {
+	c.waitFor("the process gone", func() error {
+		if processExists(pid) {
 			return errors.New("it is there")
 		}
 		return nil
 	})
-	if now := leads(i%scriptNodes + 1); now == leader {
-		t.Errorf("%s leads still", now)
+	if newLeader := waitForLeader(i%numDevNodes + 1); newLeader == leader {
+		t.Errorf("%s leads still", newLeader)
 	}
-	text, err := os.ReadFile(c.path(i, "log"))
+	text, err := os.ReadFile(c.nodePath(i, "log"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -321,30 +323,30 @@ const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
 
 // A node that a full disk fenced off answers on, also where it is killed and comes
 // back while the disk is full still, and it takes part again once there is room.
-func TestNodeWithAFullDiskAnswersAndGetsASuccessor(t *testing.T) {
-	long(t)
+func TestNodeSurvivesFullDisk(t *testing.T) {
+	markLongParallel(t)
 	if dir := os.Getenv(fullDiskEnv); dir != "" {
-		overcomeFullDisk(t, dir)
+		runFullDiskScenario(t, dir)
 		return
 	}
-	run := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.timeout=15m", "-test.v")
-	run.Env = append(os.Environ(), fullDiskEnv+"="+t.TempDir())
-	run.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.timeout=15m", "-test.v")
+	child.Env = append(os.Environ(), fullDiskEnv+"="+t.TempDir())
+	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	if os.Getuid() != 0 {
-		run.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		run.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
-		run.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
+		child.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		child.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
+		child.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	}
 	runtime.LockOSThread() // Pdeathsig fires when this thread ends
 	defer runtime.UnlockOSThread()
-	out, err := run.CombinedOutput()
+	out, err := child.CombinedOutput()
 	t.Logf("in a mount namespace of its own:\n%s", out)
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-func overcomeFullDisk(t *testing.T, dir string) {
+func runFullDiskScenario(t *testing.T, dir string) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -355,8 +357,8 @@ func overcomeFullDisk(t *testing.T, dir string) {
 	disk := filepath.Join(dir, nodeName(2))
 	must(os.MkdirAll(disk, 0o700))
 	must(syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=64m,mode=0700"))
-	c := startLiveIn(t, dir)
-	l := c.load()
+	c := startDevClusterIn(t, dir)
+	l := c.startQueryLoad()
 	filler := filepath.Join(disk, "filler")
 	fill := func() {
 		f, err := os.Create(filler)
@@ -369,103 +371,103 @@ func overcomeFullDisk(t *testing.T, dir string) {
 			t.Fatal(err)
 		}
 	}
-	pid := c.pid(2)
+	pid := c.nodePID(2)
 	fill()
-	tenant := func(id string) error {
-		_, err := c.api(1, http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":%q}`, id, strings.Repeat("x", 200)))
+	addTenant := func(id string) error {
+		_, err := c.adminRequest(1, http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":%q}`, id, strings.Repeat("x", 200)))
 		return err
 	}
 	written := 0
-	c.until("node-2 fenced off", func() error {
-		if tenant(fmt.Sprintf("t%d", written)) == nil {
+	c.waitFor("node-2 fenced off", func() error {
+		if addTenant(fmt.Sprintf("t%d", written)) == nil {
 			written++
 		}
-		text, err := c.api(2, http.MethodGet, "/metrics", "")
+		text, err := c.adminRequest(2, http.MethodGet, "/metrics", "")
 		if err == nil && !strings.Contains(text, `authd_wrong{code="fence"`) {
 			err = errors.New("it does not say so")
 		}
 		return err
 	})
 	must(os.Remove(filler))
-	c.succeeded(2, pid)
-	c.until("a write", func() error { return tenant("after") })
-	c.until("node-2 taking part again", func() error {
-		_, err := c.api(2, http.MethodGet, "/v1/tenants/after", "")
+	c.waitForSuccessor(2, pid)
+	c.waitFor("a write", func() error { return addTenant("after") })
+	c.waitFor("node-2 taking part again", func() error {
+		_, err := c.adminRequest(2, http.MethodGet, "/v1/tenants/after", "")
 		return err
 	})
-	t.Logf("%d tenants on a full disk, %d queries", written, l.end())
+	t.Logf("%d tenants on a full disk, %d queries", written, l.stopAndCount())
 
 	// A start on a full disk, in the dark of one node.
 	fill()
-	pid = c.pid(2)
+	pid = c.nodePID(2)
 	must(syscall.Kill(pid, syscall.SIGKILL))
-	again := exec.Command(c.binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
-	again.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	again.Stdout, again.Stderr = t.Output(), t.Output()
-	c.until("the killed process gone", func() error {
-		if alive(pid) {
+	restarted := exec.Command(c.binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
+	restarted.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	restarted.Stdout, restarted.Stderr = t.Output(), t.Output()
+	c.waitFor("the killed process gone", func() error {
+		if processExists(pid) {
 			return errors.New("it is there")
 		}
 		return nil
 	})
-	must(again.Start())
-	defer again.Wait()
-	defer again.Process.Signal(syscall.SIGTERM)
-	c.until("node-2 answering from a full disk", func() error { return askSOA("udp", c.dns(2), 1) })
+	must(restarted.Start())
+	defer restarted.Wait()
+	defer restarted.Process.Signal(syscall.SIGTERM)
+	c.waitFor("node-2 answering from a full disk", func() error { return querySOA("udp", c.dnsAddr(2), 1) })
 }
 
-func TestSuccessorThatDiesIsFollowedByAnother(t *testing.T) {
-	long(t)
-	c := startLive(t)
-	l := c.load()
-	pid := c.pid(2)
+func TestNodeRecoversFromFailedTakeover(t *testing.T) {
+	markLongParallel(t)
+	c := startDevCluster(t)
+	l := c.startQueryLoad()
+	pid := c.nodePID(2)
 	// A successor of ours, which gets as far as one can without serving.
 	var conn net.Conn
-	c.until("taking over", func() (err error) {
-		conn, err = net.Dial("unixpacket", c.path(2, "successor"))
+	c.waitFor("taking over", func() (err error) {
+		conn, err = net.Dial("unixpacket", c.nodePath(2, "successor"))
 		return err
 	})
 	if _, err := conn.Write([]byte(`{"kind":"take-over","version":1}`)); err != nil {
 		t.Fatal(err)
 	}
-	var said struct {
+	var msg struct {
 		Kind string
 		PID  int
 	}
-	for sockets := 0; said.Kind != "released"; {
+	for sockets := 0; msg.Kind != "released"; {
 		packet := make([]byte, 4096)
 		n, err := conn.Read(packet)
-		if err := errors.Join(err, json.Unmarshal(packet[:n], &said)); err != nil {
+		if err := errors.Join(err, json.Unmarshal(packet[:n], &msg)); err != nil {
 			t.Fatalf("after %d sockets: %v", sockets, err)
 		}
-		if said.Kind == "socket" {
+		if msg.Kind == "socket" {
 			sockets++
-		} else if said.Kind == "released" && sockets < 2 || said.Kind == "refused" {
-			t.Fatalf("%s after %d sockets", said.Kind, sockets)
+		} else if msg.Kind == "released" && sockets < 2 || msg.Kind == "refused" {
+			t.Fatalf("%s after %d sockets", msg.Kind, sockets)
 		}
 	}
-	if said.PID != pid {
-		t.Errorf("process %d let go, want %d", said.PID, pid)
+	if msg.PID != pid {
+		t.Errorf("process %d let go, want %d", msg.PID, pid)
 	}
-	if c.ready(2) == nil {
+	if c.checkReady(2) == nil {
 		t.Error("the API of a node that was let go answers")
 	}
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	c.succeeded(2, pid)
-	t.Logf("%d queries", l.end())
+	c.waitForSuccessor(2, pid)
+	t.Logf("%d queries", l.stopAndCount())
 }
 
-func TestSecondProcessOfANodeIsRefused(t *testing.T) {
-	long(t)
-	c := startLive(t)
-	pid := c.pid(3)
+func TestDuplicateNodeProcessIsRejected(t *testing.T) {
+	markLongParallel(t)
+	c := startDevCluster(t)
+	pid := c.nodePID(3)
 	out, err := exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, "node-3.toml")).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "process "+strconv.Itoa(pid)) {
 		t.Errorf("%v, and it does not name process %d:\n%s", err, pid, out)
 	}
-	if c.pid(3) != pid {
+	if c.nodePID(3) != pid {
 		t.Error("it took the pid file away")
 	}
 	// A program that is to take over and cannot leaves everything as it is.
@@ -481,8 +483,8 @@ func TestSecondProcessOfANodeIsRefused(t *testing.T) {
 	if out, err := exec.Command(c.binary, "serve", "--take-over", "--config", broken).CombinedOutput(); err == nil {
 		t.Errorf("a wrong configuration took over:\n%s", out)
 	}
-	c.until("node-3 ready", func() error { return c.ready(3) })
-	if c.pid(3) != pid {
-		t.Errorf("process %d, want process %d", c.pid(3), pid)
+	c.waitFor("node-3 ready", func() error { return c.checkReady(3) })
+	if c.nodePID(3) != pid {
+		t.Errorf("process %d, want process %d", c.nodePID(3), pid)
 	}
 }

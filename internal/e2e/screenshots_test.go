@@ -21,13 +21,13 @@ import (
 	"authd/api"
 )
 
-var screenshots = flag.Bool("screenshots", false, "take the pictures in docs/pictures anew")
+var screenshotsFlag = flag.Bool("screenshots", false, "take the pictures in docs/pictures anew")
 
 // pictures is where they are, for the README and docs.
-const pictures = "../../docs/pictures"
+const screenshotDir = "../../docs/pictures"
 
 // fonts are those of the pictures, whatever the machine has for itself.
-const fonts = `<?xml version="1.0"?>
+const screenshotFontConfig = `<?xml version="1.0"?>
 <fontconfig>
   <include>/etc/fonts/fonts.conf</include>
   <match target="pattern"><edit name="family" mode="prepend_first" binding="strong"><string>Inter</string></edit></match>
@@ -38,39 +38,39 @@ const fonts = `<?xml version="1.0"?>
 // TestScreenshots takes the pictures of a cluster that is half a year old. All nodes read how far their
 // clocks are ahead from one file.
 func TestScreenshots(t *testing.T) {
-	if !*screenshots {
+	if !*screenshotsFlag {
 		t.Skip("it writes files: make screenshots")
 	}
 	dir := t.TempDir()
-	l := &later{file: filepath.Join(dir, "clock")}
-	l.pass(t, nil, 0)
-	t.Setenv("AUTHD_LAB_CLOCK", l.file)
+	clock := &labClock{file: filepath.Join(dir, "clock")}
+	clock.advance(t, nil, 0)
+	t.Setenv("AUTHD_LAB_CLOCK", clock.file)
 	t.Setenv("GOFLAGS", "-buildvcs=false -tags=lab")
 	conf := filepath.Join(dir, "fonts.conf")
-	if err := os.WriteFile(conf, []byte(fonts), 0o600); err != nil {
+	if err := os.WriteFile(conf, []byte(screenshotFontConfig), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := &site{browser: startChromium(t, chromedp.Env("FONTCONFIG_FILE="+conf)), liveCluster: startLive(t)}
-	s.admin = s.client(s.token())
-	s.tidy(t)
-	s.fill(t)
-	s.brand(t)
-	s.customerPictures(t)
+	s := &browserEnv{browser: startChromium(t, chromedp.Env("FONTCONFIG_FILE="+conf)), devCluster: startDevCluster(t)}
+	s.admin = s.newAPIClient(s.adminToken())
+	s.removeExampleProblems(t)
+	s.importDemoCustomers(t)
+	s.setDemoBrand(t)
+	s.captureSetupPages(t)
 	// The nodes' certificates last for 90 days. A process that begins renews its own.
 	for _, days := range []int{70, 84, 96, 130, 168, 174, 176} {
 		if days == 176 {
-			s.standbys(t) // a planned rotation uses only standbys that are a day old
+			s.waitForStandbyKeys(t) // a planned rotation uses only standbys that are a day old
 		}
-		l.pass(t, s, time.Duration(days)*24*time.Hour-l.ahead)
+		clock.advance(t, s, time.Duration(days)*24*time.Hour-clock.offset)
 		if days == 70 || days == 130 {
-			s.restart()
+			s.reloadAllNodes()
 		}
 	}
-	s.staffPictures(t, l)
+	s.captureConsolePages(t, clock)
 }
 
 // brand gives the platform the name that it has in the documentation.
-func (s *site) brand(t *testing.T) {
+func (s *browserEnv) setDemoBrand(t *testing.T) {
 	a := api.AppearanceChange{Name: new("Acme"), Help: new("help@acme.example")}
 	if _, err := s.admin.ChangeAppearance(t.Context(), a); err != nil {
 		t.Fatal(err)
@@ -78,54 +78,54 @@ func (s *site) brand(t *testing.T) {
 }
 
 // restart hands each node over to a new process.
-func (s *site) restart() {
-	for i := 1; i <= scriptNodes; i++ {
-		pid := s.pid(i)
+func (s *browserEnv) reloadAllNodes() {
+	for i := 1; i <= numDevNodes; i++ {
+		pid := s.nodePID(i)
 		if err := syscall.Kill(pid, syscall.SIGHUP); err != nil {
 			s.Fatal(err)
 		}
-		s.succeeded(i, pid)
+		s.waitForSuccessor(i, pid)
 	}
 }
 
 // customerPictures are of the set-up page: what to add, a mistake, and all set.
-func (s *site) customerPictures(t *testing.T) {
+func (s *browserEnv) captureSetupPages(t *testing.T) {
 	d, err := s.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := s.browser.open(t, s.at(1))
-	link := s.link(t, api.NewSetupLink{})
-	p.visit(link)
-	p.says("Set it up at Example DNS", "Last check")
-	p.visit(link)
-	p.picture("setup-waiting", 1280)
-	s.panel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
-	s.panel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
-	p.says("Wrong name")
-	p.visit(link)
-	p.says("Still to do")
-	p.picture("setup-mistake", 1280)
-	s.panel(t, "all")
-	p.says("All set")
-	p.picture("setup-done", 1280)
+	p := s.browser.newPage(t, s.pagesURL(1))
+	link := s.newSetupLinkPath(t, api.NewSetupLink{})
+	p.navigate(link)
+	p.waitForText("Set it up at Example DNS", "Last check")
+	p.navigate(link)
+	p.saveScreenshot("setup-waiting", 1280)
+	s.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
+	s.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
+	p.waitForText("Wrong name")
+	p.navigate(link)
+	p.waitForText("Still to do")
+	p.saveScreenshot("setup-mistake", 1280)
+	s.postToPanel(t, "all")
+	p.waitForText("All set")
+	p.saveScreenshot("setup-done", 1280)
 }
 
 // staffPictures are of the console: a domain, a rotation that is under way, and what needs attention.
-func (s *site) staffPictures(t *testing.T, l *later) {
-	p := s.signIn(t, 1, s.token())
+func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
+	p := s.signIn(t, 1, s.adminToken())
 	for _, server := range []string{"mta-fra-1", "mta-fra-2"} {
-		made, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: "signer", Note: server, Tenant: "initech"})
+		created, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: "signer", Note: server, Tenant: "initech"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.client(string(made.Token)).SigningKeys(t.Context(), demoDomain); err != nil {
+		if _, err := s.newAPIClient(string(created.Token)).SigningKeys(t.Context(), demoDomain); err != nil {
 			t.Fatal(err)
 		}
 	}
-	p.visit("/domains/" + demoDomain)
-	p.says(demoDomain, "Signs now", "mta-fra-2")
-	p.picture("console-domain", 1280)
+	p.navigate("/domains/" + demoDomain)
+	p.waitForText(demoDomain, "Signs now", "mta-fra-2")
+	p.saveScreenshot("console-domain", 1280)
 
 	r, err := s.admin.StartRotation(t.Context(), api.NewBulkRotation{
 		Scope: api.RotationScope{Pool: "default"}, Canary: []int{1, 10, 60, 100}, Pause: "1h", Reason: "Mail server mta-ams-2 was sold",
@@ -134,69 +134,69 @@ func (s *site) staffPictures(t *testing.T, l *later) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		time.Sleep(2 * time.Second)           // a stage takes a moment
-		l.pass(t, s, time.Hour+5*time.Minute) // past the end of the stage: until then, nothing happens
+		time.Sleep(2 * time.Second)                  // a stage takes a moment
+		clock.advance(t, s, time.Hour+5*time.Minute) // past the end of the stage: until then, nothing happens
 	}
 	time.Sleep(2 * time.Second)
-	p.visit("/rotations/" + r.ID)
-	p.says("have a new key")
-	p.picture("console-rotation", 1280)
+	p.navigate("/rotations/" + r.ID)
+	p.waitForText("have a new key")
+	p.saveScreenshot("console-rotation", 1280)
 
 	d, err := s.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range d.Records {
-		s.panel(t, "delete", r.Type, "send", r.Value)
+		s.postToPanel(t, "delete", r.Type, "send", r.Value)
 	}
-	if err := syscall.Kill(s.pid(3), syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(s.nodePID(3), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	s.until("two things to do", func() error {
+	s.waitFor("two things to do", func() error {
 		if _, err := s.admin.VerifyDomain(t.Context(), demoDomain); err != nil {
 			return err
 		}
-		p.visit("/")
-		if text := p.words(); !strings.Contains(text, "1 domain and 1 other thing need attention") {
+		p.navigate("/")
+		if text := p.visibleText(); !strings.Contains(text, "1 domain and 1 other thing need attention") {
 			return errors.New(text)
 		}
 		return nil
 	})
-	p.picture("console-overview", 1280)
+	p.saveScreenshot("console-overview", 1280)
 }
 
 // later is how far the clocks of the nodes are ahead.
-type later struct {
-	file  string
-	ahead time.Duration
+type labClock struct {
+	file   string
+	offset time.Duration
 }
 
 // pass lets time pass, and waits until the cluster has noticed.
-func (l *later) pass(t *testing.T, s *site, d time.Duration) {
+func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 	t.Helper()
-	l.ahead += d
-	if err := os.WriteFile(l.file, []byte(strconv.Itoa(int(l.ahead.Seconds()))), 0o600); err != nil {
+	clock.offset += d
+	if err := os.WriteFile(clock.file, []byte(strconv.Itoa(int(clock.offset.Seconds()))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if s == nil {
 		return
 	}
-	s.until("time passing", func() error {
+	s.waitFor("time passing", func() error {
 		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil { // the cluster's time is that of its last change
 			return err
 		}
-		line, err := s.admin.DomainTimeline(t.Context(), demoDomain)
-		if err == nil && line.At.Before(time.Now().Add(l.ahead-time.Hour)) {
-			err = fmt.Errorf("the cluster's time is %s", line.At)
+		timeline, err := s.admin.DomainTimeline(t.Context(), demoDomain)
+		if err == nil && timeline.At.Before(time.Now().Add(clock.offset-time.Hour)) {
+			err = fmt.Errorf("the cluster's time is %s", timeline.At)
 		}
 		return err
 	})
 }
 
 // standbys waits until each domain has its next key. After a leap of the clocks, many domains need one at once.
-func (s *site) standbys(t *testing.T) {
+func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 	t.Helper()
-	s.until("next keys", func() error {
+	s.waitFor("next keys", func() error {
 		for d, err := range s.admin.Domains(t.Context(), api.DomainFilter{}) {
 			if err != nil {
 				return err
@@ -210,7 +210,7 @@ func (s *site) standbys(t *testing.T) {
 }
 
 // tidy removes the domains in every state that authd dev has for developers. The pictures are of a platform where all is well.
-func (s *site) tidy(t *testing.T) {
+func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	t.Helper()
 	for r, err := range s.admin.Rotations(t.Context()) {
 		if err != nil {
@@ -234,32 +234,32 @@ func (s *site) tidy(t *testing.T) {
 }
 
 // fill adds customers.
-func (s *site) fill(t *testing.T) {
+func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	t.Helper()
-	var in api.ImportRequest
+	var req api.ImportRequest
 	for i := range 400 {
-		in.Items = append(in.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: "delegated"}})
+		req.Items = append(req.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: "delegated"}})
 	}
-	if _, err := s.admin.Import(t.Context(), in); err != nil {
+	if _, err := s.admin.Import(t.Context(), req); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // picture takes a picture of the page from its top.
-func (p *tab) picture(name string, width int64) {
+func (p *browserPage) saveScreenshot(name string, width int64) {
 	p.Helper()
-	p.resize(width, false)
-	const most = 1100 // the README is read, and not scrolled
-	height := min(most, eval[float64](p, `document.documentElement.scrollHeight`))
-	whole, quality := true, int64(80)
-	shot := inTab(p, func(ctx context.Context, t *chromedp.Target) ([]byte, error) {
+	p.setViewport(width, false)
+	const maxHeight = 1100 // the README is read, and not scrolled
+	height := min(maxHeight, evalJS[float64](p, `document.documentElement.scrollHeight`))
+	beyondViewport, quality := true, int64(80)
+	shot := runAction(p, func(ctx context.Context, t *chromedp.Target) ([]byte, error) {
 		r, err := cdp.Call(ctx, t, page.CaptureScreenshot, page.CaptureScreenshotParams{
-			Format: page.CaptureScreenshotFormatWebp, Quality: &quality, CaptureBeyondViewport: &whole,
+			Format: page.CaptureScreenshotFormatWebp, Quality: &quality, CaptureBeyondViewport: &beyondViewport,
 			Clip: &page.Viewport{Width: float64(width), Height: height, Scale: 1.5},
 		})
 		return r.Data, err
 	})
-	if err := os.WriteFile(filepath.Join(pictures, name+".webp"), shot, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(screenshotDir, name+".webp"), shot, 0o644); err != nil {
 		p.Fatal(err)
 	}
 	p.Logf("%s: %d kB", name, len(shot)/1000)

@@ -46,12 +46,12 @@ import (
 
 // Bounds of what scripts wait for.
 const (
-	scriptWait  = 2 * time.Minute // a busy machine may need that long. Nobody waits for longer than it takes
-	scriptPoll  = 20 * time.Millisecond
-	scriptNodes = 3
+	scriptTimeout      = 2 * time.Minute // a busy machine may need that long. Nobody waits for longer than it takes
+	scriptPollInterval = 20 * time.Millisecond
+	numDevNodes        = 3
 
 	// maxScriptPoll limits the backoff of "eventually", which starts a process for each attempt.
-	maxScriptPoll = 500 * time.Millisecond
+	maxScriptPollInterval = 500 * time.Millisecond
 )
 
 // quickScripts are the scripts that run with -short. Each start of authd costs CPU time, so they
@@ -74,7 +74,7 @@ func TestScripts(t *testing.T) {
 
 // TestSlowScripts runs every script that TestScripts does not.
 func TestSlowScripts(t *testing.T) {
-	long(t)
+	markLongParallel(t)
 	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
 	if err != nil {
 		t.Fatal(err)
@@ -87,13 +87,13 @@ func TestSlowScripts(t *testing.T) {
 // runScripts starts the shared cluster, and runs each of the files as a parallel subtest.
 func runScripts(t *testing.T, files []string) {
 	t.Helper()
-	bin := filepath.Dir(build(t))
-	putPrograms(t, bin)
+	bin := filepath.Dir(buildAuthd(t))
+	installFakePrograms(t, bin)
 	script, err := os.ReadFile("../../testdata/scripts/add-domain.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, dnsPort, apiPort := startShared(t, filepath.Join(bin, "authd"))
+	dir, dnsPort, apiPort := startSharedCluster(t, filepath.Join(bin, "authd"))
 	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
 	if err != nil {
 		t.Fatal(err)
@@ -105,8 +105,8 @@ func runScripts(t *testing.T, files []string) {
 			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
 			e.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 			e.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
-			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+panelAbove))
-			for i := range scriptNodes {
+			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+panelPortOffset))
+			for i := range numDevNodes {
 				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
 				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
 			}
@@ -120,17 +120,17 @@ func runScripts(t *testing.T, files []string) {
 }
 
 // startShared starts the cluster that the scripts share, and ends it with the test.
-func startShared(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
+func startSharedCluster(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "shared")
-	dnsPort, apiPort = startDev(t, binary, dir)
+	dnsPort, apiPort = startAuthdDev(t, binary, dir)
 	return dir, dnsPort, apiPort
 }
 
 // startDev starts "authd dev" with the example customers, or with other flags, and ends it with the test.
-func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
+func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
 	t.Helper()
-	dnsPort, apiPort, err := testPorts.take()
+	dnsPort, apiPort, err := testPorts.allocate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,29 +145,29 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 	}
 	// Should the test itself be killed, the cluster must not stay.
 	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	var complaints bytes.Buffer
-	dev.Stderr = &complaints
+	var stderr bytes.Buffer
+	dev.Stderr = &stderr
 	if err := dev.Start(); err != nil {
 		t.Fatal(err)
 	}
 	ready := make(chan error, 2)
 	go func() {
-		var all strings.Builder
+		var stdout strings.Builder
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
-			fmt.Fprintln(&all, lines.Text())
+			fmt.Fprintln(&stdout, lines.Text())
 			if lines.Text() == "ready" {
 				ready <- nil
 			}
 		}
-		ready <- fmt.Errorf("authd dev ended:\n%s", all.String())
+		ready <- fmt.Errorf("authd dev ended:\n%s", stdout.String())
 	}()
 	t.Cleanup(func() {
 		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
 			t.Errorf("stopping authd dev: %v", err)
 		}
 		if err := dev.Wait(); err != nil {
-			t.Errorf("authd dev: %v\n%s", err, complaints.String())
+			t.Errorf("authd dev: %v\n%s", err, stderr.String())
 		}
 	})
 	select {
@@ -175,7 +175,7 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 		if err != nil {
 			t.Fatal(err)
 		}
-	case <-time.After(scriptWait):
+	case <-time.After(scriptTimeout):
 		t.Fatal("authd dev is not ready")
 	}
 	return dnsPort, apiPort
@@ -190,38 +190,38 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 type portPool struct {
 	mu     sync.Mutex // guards what follows; scripts run at the same time
 	next   int
-	claims [poolBlocks]net.Listener
+	claims [numPortBlocks]net.Listener
 }
 
 // Ports of the pool: DNS, with the links linkAbove them, and the API's.
 const (
-	poolDNS    = 12_000
-	poolAPI    = 16_000
-	blockPorts = 2 * pagesAbove
-	poolBlocks = linkAbove / blockPorts
+	firstPoolDNSPort = 12_000
+	firstPoolAPIPort = 16_000
+	portsPerBlock    = 2 * pagesPortOffset
+	numPortBlocks    = peerPortOffset / portsPerBlock
 )
 
 var testPorts portPool
 
 // take finds a block of ports for one cluster: for DNS, with room for the node links above,
 // and for the API, with room for the pages above.
-func (p *portPool) take() (dns, api int, err error) {
+func (p *portPool) allocate() (dns, api int, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for range poolBlocks {
+	for range numPortBlocks {
 		block := p.next
-		p.next = (p.next + 1) % poolBlocks
-		dns, api = poolDNS+block*blockPorts, poolAPI+block*blockPorts
+		p.next = (p.next + 1) % numPortBlocks
+		dns, api = firstPoolDNSPort+block*portsPerBlock, firstPoolAPIPort+block*portsPerBlock
 		if p.claims[block] == nil {
 			if p.claims[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
 				continue
 			}
 		}
-		all := true
-		for i := range blockPorts {
-			all = all && freePort(dns+i) && freePort(api+i) && freePort(dns+linkAbove+i)
+		allFree := true
+		for i := range portsPerBlock {
+			allFree = allFree && isPortFree(dns+i) && isPortFree(api+i) && isPortFree(dns+peerPortOffset+i)
 		}
-		if all {
+		if allFree {
 			return dns, api, nil
 		}
 	}
@@ -229,7 +229,7 @@ func (p *portPool) take() (dns, api int, err error) {
 }
 
 // freePort tries a port. Meanwhile no process starts: it would hold a copy of the socket until it has loaded its program.
-func freePort(port int) bool {
+func isPortFree(port int) bool {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
@@ -251,8 +251,8 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	err := ts.Exec(args[1], args[2:]...)
 	code := 0
-	if ended, ok := errors.AsType[*exec.ExitError](err); ok {
-		code = ended.ExitCode()
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); ok {
+		code = exitErr.ExitCode()
 	} else if err != nil {
 		ts.Fatalf("%v", err)
 	}
@@ -265,14 +265,14 @@ func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 	if len(args) < 1 {
 		ts.Fatalf("usage: eventually PROGRAM ARGS…")
 	}
-	until := time.Now().Add(scriptWait)
-	for delay := scriptPoll; ; delay = min(2*delay, maxScriptPoll) {
+	deadline := time.Now().Add(scriptTimeout)
+	for delay := scriptPollInterval; ; delay = min(2*delay, maxScriptPollInterval) {
 		err := ts.Exec(args[0], args[1:]...)
 		if (err == nil) != neg {
 			return
 		}
-		if time.Now().After(until) {
-			ts.Fatalf("still after %s: %v", scriptWait, err)
+		if time.Now().After(deadline) {
+			ts.Fatalf("still after %s: %v", scriptTimeout, err)
 		}
 		time.Sleep(delay)
 	}
@@ -297,13 +297,13 @@ func (p *portPool) cmdPorts(ts *testscript.TestScript, neg bool, args []string) 
 	}
 	n, err := strconv.Atoi(args[0])
 	ts.Check(err)
-	dns, api, err := p.take()
+	dns, api, err := p.allocate()
 	ts.Check(err)
 	for i := range n {
-		of := strconv.Itoa(i + 1)
-		ts.Setenv("DNS_"+of, strconv.Itoa(dns+i))
-		ts.Setenv("API_"+of, strconv.Itoa(api+i))
-		ts.Setenv("LINK_"+of, strconv.Itoa(dns+linkAbove+i))
+		suffix := strconv.Itoa(i + 1)
+		ts.Setenv("DNS_"+suffix, strconv.Itoa(dns+i))
+		ts.Setenv("API_"+suffix, strconv.Itoa(api+i))
+		ts.Setenv("LINK_"+suffix, strconv.Itoa(dns+peerPortOffset+i))
 	}
 }
 
@@ -335,7 +335,7 @@ func cmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("usage: awaitline FILE LINE")
 	}
 	var text []byte
-	for until := time.Now().Add(scriptWait); time.Now().Before(until); time.Sleep(scriptPoll) {
+	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 		var err error
 		if text, err = os.ReadFile(ts.MkAbs(args[0])); err != nil {
 			continue
@@ -383,13 +383,13 @@ func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 // Scripts run at once in one cluster, and each finds its domains by their names.
-func TestScriptsHaveDomainsOfTheirOwn(t *testing.T) {
+func TestScriptsUseDistinctDomains(t *testing.T) {
 	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts: %v", err)
 	}
-	adds := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
-	first := map[string]string{}
+	addPattern := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
+	owner := map[string]string{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -398,11 +398,11 @@ func TestScriptsHaveDomainsOfTheirOwn(t *testing.T) {
 		if strings.Contains(string(text), "\nports ") {
 			continue // it has a cluster of its own
 		}
-		for _, found := range adds.FindAllStringSubmatch(string(text), -1) {
-			if other := first[found[1]]; other != "" && other != file {
+		for _, found := range addPattern.FindAllStringSubmatch(string(text), -1) {
+			if other := owner[found[1]]; other != "" && other != file {
 				t.Errorf("%s and %s both add %s", filepath.Base(other), filepath.Base(file), found[1])
 			}
-			first[found[1]] = file
+			owner[found[1]] = file
 		}
 	}
 }

@@ -14,36 +14,36 @@ import (
 )
 
 // catalog is the zone that lists the delegated ones.
-const catalog = "catalog.authd.invalid"
+const catalogZone = "catalog.authd.invalid"
 
 // TestSecondariesAnswerForCustomersWhoDelegated has Knot, BIND and PowerDNS copy the zones of customers who delegated,
 // which come, change and go. Each answers as the nodes do, and goes on when all nodes are off. With 300 such customers:
 //
 //	AUTHD_SECONDARY_STEPS=200 go test ./internal/e2e -run CustomersWhoDelegated -v
-func TestSecondariesAnswerForCustomersWhoDelegated(t *testing.T) {
+func TestSecondariesServeDelegatedZones(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	steps := secondaryStepsOr(t, 60)
-	f := lead(l)
-	f.customers("early", steps) // who were there before the secondaries
+	steps := numSecondarySteps(t, 60)
+	f := startSecondaryLab(l)
+	f.addCustomersInBothModes("early", steps) // who were there before the secondaries
 	for i, software := range []string{"knot", "bind", "powerdns"} {
-		f.secondaries = append(f.secondaries, f.add(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
 	}
-	f.delegatedEqual("the first copy")
-	f.serving()
-	f.customers("late", steps/2)
+	f.waitDelegatedZonesInSync("the first copy")
+	f.waitSecondariesServing()
+	f.addCustomersInBothModes("late", steps/2)
 	for range steps {
-		f.change()
+		f.makeRandomChange()
 	}
-	gone := "late-delegated1.customer.test"
-	f.call(1, "DELETE", "/v1/domains/"+gone+"?now=true&reason=lab", nil, nil)
-	f.delegatedEqual("random changes")
+	deleted := "late-delegated1.customer.test"
+	f.mustRequest(1, "DELETE", "/v1/domains/"+deleted+"?now=true&reason=lab", nil, nil)
+	f.waitDelegatedZonesInSync("random changes")
 	for _, s := range f.secondaries {
-		f.eventually(labSettle, s.software+" forgets a customer who left", func() error {
-			r, err := ask("udp", s.Address+":53", gone, dns.TypeSOA)
+		f.eventually(labSettleTimeout, s.software+" forgets a customer who left", func() error {
+			r, err := queryDNS("udp", s.Address+":53", deleted, dns.TypeSOA)
 			if err == nil && r.Rcode != dns.RcodeRefused {
 				err = fmt.Errorf("%s answers %s", s.software, dns.RcodeToString[r.Rcode])
 			}
@@ -51,46 +51,46 @@ func TestSecondariesAnswerForCustomersWhoDelegated(t *testing.T) {
 		})
 	}
 
-	f.anotherPool()
-	f.delegatedEqual("another pool")
-	leader := f.leaderDies()
-	f.delegatedEqual("the leader's death")
-	f.serve(leader)
-	away := f.secondaries[f.random.IntN(len(f.secondaries))]
-	away.Stop()
-	f.ahead += 24 * 3600
-	f.write("clock", fmt.Sprint(f.ahead))
+	f.changeDefaultPool()
+	f.waitDelegatedZonesInSync("another pool")
+	leader := f.killLeaderAndWrite()
+	f.waitDelegatedZonesInSync("the leader's death")
+	f.serveNode(leader)
+	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
+	offline.Stop()
+	f.clockOffset += 24 * 3600
+	f.writeFile("clock", fmt.Sprint(f.clockOffset))
 	for range 10 {
-		f.change()
+		f.makeRandomChange()
 	}
-	away.Start()
-	f.delegatedEqual(away.software + "'s return")
+	offline.Start()
+	f.waitDelegatedZonesInSync(offline.software + "'s return")
 
-	f.change()
-	f.restore()
-	f.delegatedEqual("a restore into an empty cluster")
-	f.change()
-	f.delegatedEqual("a change after it")
-	f.withoutNodes()
+	f.makeRandomChange()
+	f.restoreIntoEmptyCluster()
+	f.waitDelegatedZonesInSync("a restore into an empty cluster")
+	f.makeRandomChange()
+	f.waitDelegatedZonesInSync("a change after it")
+	f.checkSecondariesWithoutNodes()
 }
 
 // customers adds as many customers who delegate as customers with CNAMEs.
-func (f *followed) customers(name string, count int) {
+func (f *secondaryLab) addCustomersInBothModes(prefix string, count int) {
 	f.Helper()
 	for i := range count {
 		for _, mode := range []string{"delegated", "cname"} {
-			domain := fmt.Sprintf("%s-%s%d.customer.test", name, mode, i)
-			f.call(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, nil)
+			domain := fmt.Sprintf("%s-%s%d.customer.test", prefix, mode, i)
+			f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, nil)
 		}
 	}
 }
 
 // serving waits until resolvers get the secondaries' addresses for each name server that customers were given.
-func (f *followed) serving() {
+func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
-	f.eventually(labSettle, "all secondaries serve", func() error {
-		list, err := f.cli(1, "server", "list")
-		if err == nil && strings.Count(list, " serving ") < len(f.secondaries)*len(followedZones) {
+	f.eventually(labSettleTimeout, "all secondaries serve", func() error {
+		list, err := f.runCLI(1, "server", "list")
+		if err == nil && strings.Count(list, " serving ") < len(f.secondaries)*len(transferredZones) {
 			err = errors.New(list)
 		}
 		return err
@@ -98,16 +98,16 @@ func (f *followed) serving() {
 }
 
 // delegatedEqual waits until all secondaries answer as the nodes do, in platform zones and in delegated zones.
-func (f *followed) delegatedEqual(after string) {
+func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	f.Helper()
-	f.equal(after)
+	f.waitPlatformZonesInSync(after)
 	for _, s := range f.secondaries {
-		f.eventually(labSettle, fmt.Sprintf("after %s, the delegated zones of %s", after, s.software), func() error {
+		f.eventually(labSettleTimeout, fmt.Sprintf("after %s, the delegated zones of %s", after, s.software), func() error {
 			questions, err := f.delegatedQuestions(s)
 			if err != nil {
 				return err
 			}
-			err = answeredAlike(f.dns(f.up()[0]), s.Address+":53", questions)
+			err = compareReplies(f.dnsAddr(f.runningNodes()[0]), s.Address+":53", questions)
 			if err != nil { // it may not have the last change yet
 				err = errors.New(err.Error())
 			}
@@ -117,13 +117,13 @@ func (f *followed) delegatedEqual(after string) {
 }
 
 // delegatedQuestions are about all records in all delegated zones, and about names that don't exist.
-func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
-	node := f.dns(f.up()[0])
-	_, members, err := zonetest.TransferZone(node, catalog, s.key, s.secret)
+func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool, error) {
+	node := f.dnsAddr(f.runningNodes()[0])
+	_, members, err := zonetest.TransferZone(node, catalogZone, s.key, s.secret)
 	if err != nil {
 		return nil, err
 	}
-	questions := make(map[question]bool)
+	questions := make(map[dnsQuestion]bool)
 	zones := 0
 	for member := range members {
 		fields := strings.Fields(member)
@@ -131,15 +131,15 @@ func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
 			continue
 		}
 		apex := fields[4]
-		questions[question{apex, dns.TypeSOA}] = true
+		questions[dnsQuestion{apex, dns.TypeSOA}] = true
 		_, records, err := zonetest.TransferZone(node, apex, s.key, s.secret)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", apex, err)
 		}
 		for r := range records {
 			fields := strings.Fields(r)
-			questions[question{fields[0], dns.StringToType[fields[3]]}] = true
-			questions[question{"made-up." + fields[0], dns.TypeTXT}] = true
+			questions[dnsQuestion{fields[0], dns.StringToType[fields[3]]}] = true
+			questions[dnsQuestion{"made-up." + fields[0], dns.TypeTXT}] = true
 		}
 		zones++
 	}
@@ -150,26 +150,26 @@ func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
 }
 
 // withoutNodes ends all nodes. Each secondary answers as before, and says that resolvers can ask the secondaries.
-func (f *followed) withoutNodes() {
+func (f *secondaryLab) checkSecondariesWithoutNodes() {
 	f.Helper()
-	f.serving()
-	questions, before := f.endNodes()
+	f.waitSecondariesServing()
+	questions, before := f.killNodesWhenInSync()
 	for _, s := range f.secondaries {
-		answers, err := sections(s.Address+":53", questions)
+		answers, err := collectReplies(s.Address+":53", questions)
 		if err != nil {
 			f.Fatal(err)
 		}
 		for q, want := range before {
 			if answers[q] != want {
-				f.Errorf("without nodes, %s answers %s %s with\n%s\nwant\n%s", s.software, q.name, dns.TypeToString[q.kind], answers[q], want)
+				f.Errorf("without nodes, %s answers %s %s with\n%s\nwant\n%s", s.software, q.name, dns.TypeToString[q.qtype], answers[q], want)
 			}
 		}
-		r, err := ask("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
+		r, err := queryDNS("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
 		if err != nil || len(r.Answer) < 2 {
 			f.Fatalf("%s: %v, error %v", s.software, r, err)
 		}
 		for _, ns := range r.Answer {
-			r, err := ask("tcp", s.Address+":53", ns.(*dns.NS).Ns, dns.TypeA)
+			r, err := queryDNS("tcp", s.Address+":53", ns.(*dns.NS).Ns, dns.TypeA)
 			if err != nil {
 				f.Fatal(err)
 			}
@@ -184,12 +184,12 @@ func (f *followed) withoutNodes() {
 
 // endNodes ends all nodes when the secondaries have their last change, and returns what the nodes answered in delegated zones. Nodes also
 // make changes by themselves, such as the next key of a domain. If one comes just before the end, nobody tells the secondaries of it.
-func (f *followed) endNodes() (questions map[question]bool, answers map[question]string) {
+func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, answers map[dnsQuestion]string) {
 	f.Helper()
-	read := func(node int) map[question]string {
+	read := func(node int) map[dnsQuestion]string {
 		var err error
 		if questions, err = f.delegatedQuestions(f.secondaries[0]); err == nil {
-			answers, err = sections(f.dns(node), questions)
+			answers, err = collectReplies(f.dnsAddr(node), questions)
 		}
 		if err != nil {
 			f.Fatal(err)
@@ -197,19 +197,19 @@ func (f *followed) endNodes() (questions map[question]bool, answers map[question
 		return answers
 	}
 	for range 5 {
-		last := f.leader(1, 2, 3)
-		others := slices.DeleteFunc(f.up(), func(i int) bool { return i == last })
+		last := f.waitForLeader(1, 2, 3)
+		others := slices.DeleteFunc(f.runningNodes(), func(i int) bool { return i == last })
 		before := read(last)
-		f.delegatedEqual("the last change")
+		f.waitDelegatedZonesInSync("the last change")
 		for _, i := range others { // one node alone changes nothing
-			f.kill(i)
+			f.killNode(i)
 		}
 		if maps.Equal(read(last), before) {
 			f.killAll(last)
 			return questions, answers
 		}
 		for _, i := range others {
-			f.serve(i)
+			f.serveNode(i)
 		}
 	}
 	f.Fatal("the delegated zones go on changing")

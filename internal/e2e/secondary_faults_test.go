@@ -17,104 +17,104 @@ import (
 // TestSecondariesInTrouble asks Knot, BIND, NSD and PowerDNS what goes wrong after months: names beside those of new customers after a
 // hundred changes, no way over IPv6 or over IPv4, signed zones, and a power failure while no node is there. Each has the configuration that
 // authd prints, and nothing else.
-func TestSecondariesInTrouble(t *testing.T) {
+func TestSecondariesSurviveFaults(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	f := lead(l)
-	f.alsoIPv6()
+	f := startSecondaryLab(l)
+	f.enableIPv6()
 	for i, software := range []string{"knot", "bind", "nsd", "powerdns"} {
-		f.secondaries = append(f.secondaries, f.add(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), fmt.Sprintf("2001:db8::%d", 61+i)))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), fmt.Sprintf("2001:db8::%d", 61+i)))
 	}
-	f.serving()
-	f.newCustomers("first", 50) // two changes each: the domain, and its first key
-	f.without("ip6", "2001:db8::/32", "2001:db8::6")
-	f.without("ip", "192.0.2.0/24", "192.0.2.6")
+	f.waitSecondariesServing()
+	f.addCustomersAndCompare("first", 50) // two changes each: the domain, and its first key
+	f.checkWithFamilyBlocked("ip6", "2001:db8::/32", "2001:db8::6")
+	f.checkWithFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
-	if out, err := f.cli(1, "server", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
+	if out, err := f.runCLI(1, "server", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
 		f.Fatalf("%v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
-		s.Reconfigure(f.config(s))
+		s.Reconfigure(f.secondaryConfig(s))
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettle, s.software+" has signatures", func() error { return signedAt(s.Address+":53", "ns1.p-dns.test.") })
+		f.eventually(labSettleTimeout, s.software+" has signatures", func() error { return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.") })
 	}
-	f.newCustomers("signed", 5)
-	f.losePower()
+	f.addCustomersAndCompare("signed", 5)
+	f.checkPowerFailure()
 }
 
 // alsoIPv6 has the nodes answer DNS over IPv6 too.
-func (f *followed) alsoIPv6() {
+func (f *secondaryLab) enableIPv6() {
 	f.Helper()
 	f.dev.SignalAndWait(syscall.SIGTERM)
-	f.run("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
-	for i := 1; i <= labNodes; i++ {
+	f.runProgram("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
+	for i := 1; i <= numLabNodes; i++ {
 		address := fmt.Sprintf("2001:db8::%d", 30+i)
-		f.run("ip", "addr", "add", address+"/128", "dev", "lo", "nodad")
-		_, port, _ := strings.Cut(f.dns(i), ":")
+		f.runProgram("ip", "addr", "add", address+"/128", "dev", "lo", "nodad")
+		_, port, _ := strings.Cut(f.dnsAddr(i), ":")
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.run("nft", fmt.Sprintf("add rule ip6 lab out ip6 daddr %s %s dport 53 dnat to [::1]:%s", address, protocol, port))
+			f.runProgram("nft", fmt.Sprintf("add rule ip6 lab out ip6 daddr %s %s dport 53 dnat to [::1]:%s", address, protocol, port))
 		}
 		path := filepath.Join(f.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
 			f.Fatal(err)
 		}
-		now := strings.Replace(string(text), fmt.Sprintf("%q", f.dns(i)), fmt.Sprintf("%q, \"[::1]:%s\"", f.dns(i), port), 1)
-		if now == string(text) {
-			f.Fatalf("%s does not listen at %s:\n%s", path, f.dns(i), text)
+		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.dnsAddr(i)), fmt.Sprintf("%q, \"[::1]:%s\"", f.dnsAddr(i), port), 1)
+		if edited == string(text) {
+			f.Fatalf("%s does not listen at %s:\n%s", path, f.dnsAddr(i), text)
 		}
-		f.write(filepath.Join(filepath.Base(f.dir), filepath.Base(path)), now)
+		f.writeFile(filepath.Join(filepath.Base(f.dir), filepath.Base(path)), edited)
 	}
-	for i := 1; i <= labNodes; i++ {
-		f.serve(i)
+	for i := 1; i <= numLabNodes; i++ {
+		f.serveNode(i)
 	}
-	f.leader(1, 2, 3)
-	for i := 1; i <= labNodes; i++ {
-		f.call(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i), map[string]any{"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)}}, nil)
+	f.waitForLeader(1, 2, 3)
+	for i := 1; i <= numLabNodes; i++ {
+		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i), map[string]any{"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)}}, nil)
 	}
 }
 
 // newCustomers adds customers with CNAMEs. Their first keys sign, so the secondaries have them. Then each secondary says of the same names
 // beside theirs as a node that they exist, or don't.
-func (f *followed) newCustomers(name string, count int) {
+func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	f.Helper()
 	var ids []string
 	for i := range count {
-		var made domainReply
-		f.call(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": fmt.Sprintf("%s%d.customer.test", name, i), "mode": "cname", "pool": "default"}, &made)
-		ids = append(ids, made.ID)
+		var created domainResponse
+		f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": fmt.Sprintf("%s%d.customer.test", prefix, i), "mode": "cname", "pool": "default"}, &created)
+		ids = append(ids, created.ID)
 	}
 	for _, id := range ids {
-		f.keyName(id)
+		f.activeKeyName(id)
 	}
-	questions := map[question]bool{}
+	questions := map[dnsQuestion]bool{}
 	for _, id := range ids {
-		for _, below := range []string{".dkim", ".bounce", ".click", ".dmarc", ".spf", ""} {
-			n := strings.ToLower(id) + below + ".p-dns.test."
+		for _, suffix := range []string{".dkim", ".bounce", ".click", ".dmarc", ".spf", ""} {
+			n := strings.ToLower(id) + suffix + ".p-dns.test."
 			for _, q := range []string{n, "made-up." + n, "ke1." + n, "made-up-" + n} {
-				questions[question{q, dns.TypeTXT}] = true
+				questions[dnsQuestion{q, dns.TypeTXT}] = true
 			}
 		}
 	}
-	ours, err := sections(f.dns(1), questions)
+	nodeReplies, err := collectReplies(f.dnsAddr(1), questions)
 	if err != nil {
 		f.Fatal(err)
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettle, "after "+name+", "+s.software+" answers as a node", func() error {
-			theirs, err := sections(f.reaches(s), questions)
+		f.eventually(labSettleTimeout, "after "+prefix+", "+s.software+" answers as a node", func() error {
+			secondaryReplies, err := collectReplies(f.reachableAddr(s), questions)
 			if err != nil {
 				return err
 			}
 			for q := range questions {
-				our, _, _ := strings.Cut(ours[q], " ") // signers have SOA records of their own
-				if their, _, _ := strings.Cut(theirs[q], " "); our != their {
-					return fmt.Errorf("%s: a node says %s, and the secondary %s", q.name, our, their)
+				want, _, _ := strings.Cut(nodeReplies[q], " ") // signers have SOA records of their own
+				if got, _, _ := strings.Cut(secondaryReplies[q], " "); want != got {
+					return fmt.Errorf("%s: a node says %s, and the secondary %s", q.name, want, got)
 				}
 			}
 			return nil
@@ -123,8 +123,8 @@ func (f *followed) newCustomers(name string, count int) {
 }
 
 // reaches is an address at which a secondary can be asked now.
-func (f *followed) reaches(s *follower) string {
-	if _, err := ask("tcp", s.Address+":53", "p-dns.test.", dns.TypeSOA); err != nil {
+func (f *secondaryLab) reachableAddr(s *labSecondary) string {
+	if _, err := queryDNS("tcp", s.Address+":53", "p-dns.test.", dns.TypeSOA); err != nil {
 		return "[" + s.Address6 + "]:53"
 	}
 	return s.Address + ":53"
@@ -132,24 +132,24 @@ func (f *followed) reaches(s *follower) string {
 
 // without has every packet over one family of addresses refused, as if there was no way. New customers get their keys all the same, and authd names the addresses that it
 // can't reach.
-func (f *followed) without(family, network, silent string) {
+func (f *secondaryLab) checkWithFamilyBlocked(family, network, addrPrefix string) {
 	f.Helper()
-	f.run("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
-	f.newCustomers("without-"+family+"-", 2)
-	f.eventually(labSettle, "authd server list names the silent addresses", func() error {
-		list, err := f.cli(1, "server", "list")
-		if err == nil && strings.Count(list, ": no answer at "+silent) != len(f.secondaries) {
+	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
+	f.addCustomersAndCompare("without-"+family+"-", 2)
+	f.eventually(labSettleTimeout, "authd server list names the silent addresses", func() error {
+		list, err := f.runCLI(1, "server", "list")
+		if err == nil && strings.Count(list, ": no answer at "+addrPrefix) != len(f.secondaries) {
 			err = errors.New(list)
 		}
 		return err
 	})
-	f.run("nft", "delete table "+family+" off")
+	f.runProgram("nft", "delete table "+family+" off")
 }
 
 // signedAt says whether a server has a signature for the address of a name.
-func signedAt(server, name string) error {
+func checkHasRRSIG(server, name string) error {
 	m := new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(4096, true)
-	r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsPatience}).Exchange(m, server)
+	r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).Exchange(m, server)
 	if err != nil {
 		return err
 	}
@@ -162,14 +162,14 @@ func signedAt(server, name string) error {
 }
 
 // losePower ends the nodes and all secondaries at once. The secondaries start again alone, and answer with signatures.
-func (f *followed) losePower() {
+func (f *secondaryLab) checkPowerFailure() {
 	f.Helper()
 	nsd := f.secondaries[2]
 	serial, err := zonetest.QuerySerial(nsd.Address+":53", "p-dns.test.")
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.eventually(labSettle, "NSD writing the zone to its disk", func() error {
+	f.eventually(labSettleTimeout, "NSD writing the zone to its disk", func() error {
 		text, err := os.ReadFile(filepath.Join(f.lab.dir, "nsd-"+nsd.Address, "zones", "p-dns.test.authd"))
 		if err == nil && !strings.Contains(string(text), fmt.Sprint(serial)) {
 			err = errors.New("an old copy is there")
@@ -184,6 +184,6 @@ func (f *followed) losePower() {
 		s.Start()
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettle, s.software+" answers after a power failure, without nodes", func() error { return signedAt(s.Address+":53", "ns1.p-dns.test.") })
+		f.eventually(labSettleTimeout, s.software+" answers after a power failure, without nodes", func() error { return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.") })
 	}
 }

@@ -16,12 +16,12 @@ import (
 )
 
 // secondaryLag is how soon 99 of 100 changes, such as another key, are to be at each secondary.
-const secondaryLag = 5 * time.Second
+const maxSecondaryLatency = 5 * time.Second
 
 // TestChangesReachSecondariesSoon measures the time from the request for a change until each secondary answers with it.
 //
 //	AUTHD_SECONDARY_CHANGES=100 go test ./internal/e2e -run ChangesReachSecondaries -v -timeout 30m
-func TestChangesReachSecondariesSoon(t *testing.T) {
+func TestChangesReachSecondariesQuickly(t *testing.T) {
 	changes, err := strconv.Atoi(os.Getenv("AUTHD_SECONDARY_CHANGES"))
 	if err != nil {
 		t.Skip("it takes minutes: set AUTHD_SECONDARY_CHANGES, for example to 100")
@@ -31,34 +31,34 @@ func TestChangesReachSecondariesSoon(t *testing.T) {
 	if l == nil {
 		return
 	}
-	f := follow(l)
-	f.equal("the first copy")
+	f := startWithSecondaries(l)
+	f.waitPlatformZonesInSync("the first copy")
 	took := make([][]time.Duration, len(f.secondaries))
 	for n := range changes {
 		time.Sleep(time.Duration(f.random.IntN(1000)) * time.Millisecond) // no step with anybody's timer
 		text := fmt.Sprintf("key %d", n)
-		began := time.Now()
-		f.call(1, "PUT", "/v1/zones/p-dns.test/records/k1.selector/TXT", map[string]any{"ttl": 300, "values": []string{text}}, nil)
-		var all sync.WaitGroup
+		start := time.Now()
+		f.mustRequest(1, "PUT", "/v1/zones/p-dns.test/records/k1.selector/TXT", map[string]any{"ttl": 300, "values": []string{text}}, nil)
+		var wg sync.WaitGroup
 		for i, s := range f.secondaries {
-			all.Go(func() {
-				for time.Since(began) < time.Minute {
-					r, err := ask("udp", s.Address+":53", "k1.selector.p-dns.test", dns.TypeTXT)
+			wg.Go(func() {
+				for time.Since(start) < time.Minute {
+					r, err := queryDNS("udp", s.Address+":53", "k1.selector.p-dns.test", dns.TypeTXT)
 					if err == nil && len(r.Answer) == 1 && strings.Contains(r.Answer[0].String(), text) {
 						break
 					}
 					time.Sleep(10 * time.Millisecond)
 				}
-				took[i] = append(took[i], time.Since(began))
+				took[i] = append(took[i], time.Since(start))
 			})
 		}
-		all.Wait()
+		wg.Wait()
 	}
 	for i, s := range f.secondaries {
 		slices.Sort(took[i])
 		p99 := took[i][(changes*99+99)/100-1]
 		t.Logf("%s: median %s, p99 %s, longest %s", s.software, took[i][changes/2].Round(time.Millisecond), p99.Round(time.Millisecond), took[i][changes-1].Round(time.Millisecond))
-		if p99 > secondaryLag {
+		if p99 > maxSecondaryLatency {
 			t.Errorf("%s: p99 is %s", s.software, p99)
 		}
 	}

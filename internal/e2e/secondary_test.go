@@ -22,28 +22,28 @@ import (
 )
 
 // followedZones are the platform zones that secondaries copy in the lab.
-var followedZones = []string{"p-dns.test", "p-dns.example"}
+var transferredZones = []string{"p-dns.test", "p-dns.example"}
 
 // followed is a cluster whose platform zones secondaries of four makers copy.
-type followed struct {
+type secondaryLab struct {
 	*cluster
-	secondaries []*follower
+	secondaries []*labSecondary
 	random      *rand.Rand
 	domains     []string
-	records     []string // "ZONE NAME" of operator's records
-	made        int
-	clock       string // the file with how many seconds the cluster is ahead
-	ahead       int
+	recordPaths []string // "ZONE NAME" of operator's records
+	numChanges  int
+	clockFile   string // the file with how many seconds the cluster is ahead
+	clockOffset int
 }
 
 // follower is a secondary, with the key that it shares with the cluster.
-type follower struct {
+type labSecondary struct {
 	*zonetest.Secondary
 	name, software, key, secret string
 }
 
 // secondaryStepsOr is how many changes the lab makes at random.
-func secondaryStepsOr(t *testing.T, steps int) int {
+func numSecondarySteps(t *testing.T, steps int) int {
 	t.Helper()
 	if text := os.Getenv("AUTHD_SECONDARY_STEPS"); text != "" {
 		var err error
@@ -59,126 +59,126 @@ func secondaryStepsOr(t *testing.T, steps int) int {
 // the same names that they don't exist.
 //
 //	AUTHD_SECONDARY_STEPS=5000 go test ./internal/e2e -run SecondariesHave -v -timeout 60m
-func TestSecondariesHaveWhatAuthdAnswers(t *testing.T) {
+func TestSecondariesMatchPrimary(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	steps := secondaryStepsOr(t, 200)
-	f := follow(l)
-	f.equal("the first copy")
-	f.serving()
-	f.hearsElsewhere()
-	f.strangersAreToldOnce()
-	for f.made < steps {
-		f.change()
-		if f.made%50 == 0 {
-			f.equal(fmt.Sprintf("%d random changes", f.made))
+	steps := numSecondarySteps(t, 200)
+	f := startWithSecondaries(l)
+	f.waitPlatformZonesInSync("the first copy")
+	f.waitSecondariesServing()
+	f.checkSeparateNotifyAddress()
+	f.checkUnsignedAXFRLoggedOnce()
+	for f.numChanges < steps {
+		f.makeRandomChange()
+		if f.numChanges%50 == 0 {
+			f.waitPlatformZonesInSync(fmt.Sprintf("%d random changes", f.numChanges))
 		}
 	}
 
-	f.anotherPool()
-	f.equal("another pool")
+	f.changeDefaultPool()
+	f.waitPlatformZonesInSync("another pool")
 
-	leader := f.leaderDies()
-	f.equal("the leader's death")
-	f.serve(leader)
+	leader := f.killLeaderAndWrite()
+	f.waitPlatformZonesInSync("the leader's death")
+	f.serveNode(leader)
 
-	f.restore()
-	f.equal("a restore into an empty cluster")
-	f.change()
-	f.equal("a change after it")
+	f.restoreIntoEmptyCluster()
+	f.waitPlatformZonesInSync("a restore into an empty cluster")
+	f.makeRandomChange()
+	f.waitPlatformZonesInSync("a change after it")
 
-	f.recover()
-	f.equal("a recovery from one node")
-	f.change()
-	f.equal("a change after it")
+	f.recoverFromNode1()
+	f.waitPlatformZonesInSync("a recovery from one node")
+	f.makeRandomChange()
+	f.waitPlatformZonesInSync("a change after it")
 
-	away := f.secondaries[f.random.IntN(len(f.secondaries))]
-	away.Stop()
-	f.beyondHistory()
-	away.Start()
-	f.equal(away.software + "'s return")
+	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
+	offline.Stop()
+	f.overflowIXFRHistory()
+	offline.Start()
+	f.waitPlatformZonesInSync(offline.software + "'s return")
 }
 
 // anotherPool changes the records of all customers.
-func (f *followed) anotherPool() {
+func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
-	f.call(f.up()[0], "PATCH", "/v1/pools/default?wait=served", map[string]any{
+	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=served", map[string]any{
 		"spf": []string{"ip4:198.51.100.77"}, "spf_all": "-all",
 		"mx": []any{map[string]any{"preference": 5, "host": "mx2.p-dns.test."}}, "click": map[string]any{},
-		"dmarc": "v=DMARC1; p=none; rua=mailto:dmarc@" + reportHost,
+		"dmarc": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
 	}, nil)
 }
 
 // leaderDies kills the leader, and makes changes without it.
-func (f *followed) leaderDies() (leader int) {
+func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	f.Helper()
 	// Every address is local here, so notifications always come from that of node 1, and PowerDNS then asks node 1 alone.
 	// On a machine of its own, each node has its own address.
-	f.eventually(labSettle, "node 3 leading", func() error { // the nodes of a busy machine may elect another one meanwhile
-		if leader = f.leader(1, 2); leader == 3 {
+	f.eventually(labSettleTimeout, "node 3 leading", func() error { // the nodes of a busy machine may elect another one meanwhile
+		if leader = f.waitForLeader(1, 2); leader == 3 {
 			return nil
 		}
-		out, err := f.cli(1, "node", "lead", "node-3")
+		out, err := f.runCLI(1, "node", "lead", "node-3")
 		return fmt.Errorf("node %d leads (%v) %s", leader, err, out)
 	})
-	f.kill(leader)
+	f.killNode(leader)
 	for range 10 {
-		f.change()
+		f.makeRandomChange()
 	}
 	return leader
 }
 
 // follow starts a cluster and its secondaries.
-func follow(l *lab) *followed {
-	f := lead(l)
+func startWithSecondaries(l *lab) *secondaryLab {
+	f := startSecondaryLab(l)
 	for i, software := range api.SecondarySoftware {
-		f.secondaries = append(f.secondaries, f.add(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
 	}
 	return f
 }
 
 // lead starts a cluster that has no secondaries yet.
-func lead(l *lab) *followed {
+func startSecondaryLab(l *lab) *secondaryLab {
 	l.Helper()
-	f := &followed{random: rand.New(rand.NewPCG(1, 0)), clock: l.write("clock", "0")}
-	l.Setenv("AUTHD_LAB_CLOCK", f.clock)
-	f.cluster = l.startDev(l.build("lab"))
-	f.run("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")
-	for i := range labNodes {
+	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockFile: l.writeFile("clock", "0")}
+	l.Setenv("AUTHD_LAB_CLOCK", f.clockFile)
+	f.cluster = l.startDev(l.buildAuthd("lab"))
+	f.runProgram("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")
+	for i := range numLabNodes {
 		address := fmt.Sprintf("192.0.2.%d", 31+i)
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.run("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s", address, protocol, f.dns(i+1)))
+			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s", address, protocol, f.dnsAddr(i+1)))
 		}
-		f.call(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		f.mustRequest(1, "PUT", fmt.Sprintf("/v1/servers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
-	f.call(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
-	f.platform("default")
+	f.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=served", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	f.createPoolsAndTenant("default")
 	return f
 }
 
-var base64Key = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
+var tsigSecretPattern = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
 
 // add adds a secondary as its operator would, and starts it. Options may be more addresses.
-func (f *followed) add(name, software, address string, options ...string) *follower {
+func (f *secondaryLab) addSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
-	if out, err := f.cli(1, append([]string{"server", "set", name, address}, options...)...); err != nil {
+	if out, err := f.runCLI(1, append([]string{"server", "set", name, address}, options...)...); err != nil {
 		f.Fatalf("adding %s: %v\n%s", name, err, out)
 	}
-	config, err := f.cli(1, "server", "show", name, "--for", software)
-	secret := base64Key.FindString(config)
+	config, err := f.runCLI(1, "server", "show", name, "--for", software)
+	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {
 		f.Fatalf("the configuration of %s: %v\n%s", name, err, config)
 	}
-	return &follower{f.in().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
+	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
 }
 
 // config is what authd prints for a secondary now.
-func (f *followed) config(s *follower) string {
+func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
-	config, err := f.cli(1, "server", "show", s.name, "--for", s.software)
+	config, err := f.runCLI(1, "server", "show", s.name, "--for", s.software)
 	if err != nil {
 		f.Fatalf("%v\n%s", err, config)
 	}
@@ -186,9 +186,9 @@ func (f *followed) config(s *follower) string {
 }
 
 // up are the nodes that run.
-func (f *followed) up() (nodes []int) {
-	for i := 1; i <= labNodes; i++ {
-		if _, err := f.try(i, "GET", "/health", nil); err == nil {
+func (f *secondaryLab) runningNodes() (nodes []int) {
+	for i := 1; i <= numLabNodes; i++ {
+		if _, err := f.tryRequest(i, "GET", "/health", nil); err == nil {
 			nodes = append(nodes, i)
 		}
 	}
@@ -199,39 +199,39 @@ func (f *followed) up() (nodes []int) {
 }
 
 // change makes a change at random. What the API refuses, such as a second rotation of a domain, is none.
-func (f *followed) change() {
+func (f *secondaryLab) makeRandomChange() {
 	f.Helper()
-	apex := followedZones[f.random.IntN(len(followedZones))]
-	for before := f.made; f.made == before; {
+	apex := transferredZones[f.random.IntN(len(transferredZones))]
+	for before := f.numChanges; f.numChanges == before; {
 		switch n := f.random.IntN(10); {
 		case n < 3 || len(f.domains) == 0:
 			domain := fmt.Sprintf("c%d.customer.test", f.random.IntN(1e9))
 			mode := []string{"cname", "cname", "delegated"}[f.random.IntN(3)]
-			if f.done("POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}) {
+			if f.tryChange("POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}) {
 				f.domains = append(f.domains, domain)
 			}
 		case n < 4:
-			f.done("DELETE", "/v1/domains/"+f.take(&f.domains)+"?reason=lab", nil)
+			f.tryChange("DELETE", "/v1/domains/"+f.popRandom(&f.domains)+"?reason=lab", nil)
 		case n < 5:
-			f.ahead += 3 * 3600
-			f.write("clock", fmt.Sprint(f.ahead)) // so that keys get ready, or end
-			f.done("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
+			f.clockOffset += 3 * 3600
+			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys get ready, or end
+			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
 		case n < 6:
-			f.done("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromised": "store", "old": "revoke", "reason": "lab"})
-		case n < 9 || len(f.records) == 0:
+			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromised": "store", "old": "revoke", "reason": "lab"})
+		case n < 9 || len(f.recordPaths) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]
-			if f.done("PUT", "/v1/zones/"+apex+"/records/"+name+"/TXT", map[string]any{"ttl": 60 + f.random.IntN(1000), "values": values}) {
-				f.records = append(f.records, "/v1/zones/"+apex+"/records/"+name+"/TXT")
+			if f.tryChange("PUT", "/v1/zones/"+apex+"/records/"+name+"/TXT", map[string]any{"ttl": 60 + f.random.IntN(1000), "values": values}) {
+				f.recordPaths = append(f.recordPaths, "/v1/zones/"+apex+"/records/"+name+"/TXT")
 			}
 		default:
-			f.done("DELETE", f.take(&f.records)+"?reason=lab", nil)
+			f.tryChange("DELETE", f.popRandom(&f.recordPaths)+"?reason=lab", nil)
 		}
 	}
 }
 
 // take removes a member of a list at random.
-func (f *followed) take(list *[]string) string {
+func (f *secondaryLab) popRandom(list *[]string) string {
 	i := f.random.IntN(len(*list))
 	taken := (*list)[i]
 	*list = slices.Delete(*list, i, i+1)
@@ -239,49 +239,49 @@ func (f *followed) take(list *[]string) string {
 }
 
 // done makes a request, and says whether it changed something.
-func (f *followed) done(method, path string, body any) bool {
+func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	f.Helper()
-	var r *reply
+	var r *apiResponse
 	key := fmt.Sprintf("change %d", f.random.Uint64()) // it happens once, also if a node that ended got it first
-	f.eventually(labSettle, method+" "+path, func() (err error) {
-		if r, err = f.send(f.up()[0], key, method, path, body); err == nil && r.status >= 500 {
+	f.eventually(labSettleTimeout, method+" "+path, func() (err error) {
+		if r, err = f.tryRequestWithKey(f.runningNodes()[0], key, method, path, body); err == nil && r.status >= 500 {
 			err = errors.New(string(r.body)) // no leader
 		}
 		return err
 	})
 	if r.status/100 == 2 {
-		f.made++
+		f.numChanges++
 	}
 	return r.status/100 == 2
 }
 
 // equal waits until all secondaries have the serials of the nodes, and compares the whole zones.
-func (f *followed) equal(after string) {
+func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 	f.Helper()
-	began := time.Now()
-	node := f.up()[0]
+	start := time.Now()
+	node := f.runningNodes()[0]
 	for _, s := range f.secondaries {
-		for _, apex := range followedZones {
-			f.eventually(labSettle, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error { return f.same(node, s, apex) })
+		for _, apex := range transferredZones {
+			f.eventually(labSettleTimeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error { return f.compareZone(node, s, apex) })
 		}
 	}
-	f.Logf("%s equal after %s: %s", time.Now().Format("15:04:05"), after, time.Since(began).Round(time.Millisecond))
+	f.Logf("%s equal after %s: %s", time.Now().Format("15:04:05"), after, time.Since(start).Round(time.Millisecond))
 }
 
 // same compares a zone at a node with the copy of a secondary.
-func (f *followed) same(node int, s *follower, apex string) error {
+func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error {
 	if !s.IsRunning() {
 		return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 	}
-	want, err := zonetest.QuerySerial(f.dns(node), apex)
+	want, err := zonetest.QuerySerial(f.dnsAddr(node), apex)
 	serial, err2 := zonetest.QuerySerial(s.Address+":53", apex)
 	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
-	var ours, theirs map[string]bool
+	var nodeRecords, secondaryRecords map[string]bool
 	if serial == want {
-		want, ours, err = zonetest.TransferZone(f.dns(node), apex, s.key, s.secret)
-		serial, theirs, err2 = zonetest.TransferZone(s.Address+":53", apex, s.key, s.secret)
+		want, nodeRecords, err = zonetest.TransferZone(f.dnsAddr(node), apex, s.key, s.secret)
+		serial, secondaryRecords, err2 = zonetest.TransferZone(s.Address+":53", apex, s.key, s.secret)
 		if err := errors.Join(err, err2); err != nil {
 			return err
 		}
@@ -289,47 +289,47 @@ func (f *followed) same(node int, s *follower, apex string) error {
 	if serial != want {
 		return fmt.Errorf("it has serial %d, node %d has %d", serial, node, want)
 	}
-	if maps.Equal(ours, theirs) {
-		err := f.answersAlike(node, s, apex, ours)
-		if now, failed := zonetest.QuerySerial(f.dns(node), apex); err != nil && (now != want || failed != nil) {
-			return fmt.Errorf("the zone changed from serial %d to %d while both were asked (%v)", want, now, failed)
+	if maps.Equal(nodeRecords, secondaryRecords) {
+		err := f.compareSampledNames(node, s, apex, nodeRecords)
+		if current, serialErr := zonetest.QuerySerial(f.dnsAddr(node), apex); err != nil && (current != want || serialErr != nil) {
+			return fmt.Errorf("the zone changed from serial %d to %d while both were asked (%v)", want, current, serialErr)
 		}
 		return err
 	}
-	var wrong []string
-	for r := range ours {
-		if !theirs[r] {
-			wrong = append(wrong, "missing: "+r)
+	var diffs []string
+	for r := range nodeRecords {
+		if !secondaryRecords[r] {
+			diffs = append(diffs, "missing: "+r)
 		}
 	}
-	for r := range theirs {
-		if !ours[r] {
-			wrong = append(wrong, "too many: "+r)
+	for r := range secondaryRecords {
+		if !nodeRecords[r] {
+			diffs = append(diffs, "too many: "+r)
 		}
 	}
-	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(wrong), len(ours), strings.Join(wrong[:min(len(wrong), 10)], "\n"), zonetest.ErrStopWaiting)
+	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
 }
 
 // hearsElsewhere has a secondary hear of changes at an address that resolvers don't ask, as those of DNS companies do.
-func (f *followed) hearsElsewhere() {
+func (f *secondaryLab) checkSeparateNotifyAddress() {
 	f.Helper()
 	s := f.secondaries[0]
-	f.run("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
-	if out, err := f.cli(1, "server", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
+	f.runProgram("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
+	if out, err := f.runCLI(1, "server", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
 		f.Fatalf("%v\n%s", err, out)
 	}
-	f.change()
-	f.equal("a change that " + s.software + " heard of elsewhere")
-	if rules := f.run("nft", "list", "chain", "ip", "lab", "out"); strings.Contains(rules, "counter packets 0 ") {
+	f.makeRandomChange()
+	f.waitPlatformZonesInSync("a change that " + s.software + " heard of elsewhere")
+	if rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out"); strings.Contains(rules, "counter packets 0 ") {
 		f.Errorf("nobody told the other address:\n%s", rules)
 	}
 }
 
 // strangersAreToldOnce asks for a zone without a signature. The log has one line of it.
-func (f *followed) strangersAreToldOnce() {
+func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 	f.Helper()
 	for range 5 {
-		r, err := ask("tcp", f.dns(1), followedZones[0], dns.TypeAXFR)
+		r, err := queryDNS("tcp", f.dnsAddr(1), transferredZones[0], dns.TypeAXFR)
 		if err != nil || r.Rcode != dns.RcodeRefused {
 			f.Fatalf("a stranger got %v, error %v", r, err)
 		}
@@ -344,48 +344,48 @@ func (f *followed) strangersAreToldOnce() {
 }
 
 // beyondHistory makes more changes than a node remembers.
-func (f *followed) beyondHistory() {
+func (f *secondaryLab) overflowIXFRHistory() {
 	f.Helper()
 	const history = 1000 // maxHistory of package cluster
 	for i := range history + 10 {
-		f.call(1, "PUT", "/v1/zones/p-dns.test/records/busy/TXT", map[string]any{"ttl": 60, "values": []string{fmt.Sprint(i)}}, nil)
+		f.mustRequest(1, "PUT", "/v1/zones/p-dns.test/records/busy/TXT", map[string]any{"ttl": 60, "values": []string{fmt.Sprint(i)}}, nil)
 	}
 }
 
 // restore saves a backup, and restores it into an empty cluster at the same addresses.
-func (f *followed) restore() {
+func (f *secondaryLab) restoreIntoEmptyCluster() {
 	f.Helper()
 	backup := filepath.Join(f.lab.dir, "backup")
-	if out, err := f.cli(1, "backup", "save", backup); err != nil {
+	if out, err := f.runCLI(1, "backup", "save", backup); err != nil {
 		f.Fatalf("saving: %v\n%s", err, out)
 	}
-	f.change() // which the backup does not have
-	f.equal("the last change before a restore")
+	f.makeRandomChange() // which the backup does not have
+	f.waitPlatformZonesInSync("the last change before a restore")
 	f.killAll(1, 2, 3)
 	kek := filepath.Join(f.dir, "kek")
 	next := filepath.Join(f.lab.dir, "restored")
-	f.run("mkdir", next)
-	f.run("cp", kek, next)
-	f.startAgain(next)
-	if out, err := f.cli(1, "backup", "restore", "--yes", backup); err != nil {
+	f.runProgram("mkdir", next)
+	f.runProgram("cp", kek, next)
+	f.replaceCluster(next)
+	if out, err := f.runCLI(1, "backup", "restore", "--yes", backup); err != nil {
 		f.Fatalf("restoring: %v\n%s", err, out)
 	}
 }
 
 // startAgain starts an empty cluster in another directory.
-func (f *followed) startAgain(dir string) {
+func (f *secondaryLab) replaceCluster(dir string) {
 	f.Helper()
-	again := f.startDevIn(f.binary, dir)
-	f.cluster = again
+	fresh := f.startDevIn(f.binary, dir)
+	f.cluster = fresh
 }
 
 // recover makes a cluster of the first node alone.
-func (f *followed) recover() {
+func (f *secondaryLab) recoverFromNode1() {
 	f.Helper()
 	f.killAll(1, 2, 3)
 	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"), "--reason", "lab", "--dns-moved", "--yes").CombinedOutput()
 	if err != nil {
 		f.Fatalf("recovering: %v\n%s", err, out)
 	}
-	f.serve(1)
+	f.serveNode(1)
 }

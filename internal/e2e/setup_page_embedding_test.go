@@ -16,7 +16,7 @@ import (
 )
 
 // around is a page of the platform's, with a set-up page in a dialog. It does what docs/setup-page.md says.
-const around = `<!doctype html><title>Acme</title>
+const embeddingPageHTML = `<!doctype html><title>Acme</title>
 <dialog><iframe src="%s" style="width: 600px; height: 100px"></iframe></dialog>
 <script>
 const frame = document.querySelector("iframe"), heard = [];
@@ -31,14 +31,14 @@ document.querySelector("dialog").showModal();
 
 // framed shows a set-up page in a frame of another origin. The page around it hears how high it is, when all is set up, and
 // when the customer is done with it.
-func (s *site) framed(t *testing.T) {
+func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	const domain = "doubled.example" // authd dev has it
 	var link string
 	platform := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		switch r.URL.Path {
 		case "/":
-			fmt.Fprintf(w, around, link, s.front())
+			fmt.Fprintf(w, embeddingPageHTML, link, s.setupLinkURL())
 		case "/deaf":
 			fmt.Fprintf(w, `<!doctype html><title>Acme</title><iframe src="%s"></iframe>`, link)
 		default:
@@ -46,53 +46,53 @@ func (s *site) framed(t *testing.T) {
 		}
 	}))
 	t.Cleanup(platform.Close)
-	frames := []string{"https://app.acme.example", platform.URL}
-	if _, err := s.admin.ChangeTenant(t.Context(), "initech", api.TenantPatch{FrameAncestors: &frames}); err != nil {
+	ancestors := []string{"https://app.acme.example", platform.URL}
+	if _, err := s.admin.ChangeTenant(t.Context(), "initech", api.TenantPatch{FrameAncestors: &ancestors}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
-	made, err := s.admin.AddSetupLink(t.Context(), domain, api.NewSetupLink{})
+	created, err := s.admin.AddSetupLink(t.Context(), domain, api.NewSetupLink{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	link = made.URL
-	p := s.browser.open(t, platform.URL)
-	p.visit("/")
-	p.until("the frame's height", `parseInt(frame.style.height) > 400`)
-	if eval[bool](p, `heard.includes("authd:done")`) {
+	link = created.URL
+	p := s.browser.newPage(t, platform.URL)
+	p.navigate("/")
+	p.waitForJS("the frame's height", `parseInt(frame.style.height) > 400`)
+	if evalJS[bool](p, `heard.includes("authd:done")`) {
 		t.Error("the page around heard that all is set, before it was")
 	}
-	before := eval[int](p, `parseInt(frame.style.height)`)
-	s.panel(t, "all?"+url.Values{"domain": {domain}}.Encode())
-	p.until("the word that all is set", `heard.includes("authd:done")`)
-	p.until("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
+	before := evalJS[int](p, `parseInt(frame.style.height)`)
+	s.postToPanel(t, "all?"+url.Values{"domain": {domain}}.Encode())
+	p.waitForJS("the word that all is set", `heard.includes("authd:done")`)
+	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
 	// The button at the end closes the dialog, and the page around stays.
-	const back = `document.querySelector("[data-closes]").click()`
-	p.inFrame(back)
-	p.until("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
-	eval[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // by now, a link would have been followed
-	if !eval[bool](p, `typeof heard === "object"`) {
+	const clickClose = `document.querySelector("[data-closes]").click()`
+	p.evalInFrame(clickClose)
+	p.waitForJS("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
+	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // by now, a link would have been followed
+	if !evalJS[bool](p, `typeof heard === "object"`) {
 		t.Error("the page around was left")
 	}
 	// In one of sixty tries, Chromium told the page in the closed dialog that its height is 0 now.
-	if height := eval[int](p, `parseInt(frame.style.height)`); height < 400 {
+	if height := evalJS[int](p, `parseInt(frame.style.height)`); height < 400 {
 		t.Errorf("the hidden page said that it is %d pixels high, and the dialog would open again with that", height)
 	}
 
 	// A page that does not listen is left for the platform's own.
-	p.visit("/deaf")
-	p.inFrame(back)
-	p.says("Back at Acme")
+	p.navigate("/deaf")
+	p.evalInFrame(clickClose)
+	p.waitForText("Back at Acme")
 }
 
 // inFrame runs a script in the one frame of the page.
-func (p *tab) inFrame(script string) {
+func (p *browserPage) evalInFrame(script string) {
 	p.Helper()
-	p.until("the frame", `document.readyState === "complete"`)
-	frame := call(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
-	world := call(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
-	inTab(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
+	p.waitForJS("the frame", `document.readyState === "complete"`)
+	frame := callCDP(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
+	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
+	runAction(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // resolver answers with records until the test ends.
-func resolver(t *testing.T, records map[string]string) (address string) {
+func startFakeResolver(t *testing.T, records map[string]string) (address string) {
 	t.Helper()
 	packets, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -39,9 +39,9 @@ func resolver(t *testing.T, records map[string]string) (address string) {
 	return packets.LocalAddr().String()
 }
 
-func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
+func TestSurveyClassifiesCustomers(t *testing.T) {
 	dir := t.TempDir()
-	file := func(name, text string) string {
+	writeFile := func(name, text string) string {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)
@@ -55,24 +55,24 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 		payload := keystest.Pair(pair).Payload()
 		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
 	}
-	key := file("keys/acme/mk1.private", string(keystest.Pair(0).PKCS8()))
+	key := writeFile("keys/acme/mk1.private", string(keystest.Pair(0).PKCS8()))
 	example, err := os.ReadFile("../../testdata/survey.csv") // README.md links to it
 	if err != nil {
 		t.Fatal(err)
 	}
-	list := file("customers.csv", string(example)+"initech,,mk1\n")
-	at := resolver(t, map[string]string{
+	list := writeFile("customers.csv", string(example)+"initech,,mk1\n")
+	resolverAddr := startFakeResolver(t, map[string]string{
 		"mk1._domainkey.acme.example.":  "CNAME mk1.acme.dkim.mailer.test.",
 		"mk1.acme.dkim.mailer.test.":    txt(0),
 		"mk1._domainkey.hooli.example.": txt(1),
 	})
-	survey := func(args ...string) (code int, out, complaints string) {
+	survey := func(args ...string) (code int, out, errOut string) {
 		var stdout, stderr strings.Builder
-		code = cli.Run(t.Context(), append([]string{"survey", list, "--resolver", at}, args...), strings.NewReader(""), &stdout, &stderr)
+		code = cli.Run(t.Context(), append([]string{"survey", list, "--resolver", resolverAddr}, args...), strings.NewReader(""), &stdout, &stderr)
 		return code, stdout.String(), stderr.String()
 	}
 	written := filepath.Join(dir, "import.csv")
-	code, out, complaints := survey("--keys", filepath.Join(dir, "keys"), "--write", written, "--targets", "{selector}.{tenant}.dkim.mailer.test")
+	code, out, errOut := survey("--keys", filepath.Join(dir, "keys"), "--write", written, "--targets", "{selector}.{tenant}.dkim.mailer.test")
 	const want = `What would a stolen key cost you tonight? You have 3 customers:
 
       1  can move to authd and do nothing, if mailer.test is yours: their CNAMEs point there
@@ -80,8 +80,8 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
       1  without a key that receivers can use (wonka.example)
 
 `
-	if code != cli.ExitPartial || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
-		t.Errorf("exit status %d\n%s%s", code, out, complaints)
+	if code != cli.ExitPartial || !strings.HasPrefix(out, want) || !strings.Contains(errOut, "line 5: domain: missing\n") {
+		t.Errorf("exit status %d\n%s%s", code, out, errOut)
 	}
 	text, err := os.ReadFile(written)
 	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
@@ -99,60 +99,60 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 	}
 
 	// The name of the list itself, typed by mistake.
-	if code, _, complaints := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(complaints, "is there already") {
-		t.Errorf("exit status %d: %s", code, complaints)
+	if code, _, errOut := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
+		t.Errorf("exit status %d: %s", code, errOut)
 	}
 	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
 		t.Errorf("exit status %d\n%s", code, out)
 	}
-	if code, _, complaints := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(complaints, "192.0.2.53") {
-		t.Errorf("exit status %d: %s", code, complaints)
+	if code, _, errOut := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(errOut, "192.0.2.53") {
+		t.Errorf("exit status %d: %s", code, errOut)
 	}
 }
 
 // Whoever has a script begins with docs/script.md. Its list and its command give the list that it shows.
-func TestTheScriptPageSurveysItsCustomers(t *testing.T) {
+func TestScriptDocSurveyExample(t *testing.T) {
 	page, err := os.ReadFile("../../docs/script.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, step, _ := strings.Cut(string(page), "\n## 1. ")
 	step, _, _ = strings.Cut(step, "\n## ")
-	var shown []string // the list, the command, and the new list
+	var blocks []string // the list, the command, and the new list
 	for block := range strings.SplitSeq(step, "\n\n") {
 		if text, ok := strings.CutPrefix(block, "    "); ok {
-			shown = append(shown, strings.ReplaceAll(text, "\n    ", "\n")+"\n")
+			blocks = append(blocks, strings.ReplaceAll(text, "\n    ", "\n")+"\n")
 		}
 	}
-	if len(shown) != 3 {
-		t.Fatalf("docs/script.md shows %q", shown)
+	if len(blocks) != 3 {
+		t.Fatalf("docs/script.md shows %q", blocks)
 	}
 	const keyFiles = "/etc/opendkim/keys"
-	there := t.TempDir()
-	t.Chdir(there)
+	dir := t.TempDir()
+	t.Chdir(dir)
 	txt := func(pair int) string {
 		payload := keystest.Pair(pair).Payload()
 		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
 	}
-	resolver := resolver(t, map[string]string{
+	resolverAddr := startFakeResolver(t, map[string]string{
 		"mk1._domainkey.acme.example.": "CNAME mk1.acme.dkim.mailer.test.", "mk1.acme.dkim.mailer.test.": txt(0),
 		"mk2._domainkey.acme.example.": "CNAME mk2.acme.dkim.mailer.test.", "mk2.acme.dkim.mailer.test.": txt(2),
 		"mk1._domainkey.hooli.example.": txt(1),
 	})
 	for name, text := range map[string]string{
-		"customers.csv": shown[0], "acme.private": string(keystest.Pair(0).PKCS8()), "hooli.private": string(keystest.Pair(1).PKCS8()),
+		"customers.csv": blocks[0], "acme.private": string(keystest.Pair(0).PKCS8()), "hooli.private": string(keystest.Pair(1).PKCS8()),
 	} {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	var out, complaints strings.Builder
-	command := strings.Fields(strings.NewReplacer(keyFiles, there, "'", "").Replace(shown[1]))[1:]
-	if code := cli.Run(t.Context(), append(command, "--resolver", resolver), strings.NewReader(""), &out, &complaints); code != 0 {
-		t.Fatalf("exit status %d: %s%s", code, out.String(), complaints.String())
+	var out, errOut strings.Builder
+	command := strings.Fields(strings.NewReplacer(keyFiles, dir, "'", "").Replace(blocks[1]))[1:]
+	if code := cli.Run(t.Context(), append(command, "--resolver", resolverAddr), strings.NewReader(""), &out, &errOut); code != 0 {
+		t.Fatalf("exit status %d: %s%s", code, out.String(), errOut.String())
 	}
 	written, err := os.ReadFile("import.csv")
-	if got := strings.ReplaceAll(string(written), there, keyFiles); err != nil || got != shown[2] {
-		t.Errorf("%v\n%s\ndocs/script.md shows\n%s", err, got, shown[2])
+	if got := strings.ReplaceAll(string(written), dir, keyFiles); err != nil || got != blocks[2] {
+		t.Errorf("%v\n%s\ndocs/script.md shows\n%s", err, got, blocks[2])
 	}
 }

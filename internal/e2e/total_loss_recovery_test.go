@@ -17,48 +17,48 @@ import (
 // copy those of customers get nothing.
 //
 //	AUTHD_LAB_RECOVER=5000 go test ./internal/e2e -run EverythingIsLost -v -timeout 3h
-func TestEverythingIsLostAndCustomersChangeNothing(t *testing.T) {
-	count, strangers, tags := 30, 4, ""
+func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
+	count, impostors, tags := 30, 4, ""
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
-		count, strangers, tags = n, 20, "lab" // such keys cost no time, and cannot sign
+		count, impostors, tags = n, 20, "lab" // such keys cost no time, and cannot sign
 	}
-	if !requirePython(t) {
+	if !requireDKIMPy(t) {
 		return
 	}
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build(tags)))
-	verifies := map[string]any{"verification_off": false}
-	w.call(1, "PATCH", "/v1/cluster/settings", verifies, nil)
+	w := startInternetEnv(l.startDev(l.buildAuthd(tags)))
+	verificationOn := map[string]any{"verification_off": false}
+	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	var list strings.Builder
 	list.WriteString("tenant,domain,mode\n")
 	for i := range count {
-		fmt.Fprintf(&list, "t%d,%s\n", i%10, customerOf(i))
+		fmt.Fprintf(&list, "t%d,%s\n", i%10, domainAndMode(i))
 	}
-	w.must("domain", "import", l.write("customers.csv", list.String()))
+	w.mustRunCLI("domain", "import", l.writeFile("customers.csv", list.String()))
 	zones, ids := map[string]string{}, map[string]string{}
 	for i := range count {
-		name, _, _ := strings.Cut(customerOf(i), ",")
-		d := w.domain(1, name)
+		name, _, _ := strings.Cut(domainAndMode(i), ",")
+		d := w.getDomain(1, name)
 		zones[fmt.Sprintf("customer%d.test.", i)], ids[name] = d.customerRecords(), d.ID
 	}
-	for i := range strangers {
+	for i := range impostors {
 		apex := fmt.Sprintf("stranger%d.test.", i)
 		zones[apex] = strings.ReplaceAll(zones[fmt.Sprintf("customer%d.test.", i)], fmt.Sprintf("customer%d.test.", i), apex)
 		// Give the copied CNAMEs the names that authd looks for, so that only the ID is wrong.
-		copied := nameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
-		zones[apex] = strings.ReplaceAll(zones[apex], copied, nameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
-		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(customerOf(i), "customer", "stranger"))
+		copied := cnameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
+		zones[apex] = strings.ReplaceAll(zones[apex], copied, cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
+		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndMode(i), "customer", "stranger"))
 	}
-	fmt.Fprintf(&list, "evil,%s\n", customerOf(0)) // somebody else's name
+	fmt.Fprintf(&list, "evil,%s\n", domainAndMode(0)) // somebody else's name
 	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
 	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) + " TXT \"v=DKIM1; p=AAAA\"\n"
 	list.WriteString("t1,pasted.test,cname\n")
-	file := l.write("list.csv", list.String())
-	w.hosts(zones)
-	w.resolve()
+	file := l.writeFile("list.csv", list.String())
+	w.startManyCustomerZones(zones)
+	w.startResolver()
 
 	w.killAll(1, 2, 3)
 	kek, err := os.ReadFile(filepath.Join(w.dir, "kek"))
@@ -68,42 +68,42 @@ func TestEverythingIsLostAndCustomersChangeNothing(t *testing.T) {
 	if err := os.RemoveAll(w.dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(l.write("new/kek", string(kek)), 0o600); err != nil {
+	if err := os.Chmod(l.writeFile("new/kek", string(kek)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.cluster = l.startDevIn(w.binary, filepath.Join(l.dir, "new"))
-	w.serveWithResolver()
-	w.call(1, "PATCH", "/v1/cluster/settings", verifies, nil)
-	w.call(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
-	if out, err := w.cli(1, "domain", "recover", file); err == nil || !strings.Contains(out, "authd zone set p-dns.example") || len(w.items(1, "/v1/domains")) > 0 {
+	w.restartWithLabResolver()
+	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
+	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
+	if out, err := w.runCLI(1, "domain", "recover", file); err == nil || !strings.Contains(out, "authd zone set p-dns.example") || len(w.listItems(1, "/v1/domains")) > 0 {
 		t.Fatalf("without one of the platform's zones: %v\n%s", err, out)
 	}
-	w.inWorld()
+	w.configurePublicPlatform()
 
-	began := time.Now()
-	out, err := w.cli(1, "domain", "recover", file)
+	start := time.Now()
+	out, err := w.runCLI(1, "domain", "recover", file)
 	if want := fmt.Sprintf("\n%d domains recovered, 0 there already\n", count); err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if strings.Count(out, "the ID of another domain") != strangers+1 || !strings.Contains(out, "the list must have its targets or its key") {
+	if strings.Count(out, "the ID of another domain") != impostors+1 || !strings.Contains(out, "the list must have its targets or its key") {
 		t.Errorf("not all lines are named that can't be recovered:\n%s", out)
 	}
-	l.Logf("%d domains were recovered after %s", count, time.Since(began))
-	w.verifiedAgain(ids)
-	l.Logf("all were verified, and had a new key, after %s", time.Since(began))
+	l.Logf("%d domains were recovered after %s", count, time.Since(start))
+	w.waitAllRecovered(ids)
+	l.Logf("all were verified, and had a new key, after %s", time.Since(start))
 	if tags != "" {
 		return
 	}
 	for _, domain := range []string{"send.customer0.test", "customer1.test"} {
-		message, _ := w.sign(2, domain)
-		if err := l.verify(domain, message); err != nil {
+		message, _ := w.signTestMessage(2, domain)
+		if err := l.verifyDKIM(domain, message); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
 // customerOf is a line of the list without the tenant. Every second customer delegates a domain, and the others have CNAMEs.
-func customerOf(i int) string {
+func domainAndMode(i int) string {
 	if i%2 == 0 {
 		return fmt.Sprintf("send.customer%d.test,delegated", i)
 	}
@@ -112,34 +112,34 @@ func customerOf(i int) string {
 
 // hosts starts the name servers of many customers. Each address has a hundred of them, because authd sends few queries a second to
 // one address.
-func (w *world) hosts(records map[string]string) {
+func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.Helper()
-	const first, each = 101, 100
-	test := soa + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" +
+	const firstHost, zonesPerHost = 101, 100
+	tldZone := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" +
 		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 32)
-	zones, at := map[string]string{}, 0
+	zones, n := map[string]string{}, 0
 	for apex, added := range records {
-		host := fmt.Sprintf("192.0.2.%d", first+at/each)
-		if at%each == 0 {
-			w.relay(&w.g, "customers", newBackend("127.0.0.21:5353"), host)
+		host := fmt.Sprintf("192.0.2.%d", firstHost+n/zonesPerHost)
+		if n%zonesPerHost == 0 {
+			w.startRelay(&w.queries, "customers", newRelayBackend("127.0.0.21:5353"), host)
 		}
-		at++
-		zones[apex] = soa + "@ NS ns1\nns1 A " + host + "\n" + added
-		test += apex + " NS ns1." + apex + "\nns1." + apex + " A " + host + "\n"
+		n++
+		zones[apex] = soaRecord + "@ NS ns1\nns1 A " + host + "\n" + added
+		tldZone += apex + " NS ns1." + apex + "\nns1." + apex + " A " + host + "\n"
 	}
-	w.knot("customers", "127.0.0.21:5353", zones)
-	w.knot("tld-many", "127.0.0.13:5353", map[string]string{"test.": test})
-	w.tlds[0].set("127.0.0.13:5353")
+	w.startKnot("customers", "127.0.0.21:5353", zones)
+	w.startKnot("tld-many", "127.0.0.13:5353", map[string]string{"test.": tldZone})
+	w.tldBackends[0].set("127.0.0.13:5353")
 }
 
 // verifiedAgain waits until all domains are verified under the IDs that they had, and sign.
-func (w *world) verifiedAgain(ids map[string]string) {
+func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 	w.Helper()
 	w.eventually(time.Hour, "all domains verified", func() error {
 		verified := 0
-		for _, raw := range w.items(1, "/v1/domains") {
-			var d domainReply
-			w.decode(raw, &d)
+		for _, raw := range w.listItems(1, "/v1/domains") {
+			var d domainResponse
+			w.decodeJSON(raw, &d)
 			if d.ID != ids[d.Domain] {
 				w.Fatalf("%s has the ID %s, and had %s", d.Domain, d.ID, ids[d.Domain])
 			}
@@ -157,7 +157,7 @@ func (w *world) verifiedAgain(ids map[string]string) {
 }
 
 // nameSuffix returns the suffix that authd gives the names of a tenant's CNAME records.
-func nameSuffix(domain, tenant string) string {
+func cnameSuffix(domain, tenant string) string {
 	sum := sha256.Sum256([]byte(domain + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
 }

@@ -28,7 +28,7 @@ const pebbleConfig = `{"pebble": {"listenAddress": "127.0.0.1:14000", "managemen
   "profiles": {"default": {"description": "for tests", "validityPeriod": %[2]d}}}}`
 
 // linkHost is where the customer in mode cname has the links.
-func linkHost(d *domainReply) string {
+func findTrackingHost(d *domainResponse) string {
 	for _, r := range d.Records {
 		if strings.HasPrefix(r.Name, "links") {
 			return r.Name
@@ -39,7 +39,7 @@ func linkHost(d *domainReply) string {
 
 // TestCaddyGetsCertificatesForCustomersLinks runs Debian's Caddy with the configuration that docs/links.md shows. The CA
 // finds the customer's host through the customer's own DNS.
-func TestCaddyGetsCertificatesForCustomersLinks(t *testing.T) {
+func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := zonetest.FindProgram("caddy"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install caddy", err)
 		return
@@ -52,51 +52,51 @@ func TestCaddyGetsCertificatesForCustomersLinks(t *testing.T) {
 	if l == nil {
 		return
 	}
-	w := startWorld(l.startDev(l.build("")))
-	d := w.add(cnameDomain, "cname")
-	w.customers("", d.customerRecords())
-	w.resolve()
-	w.run("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's other address for links
+	w := startInternetEnv(l.startDev(l.buildAuthd("")))
+	d := w.addDomain(cnameDomain, "cname")
+	w.startDefaultCustomerZones("", d.customerRecords())
+	w.startResolver()
+	w.runProgram("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's other address for links
 	roots := w.startPebble(90 * 24 * 3600)
 	w.startCaddy()
 
-	subject, linkHost := "", linkHost(&d)
-	w.eventually(labSettle, "a certificate for the first visitor", func() (err error) {
-		subject, err = visit(roots, linkHost)
+	subject, trackingHost := "", findTrackingHost(&d)
+	w.eventually(labSettleTimeout, "a certificate for the first visitor", func() (err error) {
+		subject, err = visitTrackingHost(roots, trackingHost)
 		return err
 	})
-	if subject != linkHost {
+	if subject != trackingHost {
 		t.Errorf("the certificate is for %q", subject)
 	}
-	for _, host := range []string{"links.stranger.test", "www." + linkHost, cnameDomain} {
-		if subject, err := visit(roots, host); err == nil {
+	for _, host := range []string{"links.stranger.test", "www." + trackingHost, cnameDomain} {
+		if subject, err := visitTrackingHost(roots, host); err == nil {
 			t.Errorf("%s has a certificate for %q", host, subject)
 		}
 	}
-	w.askWhileANodeDies(linkHost)
+	w.checkTLSAskDuringNodeKill(trackingHost)
 
-	w.call(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
-	if r, err := w.try(1, "GET", "/v1/tls/ask?domain="+linkHost, nil); err != nil || r.status != http.StatusForbidden {
+	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
+	if r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
 		t.Errorf("the removed customer's host: %v %v", r, err)
 	}
 }
 
 // startPebble starts the CA and gives the roots that visitors trust. Certificates are good for some seconds.
-func (w *world) startPebble(life int) *x509.CertPool {
+func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	w.Helper()
-	w.run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
+	w.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
 		"-addext", "subjectAltName=IP:127.0.0.1", "-keyout", filepath.Join(w.lab.dir, "pebble.key"), "-out", filepath.Join(w.lab.dir, "pebble.pem"))
-	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config", w.write("pebble.json", fmt.Sprintf(pebbleConfig, w.lab.dir, life)))
+	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config", w.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, w.lab.dir, validitySeconds)))
 	c.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0")
-	w.start("pebble", c)
-	own, err := os.ReadFile(filepath.Join(w.lab.dir, "pebble.pem"))
+	w.startProcess("pebble", c)
+	serverCert, err := os.ReadFile(filepath.Join(w.lab.dir, "pebble.pem"))
 	if err != nil {
 		w.Fatal(err)
 	}
 	trusted, roots := x509.NewCertPool(), x509.NewCertPool()
-	trusted.AppendCertsFromPEM(own)
-	client := &http.Client{Timeout: labSettle, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}}
-	w.eventually(labSettle, "the CA's root certificate", func() error {
+	trusted.AppendCertsFromPEM(serverCert)
+	client := &http.Client{Timeout: labSettleTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}}
+	w.eventually(labSettleTimeout, "the CA's root certificate", func() error {
 		r, err := client.Get("https://127.0.0.1:15000/roots/0")
 		if err != nil {
 			return err
@@ -111,40 +111,40 @@ func (w *world) startPebble(life int) *x509.CertPool {
 }
 
 // startCaddy starts Caddy as deploy/Caddyfile has it, with the lab's nodes and CA.
-func (w *world) startCaddy() {
+func (w *internetEnv) startCaddy() {
 	w.Helper()
 	text, err := os.ReadFile("../../deploy/Caddyfile")
 	if err != nil {
 		w.Fatal(err)
 	}
-	var made struct{ Token string }
-	w.call(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "edge", "subnets": []string{"127.0.0.0/8"}}, &made)
-	changed := string(text)
+	var created struct{ Token string }
+	w.mustRequest(1, "POST", "/v1/tokens?wait=served", map[string]any{"scope": "edge", "subnets": []string{"127.0.0.0/8"}}, &created)
+	config := string(text)
 	for from, to := range map[string]string{
 		"https://192.0.2.11:8301": w.apiURL(1), "https://192.0.2.12:8301": w.apiURL(2), "https://192.0.2.13:8301": w.apiURL(3),
-		"/etc/caddy/authd-ca.pem":      w.ca(),
+		"/etc/caddy/authd-ca.pem":      w.caFile(),
 		"reverse_proxy 127.0.0.1:8080": `respond "counted"`,
 		"	on_demand_tls {":             "	admin off\n	acme_ca https://127.0.0.1:14000/dir\n	acme_ca_root " + filepath.Join(w.lab.dir, "pebble.pem") + "\n	on_demand_tls {",
 	} {
-		if strings.Count(changed, from) != 1 {
+		if strings.Count(config, from) != 1 {
 			w.Fatalf("deploy/Caddyfile does not have %q once", from)
 		}
-		changed = strings.Replace(changed, from, to, 1)
+		config = strings.Replace(config, from, to, 1)
 	}
-	c := exec.Command(w.in().ProgramPath("caddy"), "run", "--adapter", "caddyfile", "--config", w.write("Caddyfile", changed))
-	c.Env = append(os.Environ(), "AUTHD_TOKEN="+made.Token, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
-	w.start("caddy", c)
+	c := exec.Command(w.zonetestLab().ProgramPath("caddy"), "run", "--adapter", "caddyfile", "--config", w.writeFile("Caddyfile", config))
+	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Token, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
+	w.startProcess("caddy", c)
 }
 
 // visit opens a host as a browser does, and gives the name in its certificate.
-func visit(roots *x509.CertPool, host string) (subject string, err error) {
+func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err error) {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, network, "192.0.2.80:443")
 		},
 	}
-	r, err := (&http.Client{Timeout: labSettle, Transport: transport}).Get("https://" + host + "/")
+	r, err := (&http.Client{Timeout: labSettleTimeout, Transport: transport}).Get("https://" + host + "/")
 	if err != nil {
 		return "", err
 	}
@@ -157,24 +157,24 @@ func visit(roots *x509.CertPool, host string) (subject string, err error) {
 
 // askWhileANodeDies asks one node all the time while another is killed: all answers are right, and the log says how long
 // they took.
-func (w *world) askWhileANodeDies(linkHost string) {
+func (w *internetEnv) checkTLSAskDuringNodeKill(trackingHost string) {
 	w.Helper()
-	const questions = 5000
-	took := make([]time.Duration, questions)
+	const numRequests = 5000
+	took := make([]time.Duration, numRequests)
 	for i := range took {
-		if i == questions/5 {
-			w.kill(3)
+		if i == numRequests/5 {
+			w.killNode(3)
 		}
-		host, want := linkHost, http.StatusOK
+		host, want := trackingHost, http.StatusOK
 		if i%2 == 1 {
-			host, want = "www."+linkHost, http.StatusForbidden
+			host, want = "www."+trackingHost, http.StatusForbidden
 		}
-		began := time.Now()
-		r, err := w.try(1, "GET", "/v1/tls/ask?domain="+host, nil)
-		if took[i] = time.Since(began); err != nil || r.status != want {
+		start := time.Now()
+		r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+host, nil)
+		if took[i] = time.Since(start); err != nil || r.status != want {
 			w.Fatalf("question %d, for %s: %v %v", i, host, r, err)
 		}
 	}
 	slices.Sort(took)
-	w.Logf("%d questions to one node while another was killed: median %s, p99 %s, longest %s", questions, took[questions/2], took[questions*99/100], took[questions-1])
+	w.Logf("%d questions to one node while another was killed: median %s, p99 %s, longest %s", numRequests, took[numRequests/2], took[numRequests*99/100], took[numRequests-1])
 }
