@@ -17,8 +17,9 @@ import (
 	"authd/zone/zonetest"
 )
 
-// TestNodesGetAPublicCertificate has a real CA issue the certificate of all nodes. The CA finds the proof through a parent zone and a resolver, and
-// two thirds of a minute later it issues the next one.
+// TestACMEIssuesAndRenewsNodeCertificate has Pebble, a real ACME server, issue the certificate that
+// all nodes share. Pebble finds the DNS challenge through the parent zone and a resolver. The
+// certificate is valid for one minute, so it is renewed after about 40 seconds.
 func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
@@ -28,7 +29,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if l == nil {
 		return
 	}
-	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem")) // so that the nodes trust the CA's own web server
+	// Make the nodes trust Pebble's own TLS certificate.
+	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem"))
 	env := startInternetEnv(l.startDev(l.buildAuthd("")))
 	env.startResolver()
 	roots := env.startPebble(60)
@@ -59,7 +61,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 			}
 			return err
 		})
-		env.mustRequest(i, "GET", "/health", nil, nil) // with ca.pem, as before
+		env.mustRequest(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
 	}
 	if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {
 		t.Error(err)
@@ -80,7 +82,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	})
 }
 
-// seen opens a page of a host at an address, and gives the certificate that the host has there.
+// fetchServedCertificate requests https://host/path from addr and returns the server's certificate.
+// The response must have status 200 and the given content type.
 func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType string) (*x509.Certificate, error) {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,

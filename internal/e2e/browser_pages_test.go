@@ -18,8 +18,9 @@ import (
 	"authd/api"
 )
 
-// site are the pages of a cluster, with a browser that opens them. The cluster plays the DNS of one
-// customer, Initech, whose records count only where they are.
+// A browserEnv is a demo cluster together with a browser that opens its web pages. The cluster also
+// simulates the DNS provider of one customer, Initech, whose domain is verified only once its
+// records are published there.
 type browserEnv struct {
 	*devCluster
 	browser *chromium
@@ -28,8 +29,8 @@ type browserEnv struct {
 
 const demoDomain = "send.initech.example"
 
-// TestPagesInABrowser does what customers and staff do, in a real browser. The customer mostly waits, and the staff
-// mostly reads, so both are at work at the same time.
+// TestSetupPageAndConsoleInBrowser runs customer and staff scenarios in a real browser. The two
+// groups run in parallel, because the customer mostly waits and the staff mostly read.
 func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 	markLongParallel(t)
 	b := startChromium(t)
@@ -48,7 +49,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 				{"one click is declined", (*browserEnv).testDeclineOneClick},
 				{"a customer adds records", (*browserEnv).testAddRecords},
 				{"a key with quotation marks", (*browserEnv).testQuotedKey},
-				// Last, because links then open tabs of their own.
+				// This must come last, because afterwards links open in new tabs.
 				{"the set-up page within the platform's", (*browserEnv).checkEmbeddedSetupPage},
 			},
 			"staff": {
@@ -68,7 +69,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 	runScenario(t, scenario{"guessed tokens", (*browserEnv).testInvalidTokens})
 }
 
-// in is the same site for a part of the test, which fails alone.
+// forSubtest returns a copy of env that reports failures to t.
 func (env *browserEnv) forSubtest(t *testing.T) *browserEnv {
 	c := *env.devCluster
 	c.T = t
@@ -93,17 +94,18 @@ func (env *browserEnv) newAPIClient(token string) *api.Client {
 	return c
 }
 
-// at is where a node has its pages.
+// pagesURL returns the base URL of node i's web pages.
 func (env *browserEnv) pagesURL(i int) string {
 	return "http://" + loopbackAddr(env.apiPort+pagesPortOffset+i-1)
 }
 
-// front is where links lead, and where DNS providers send customers back.
+// setupLinkURL returns the base URL of setup links, to which DNS providers also redirect customers.
 func (env *browserEnv) setupLinkURL() string {
 	return "http://" + loopbackAddr(env.apiPort+setupLinkPortOffset)
 }
 
-// panel changes the customer's DNS at their provider.
+// postToPanel changes the customer's records through the demo DNS provider's control panel. The
+// optional record consists of a type, a name and a value.
 func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string) {
 	t.Helper()
 	form := url.Values{}
@@ -120,7 +122,7 @@ func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string
 	}
 }
 
-// link makes a set-up link, and gives its path.
+// newSetupLinkPath creates a setup link for demoDomain and returns its path.
 func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) string {
 	t.Helper()
 	created, err := env.admin.AddSetupLink(t.Context(), demoDomain, spec)
@@ -130,15 +132,17 @@ func (env *browserEnv) newSetupLinkPath(t *testing.T, spec api.NewSetupLink) str
 	return "/s/" + string(created.Secret)
 }
 
-// badLinks opens links that must show nothing of the customer.
+// testInvalidLinks opens expired, revoked and forged setup links. The page for a revoked or forged
+// link must not reveal the customer.
 func (env *browserEnv) testInvalidLinks(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(1))
-	// Without a webhook that hears of it, the page has no button to ask for a new link.
+	// The page offers to request a new link only if a webhook subscribes to that event.
 	if _, err := env.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
 		t.Fatal(err)
 	}
 	revoked := env.newSetupLinkPath(t, api.NewSetupLink{})
-	for ttl := 2 * time.Second; ; ttl *= 2 { // a busy node may take longer than the link lives
+	for ttl := 2 * time.Second; ; ttl *= 2 {
+		// On a busy node, the link may expire before it is created.
 		expiresAt := time.Now().Add(ttl)
 		created, err := env.admin.AddSetupLink(t.Context(), demoDomain, api.NewSetupLink{ExpiresAt: &expiresAt})
 		if err != nil && time.Now().After(expiresAt) {
@@ -162,7 +166,7 @@ func (env *browserEnv) testInvalidLinks(t *testing.T) {
 	if err := env.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(time.Second) // links of the same second end too
+	time.Sleep(time.Second) // revocation also covers links created in the same second
 	valid := env.newSetupLinkPath(t, api.NewSetupLink{})
 	if status := p.navigate(valid); status != http.StatusOK {
 		t.Fatalf("a new link after revoked ones: %d", status)
@@ -181,8 +185,8 @@ func (env *browserEnv) testInvalidLinks(t *testing.T) {
 	p.checkDefects()
 }
 
-// addRecords is the customer's hour: the page says what is missing, then what is wrong, and then that all is
-// set. Nobody loads it again meanwhile.
+// testAddRecords follows a customer through the setup. Without being reloaded, the page first
+// reports missing records, then a misconfigured one, and finally success.
 func (env *browserEnv) testAddRecords(t *testing.T) {
 	d, err := env.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
@@ -199,10 +203,11 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	p.checkDefects()
 	evalJS[bool](p, `window.stayed = true`)
 	phone.checkAllLanguages(link)
-	phone.checkAllLanguages(link[:len(link)-1]) // which is no link
+	phone.checkAllLanguages(link[:len(link)-1]) // a truncated, invalid link
 
-	// The page says for five seconds that something is copied, or until there is other news. A busy browser may check later.
-	// News are read out, and cover nothing: the page shows them.
+	// The "Copied" status disappears after five seconds or at the next update, so a busy browser
+	// could miss it. Record every status instead. Other status messages are only for screen
+	// readers, because the page shows the same information, and they must not cover any content.
 	evalJS[bool](p, `(window.heard = [], window.covers = [], new MutationObserver(() => {
 		const line = document.querySelector(".says"), text = line?.textContent ?? "";
 		heard.push(text);
@@ -219,7 +224,7 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	p.focusWithTabKey("Check now")
 	p.pressEnter()
 
-	// Most panels add the domain to what people type.
+	// Most control panels append the domain to the name that the user enters.
 	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
 	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS", "for its customer Initech")
@@ -238,9 +243,11 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	phone.checkDefects()
 }
 
-// quotedKey opens the page of a customer who pasted a key with quotation marks. The page shows that key, and has room for the right one.
+// testQuotedKey opens the setup page of a customer who pasted a key with quotation marks. The page
+// must show the wrong key and still leave enough width for the correct one.
 func (env *browserEnv) testQuotedKey(t *testing.T) {
-	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{}) // authd dev has it
+	// This domain is part of the demo data.
+	created, err := env.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -253,7 +260,8 @@ func (env *browserEnv) testQuotedKey(t *testing.T) {
 	}
 }
 
-// inEachLanguage opens a page on the smallest phone: no language's words may be too long for it.
+// checkAllLanguages opens link in every language at the width of the smallest phones. It checks
+// that no text overflows and that all touch targets are large enough.
 func (p *browserPage) checkAllLanguages(link string) {
 	p.Helper()
 	const minPhoneWidth = 320
@@ -275,7 +283,8 @@ func (p *browserPage) checkAllLanguages(link string) {
 	}
 }
 
-// byHand opens the records. The page first offers that the DNS provider adds them.
+// showManualRecords reveals the list of records if the page hides it behind the offer of one-click
+// setup.
 func (p *browserPage) showManualRecords() {
 	p.Helper()
 	if label := "Add the records yourself"; p.hasClickable(label) {
@@ -283,7 +292,7 @@ func (p *browserPage) showManualRecords() {
 	}
 }
 
-// decline goes to the DNS provider, sees the change, and comes back without it.
+// testDeclineOneClick starts one-click setup, and cancels it on the DNS provider's consent page.
 func (env *browserEnv) testDeclineOneClick(t *testing.T) {
 	p := env.browser.newPage(t, env.setupLinkURL())
 	p.navigate(env.newSetupLinkPath(t, api.NewSetupLink{}))
@@ -292,11 +301,12 @@ func (env *browserEnv) testDeclineOneClick(t *testing.T) {
 	p.waitForText("asks to change initech.example", "Cancel")
 	p.click("Cancel")
 	p.waitForText("You did not agree at Example DNS, so nothing has changed.")
-	p.takeRecordedDefects() // the provider's pages are another origin's
+	p.takeRecordedDefects() // discard the cross-origin requests to the provider's pages
 	p.checkDefects()
 }
 
-// withoutScript chooses other records, and checks now, in a browser that runs no scripts.
+// testWithoutJavaScript switches between the setup modes and requests a check, with JavaScript
+// disabled.
 func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(3))
 	p.disableScripts()
@@ -308,7 +318,8 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 		t.Error("a button that needs the script is shown")
 	}
 	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
-		// A key is made first, by a process that gets only the time that others leave. Who changes too often has to wait.
+		// Retry, because a switch may have to wait for a key from the idle-priority generator, and
+		// frequent switches are rate limited.
 		env.waitForWithin(3*time.Minute, mode.label, func() error {
 			p.navigate(link)
 			p.showManualRecords()
@@ -328,7 +339,7 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	p.waitForText("Last check")
 }
 
-// signIn opens the console.
+// signIn signs in to the console of a node with a token, in a new tab.
 func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage {
 	t.Helper()
 	p := env.browser.newPage(t, env.pagesURL(node))
@@ -339,10 +350,11 @@ func (env *browserEnv) signIn(t *testing.T, node int, token string) *browserPage
 	return p
 }
 
-// mostPages is how many kinds of pages a console may have.
+// maxPageKinds limits the number of distinct kinds of console pages that the test visits.
 const maxPageKinds = 60
 
-// everyPage follows all links of the console, with every scope. No page leads to one that fails.
+// testAllConsolePages crawls the console with a token of each scope, and checks that no link leads
+// to an error.
 func (env *browserEnv) testAllConsolePages(t *testing.T) {
 	if _, err := env.admin.StartRotation(t.Context(), api.NewBulkRotation{Scope: api.RotationScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
 		t.Fatal(err)
@@ -351,7 +363,8 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 	for _, scope := range []string{"admin", "read", "tenant:acme", "signer", "backup", "edge"} {
 		t.Run(scope, func(t *testing.T) {
 			created, err := env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
-			for err != nil && strings.Contains(err.Error(), "its secret was in that reply alone") { // which came too late
+			for err != nil && strings.Contains(err.Error(), "its secret was in that reply alone") {
+				// The response with the secret was lost, so create another token.
 				created, err = env.admin.AddToken(t.Context(), api.NewToken{Scope: scope, Note: "a test"})
 			}
 			if err != nil {
@@ -361,7 +374,8 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 			visited := map[string]bool{}
 			queue := append(p.sameOriginLinks(), "/")
 			if p.hasClickable("Domains") {
-				queue = append([]string{"/domains/send.acme.example"}, queue...) // it has keys, whatever Initech does meanwhile
+				// This domain has keys regardless of the customer scenarios that run in parallel.
+				queue = append([]string{"/domains/send.acme.example"}, queue...)
 			}
 			for ; len(queue) > 0 && len(visited) < maxPageKinds; queue = queue[1:] {
 				kind := pageKind(queue[0])
@@ -384,12 +398,14 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 	}
 }
 
-// one is what differs between pages of one kind: a domain, a number, an ID.
+// variablePathPart matches the parts of a URL that differ between pages of the same kind, such as a
+// domain, a number or an ID.
 var variablePathPart = regexp.MustCompile(`[^/?&=]*[.0-9][^/?&=]*|=[^&]*`)
 
 func pageKind(path string) string { return variablePathPart.ReplaceAllString(path, "*") }
 
-// findTenant types a part of a tenant's name, in a browser that is in Japan.
+// testTenantSearch finds a tenant by part of its name, and checks that the console shows times in
+// the browser's time zone.
 func (env *browserEnv) testTenantSearch(t *testing.T) {
 	if _, err := env.admin.AddTenant(t.Context(), api.NewTenant{ID: "7731", Name: "Corner Bakery"}); err != nil {
 		t.Fatal(err)
@@ -404,7 +420,8 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 	p.checkRecordedDefects()
 }
 
-// forgedForms sends forms that an operator never saw.
+// testCSRFProtection submits a form with a wrong CSRF token, and another from a different site.
+// Neither may take effect.
 func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	p := env.signIn(t, 2, env.adminToken())
 	p.navigate("/new/tenant")
@@ -426,7 +443,8 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	}
 }
 
-// guesses tries wrong tokens. Nobody has to wait for that.
+// testInvalidTokens checks that repeated logins with a wrong token are rejected without being
+// throttled.
 func (env *browserEnv) testInvalidTokens(t *testing.T) {
 	p := env.browser.newPage(t, env.pagesURL(3))
 	p.navigate("/login")

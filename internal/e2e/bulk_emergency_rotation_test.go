@@ -20,29 +20,33 @@ import (
 	"authd/keys"
 )
 
-// Bounds of the emergency of a fleet. Without AUTHD_FLEET, as in make test-all, only
-// that everything switches is asserted: how fast says nothing on a busy machine.
+// These constants configure the bulk emergency rotation test. Without AUTHD_FLEET, as in "make
+// test-all", the test asserts only that all domains switch, because timings mean little on a busy
+// machine.
 const (
 	defaultBulkDomains        = 1000
 	numSampledNames           = 100
 	sampleInterval            = 10 * time.Millisecond
-	numSourceSubnets          = 64 // of /24 each, so that no rate limit is reached
+	numSourceSubnets          = 64 // each a /24, to stay below the rate limit
 	bulkSettleTimeout         = 3 * time.Minute
 	maxBulkSwitchDuration     = time.Second
 	maxBulkSwitchToApplyRatio = 3
 	maxBulkP99Ratio           = 2
 	idleSampleDuration        = 3 * time.Second
-	// fleetReady is for how long caches may not know the standbys of an import, and a little more.
+	// standbyReadyDelay is slightly longer than the time for which caches may lack the standby keys
+	// of imported domains.
 	standbyReadyDelay = 70 * time.Minute
 )
 
-// fleetEnv is the number of domains of the long form:
+// bulkDomainsEnvVar names the environment variable that sets the number of domains and enables the
+// timing assertions:
 //
-//	AUTHD_FLEET=10000 go test ./internal/e2e -run TestEmergencyOfAFleet -v
+//	AUTHD_FLEET=10000 go test ./internal/e2e -run TestBulkEmergencyRotationReachesAllNodes -v
 const bulkDomainsEnvVar = "AUTHD_FLEET"
 
-// TestEmergencyOfAFleetIsSeenOnEveryNode switches every domain of a pool while
-// three nodes are asked for a sample of names every 10 ms, and then for all.
+// TestBulkEmergencyRotationReachesAllNodes rotates the keys of every domain in a pool while it
+// queries three nodes for a sample of the names every 10 ms. Afterwards it checks all names on all
+// nodes.
 func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -69,7 +73,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	if !checkTiming {
 		idleDuration /= 10
 	}
-	time.Sleep(idleDuration) // the idle latency, with the same samplers asking
+	time.Sleep(idleDuration) // measure the baseline latency under the same query load
 	start := time.Now()
 	for _, s := range samplers {
 		s.markRotationStart(start)
@@ -126,9 +130,11 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	}
 }
 
-// fleet imports domains in CNAME mode and waits until all can switch.
+// importCNAMEDomains imports n domains in CNAME mode, waits until all have a confirmed standby key,
+// and returns their IDs.
 func (c *cluster) importCNAMEDomains(n int) (domainIDs []string) { return c.importDomains(n, "cname") }
 
+// importDomains is like importCNAMEDomains, but takes the mode.
 func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 	c.Helper()
 	c.createPoolsAndTenant("default")
@@ -151,12 +157,13 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 	return domainIDs
 }
 
-// settled waits until each domain has its next key, and all nodes are known to answer it. After that, the leader changes nothing by
-// itself for days.
+// waitForStandbyKeys waits until every domain has a standby key that all nodes are confirmed to
+// serve. After that, the leader makes no changes of its own for days.
 func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
 	c.eventually(max(bulkSettleTimeout, time.Duration(domains)*20*time.Millisecond), "every standby confirmed", func() error {
-		time.Sleep(time.Duration(domains) * 100 * time.Microsecond) // to check costs more than to confirm
+		// Poll slowly, because reading a snapshot costs more than confirming the keys.
+		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
 			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
 				return fmt.Errorf("%s has none yet", d.Name.Host())
@@ -167,7 +174,7 @@ func (c *cluster) waitForStandbyKeys(domains int) {
 	c.waitForReplication(1, 2, 3)
 }
 
-// image is the state of the cluster, and machine reads it.
+// fetchSnapshot downloads a snapshot of the cluster's state from node 1.
 func (c *cluster) fetchSnapshot() []byte {
 	c.Helper()
 	return c.mustRequest(1, "GET", "/v1/cluster/snapshot", nil, nil).body
@@ -182,7 +189,8 @@ func (c *cluster) decodeSnapshot(data []byte) state.State {
 	return st
 }
 
-// pureApply is how long the same commands take in a machine alone.
+// timeBulkRotationApply returns how long the state machine alone takes to apply the same bulk
+// rotation to the snapshot in data.
 func (c *cluster) timeBulkRotationApply(data []byte, domains int) time.Duration {
 	c.Helper()
 	st := c.decodeSnapshot(data)
@@ -205,10 +213,11 @@ func (c *cluster) timeBulkRotationApply(data []byte, domains int) time.Duration 
 	return elapsed
 }
 
-// sweepFleet asks a node for the old and the new key of every domain.
+// checkRotatedKeys queries a node for both key slots of every domain. It returns the answers that
+// do not show a revoked first key and a live second key with the long TTL.
 func (c *cluster) checkRotatedKeys(node int, domainIDs []string) (mismatches []string) {
 	c.Helper()
-	const domainsPerConn = 100 // domains, far below what a server takes on one
+	const domainsPerConn = 100 // far below the server's limit of queries per connection
 	for batch := range slices.Chunk(domainIDs, domainsPerConn) {
 		mismatches = append(mismatches, c.checkRotatedKeysBatch(node, batch)...)
 	}
@@ -246,18 +255,18 @@ func isRevokedKeyRecord(rr dns.RR) bool {
 	return ok && strings.HasSuffix(strings.Join(txt.Txt, ""), "p=")
 }
 
-// sampler asks one node for the old key of a sample of names, again and again,
-// until each is answered with an empty p=.
+// A revocationSampler repeatedly queries one node for the old keys of a sample of domains. It
+// records the latencies, and when each key is first served as revoked, with an empty p= tag.
 type revocationSampler struct {
 	queries [][]byte
 	sockets []net.Conn
 	quit    chan struct{}
 	stopped chan struct{}
 
-	mu            sync.Mutex // guards what follows
-	rotationStart time.Time  // of the emergency; zero before
+	mu            sync.Mutex // guards the fields below
+	rotationStart time.Time  // zero until the rotation starts
 	unswitched    map[uint16]bool
-	lastSwitchAt  time.Time // when the last name switched
+	lastSwitchAt  time.Time
 	idle, busy    []time.Duration
 }
 
@@ -324,13 +333,13 @@ func (s *revocationSampler) run() {
 	}
 }
 
-// sample asks for every name once. Each reply's latency is counted from the write
-// of its own question.
+// sample sends each query once and reads the replies. It measures each latency from the time its
+// own query was sent.
 func (s *revocationSampler) sample(conn net.Conn) {
 	var sent [numSampledNames]time.Time
 	for i, q := range s.queries {
 		sent[i] = time.Now()
-		_, _ = conn.Write(q) // what is lost is asked for again
+		_, _ = conn.Write(q) // a lost query is repeated in the next round
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
 	var b [1500]byte

@@ -15,15 +15,16 @@ import (
 	"time"
 )
 
-// growing is a cluster that begins with one machine. Machine n has the address 127.0.0.n.
+// A growthEnv is a cluster that starts with one node and is extended with "authd join". Node n has
+// the address 127.0.0.n.
 type growthEnv struct {
 	*testing.T
 	binary, dir      string
 	dnsPort, apiPort int
 }
 
-// serviceScript is what the machines have for systemctl: it starts the node, and waits until the node answers DNS. The nodes may
-// ask name servers on loopback.
+// fakeServiceScript replaces systemctl. It allows the node to query name servers on loopback,
+// starts it, and waits until it is ready.
 const fakeServiceScript = `#!/bin/bash
 grep -q '^\[verify\]' "$NODE/authd.toml" ||
     printf '\n[verify]\nallow = ["127.0.0.0/8"]\nserver_port = %s\n' "$DNS_PORT" >>"$NODE/authd.toml"
@@ -36,7 +37,8 @@ done
 exit 1
 `
 
-// TestOneMachineBecomesThree adds two machines with the two lines that an operator types for each, while resolvers ask.
+// TestClusterGrowsToThreeNodes adds two nodes with "authd node add" and "authd join", and checks
+// that no DNS query is lost meanwhile.
 func TestClusterGrowsToThreeNodes(t *testing.T) {
 	markLongParallel(t)
 	env := &growthEnv{T: t, binary: buildAuthd(t), dir: t.TempDir()}
@@ -44,7 +46,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	load := env.startQueryLoad(1)
 
 	joinArgs := env.createJoinArgs(2, "--life", "5s")
-	time.Sleep(6 * time.Second) // until the line is too old
+	time.Sleep(6 * time.Second) // let the join token expire
 	env.checkJoinRejected(2, joinArgs, "expired")
 	joinArgs = env.createJoinArgs(2)
 	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the whole line")
@@ -66,7 +68,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(env.nodeDir(1), "data")); err != nil {
 		t.Fatal(err)
 	}
-	env.startNode(1) // it founds no other cluster
+	env.startNode(1) // must rejoin instead of bootstrapping a new cluster
 	if out := env.mustRunCLI(1, "tenant", "list"); !strings.Contains(out, "without-the-first") {
 		t.Errorf("the first machine, which lost its data, has these tenants:\n%s", out)
 	}
@@ -74,7 +76,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 
 func (env *growthEnv) nodeDir(n int) string { return filepath.Join(env.dir, nodeName(n)) }
 
-// command is one that somebody types on a machine.
+// command returns an authd command that runs in the environment of node n's machine.
 func (env *growthEnv) command(n int, args ...string) *exec.Cmd {
 	cmd := exec.Command(env.binary, args...)
 	cmd.Env = append(os.Environ(), "PATH="+env.dir+":"+os.Getenv("PATH"), "AUTHD="+env.binary, "NODE="+env.nodeDir(n), "DNS_PORT="+strconv.Itoa(env.dnsPort),
@@ -91,7 +93,8 @@ func (env *growthEnv) mustRunCLI(n int, args ...string) string {
 	return string(out)
 }
 
-// found makes the first machine a node. Both name servers are there.
+// bootstrap starts a cluster of one node, with a platform zone and two name servers that both point
+// to that node.
 func (env *growthEnv) bootstrap() {
 	env.Helper()
 	var err error
@@ -109,7 +112,7 @@ func (env *growthEnv) bootstrap() {
 	}
 }
 
-// starts starts a node whose files are there.
+// startNode starts node n, whose configuration must already exist.
 func (env *growthEnv) startNode(n int) {
 	env.Helper()
 	cmd := env.command(n)
@@ -121,14 +124,15 @@ func (env *growthEnv) startNode(n int) {
 	env.Cleanup(func() { env.killNode(n) })
 }
 
-// kill ends a node at once.
+// killNode sends SIGKILL to the process group of node n.
 func (env *growthEnv) killNode(n int) {
 	if pid, err := readPID(filepath.Join(env.nodeDir(n), "pid")); err == nil {
-		_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have ended
+		_ = syscall.Kill(-pid, syscall.SIGKILL) // fails if the node has already exited
 	}
 }
 
-// line is what authd node add prints for another machine.
+// createJoinArgs runs "authd node add" for node n, and returns the arguments of the "authd join"
+// command that it prints.
 func (env *growthEnv) createJoinArgs(n int, flags ...string) string {
 	env.Helper()
 	out := env.mustRunCLI(1, append([]string{"node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1)}, flags...)...)
@@ -169,7 +173,7 @@ func (env *growthEnv) checkJoinRejected(n int, joinArgs, reason string) {
 	}
 }
 
-// resolvers send 2,000 queries a second, each once.
+// An soaQueryLoad sends 2,000 SOA queries per second without retries, and counts the replies.
 type soaQueryLoad struct {
 	conn          net.Conn
 	stop          atomic.Bool
@@ -208,7 +212,8 @@ func (env *growthEnv) startQueryLoad(n int) *soaQueryLoad {
 	return load
 }
 
-// roomy gives a socket room for the replies that come while the test waits for a processor. Only root gets more than the system's limit.
+// growReceiveBuffer enlarges a socket's receive buffer, so that no reply is dropped while the test
+// waits for a CPU. Only root can exceed the system's limit.
 func growReceiveBuffer(conn *net.UDPConn) error {
 	const bufferSize = 8 << 20
 	raw, err := conn.SyscallConn()
@@ -217,12 +222,14 @@ func growReceiveBuffer(conn *net.UDPConn) error {
 	}
 	return raw.Control(func(fd uintptr) {
 		if syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUFFORCE, bufferSize) != nil {
-			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, bufferSize) // the kernel cuts it to its limit
+			// The kernel caps the size at its limit.
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, bufferSize)
 		}
 	})
 }
 
-// end waits for the last replies, and says how many queries got none.
+// finish stops the load and waits for outstanding replies. It returns the number of queries sent
+// and the number left unanswered.
 func (load *soaQueryLoad) finish() (sent, lost int64) {
 	load.stop.Store(true)
 	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline) && load.replies.Load() < load.sent.Load(); time.Sleep(scriptPollInterval) {

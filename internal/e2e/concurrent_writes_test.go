@@ -20,10 +20,10 @@ import (
 	"authd/api"
 )
 
-// writersEnv is how long the writers write; without it, as in make test-all, a few seconds. A
-// run of half a minute or more has its leader killed in the middle:
+// The environment variable AUTHD_WRITERS sets how long the writers run. The default, used by "make
+// test-all", is a few seconds. In a run of 30 seconds or more, the leader is killed halfway:
 //
-//	AUTHD_WRITERS=60s go test ./internal/e2e -run TestNothingAcknowledgedIsLost -v
+//	AUTHD_WRITERS=60s go test ./internal/e2e -run TestConcurrentWritesLoseNoUpdates -v
 const (
 	writeDurationEnvVar      = "AUTHD_WRITERS"
 	defaultWriteDuration     = 3 * time.Second
@@ -34,10 +34,11 @@ const (
 	contendedZone = "p-dns.test"
 )
 
-// Each of 64 clients has a number in one pool, in one platform zone and in one record set,
-// and raises it as fast as it can, through all three nodes. The pool it reads, changes and
-// writes as the command line does. Whatever was acknowledged must be there at the end, and
-// in each version that another write was based on.
+// TestConcurrentWritesLoseNoUpdates gives each of 64 writers a counter in a shared pool, a shared
+// platform zone and a shared RRset. The writers increment their counters as fast as they can on a
+// cluster of three nodes. They update the pool by read-modify-write, as the CLI does. Every
+// acknowledged write must be present at the end, and in each version on which a later write was
+// based.
 func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	markLongParallel(t)
 	duration := defaultWriteDuration
@@ -47,7 +48,8 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 			t.Fatalf("%s: %v", writeDurationEnvVar, err)
 		}
 	}
-	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty") // which waits for no keys
+	// An empty cluster starts without waiting for keys.
+	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
 	for _, put := range [][2]string{{"/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`}, {"/v1/zones/" + contendedZone, `{}`}} {
 		if _, err := c.adminRequest(1, http.MethodPut, put[0], put[1]); err != nil {
 			t.Fatal(err)
@@ -76,7 +78,8 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	}
 	time.Sleep(time.Until(stopAt))
 	for _, o := range env.objects {
-		c.waitFor("a change of the "+o.name, func() error { // a busy machine may need longer for the first one
+		c.waitFor("a change of the "+o.name, func() error {
+			// On a busy machine, the first write may take longer than the whole run.
 			if o.acknowledged.Load() == 0 {
 				return errors.New("none was acknowledged")
 			}
@@ -88,7 +91,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	for _, o := range env.objects {
 		lost := o.lostUpdates(t)
 		for deadline := time.Now().Add(scriptTimeout); len(lost) > 0 && time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-			lost = o.lostUpdates(t) // a node may not have applied the last ones yet
+			lost = o.lostUpdates(t) // a node may not have applied the last writes yet
 		}
 		t.Logf("%s: %d changes acknowledged (%.0f a second), %d refused with 412 and made again, %d of unknown outcome, %d lost",
 			o.name, o.acknowledged.Load(), float64(o.acknowledged.Load())/duration.Seconds(), o.conflicts.Load(), o.unknown.Load(), len(lost))
@@ -98,24 +101,25 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	}
 }
 
-// race is a cluster with what many change at once.
+// A contentionEnv is a cluster with objects that many clients update concurrently.
 type contentionEnv struct {
 	*devCluster
 	objects []*contendedObject
 }
 
-// raced is something in which each writer has a number.
+// A contendedObject is an API resource in which each writer keeps a counter.
 type contendedObject struct {
 	name string
-	// raise sets a writer's number, which was acknowledged last as it was, and gives the
-	// number in the version that the change was based on, -1 where it was based on none.
+	// setCounter sets a writer's counter to next; prev is its last acknowledged value. It returns
+	// the counter's value in the version on which the write was based, or -1 for a write without a
+	// preceding read.
 	setCounter  func(ctx context.Context, c *api.Client, o *contendedObject, writer, prev, next int) (base int, err error)
 	readCounter func(ctx context.Context, c *api.Client, writer int) (int, error)
 
-	failoverClient                   *api.Client   // goes on at another node where one ends
-	nodeClients                      []*api.Client // one each
+	failoverClient                   *api.Client   // switches to another node if one fails
+	nodeClients                      []*api.Client // one per node
 	conflicts, acknowledged, unknown atomic.Int64
-	counters                         [numWriters]int // acknowledged last; each its writer's own
+	counters                         [numWriters]int // last acknowledged values; each writer accesses only its own
 	regressions                      [numWriters]string
 }
 
@@ -142,7 +146,7 @@ func (env *contentionEnv) addObject(o *contendedObject) {
 	env.objects = append(env.objects, o)
 }
 
-// write raises one writer's number until the time is over.
+// runWriter increments one writer's counter until ctx is canceled.
 func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 	for next := 1; ctx.Err() == nil; next++ {
 		prev := o.counters[writer]
@@ -160,8 +164,8 @@ func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 	}
 }
 
-// lost names each number that is lower than what was acknowledged, at any node that is
-// left.
+// lostUpdates describes each counter that a writer saw regress, or that is below its acknowledged
+// value on a surviving node.
 func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 	t.Helper()
 	numReady := 0
@@ -172,7 +176,7 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 	}
 	for i, c := range o.nodeClients {
 		if _, err := c.Ready(t.Context()); err != nil {
-			continue // it was killed
+			continue // the node was killed
 		}
 		numReady++
 		for writer, want := range o.counters {
@@ -206,7 +210,8 @@ func (env *contentionEnv) killLeader() {
 	env.Fatal("nobody leads")
 }
 
-// A writer's number in a pool is in the SPF mechanism that only this writer has.
+// In the pool, each writer's counter is encoded in an SPF mechanism with a prefix unique to that
+// writer.
 
 func spfMechanism(writer, counter int) string {
 	return fmt.Sprintf("%s%x", spfPrefix(writer), counter+1)
@@ -214,13 +219,14 @@ func spfMechanism(writer, counter int) string {
 
 func spfPrefix(writer int) string { return fmt.Sprintf("ip6:2001:db8:%x::", writer+1) }
 
-// numberOf is the highest number of a writer. After a write of unknown outcome, the writer may have two.
+// counterInPool returns the highest counter of a writer in p. There may be two after a write with
+// an unknown outcome.
 func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 	for _, term := range p.SPF {
 		if rest, ok := strings.CutPrefix(term, spfPrefix(writer)); ok {
 			n, err := strconv.ParseInt(rest, 16, 32)
 			if err != nil {
-				panic(err) // it is another's form than mechanism's
+				panic(err) // not produced by spfMechanism
 			}
 			counter = max(counter, int(n)-1)
 		}
@@ -228,8 +234,9 @@ func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 	return counter
 }
 
-// raisePool reads again while the pool lacks the writer's last change. A node answers from its own data, and may be behind for a
-// moment. A change that is lost never comes back.
+// setPoolCounter updates a writer's counter in the pool. It rereads the pool while the writer's
+// previous update is missing, because a node answers from its local state and may lag briefly. An
+// update that was really lost never appears.
 func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (base int, err error) {
 	errStale := errors.New("the node is behind")
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
@@ -252,7 +259,7 @@ func readPoolCounter(ctx context.Context, c *api.Client, writer int) (int, error
 	return counterInPool(&p.PoolSpec, writer), err
 }
 
-// In the zone each writer has a record of its own.
+// In the zone, each writer keeps its counter in a TXT record of its own.
 
 func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writer, _, next int) (base int, err error) {
 	name := fmt.Sprintf("raced-%d", writer)
@@ -286,11 +293,12 @@ func readZoneCounter(ctx context.Context, c *api.Client, writer int) (counter in
 	return counter, err
 }
 
-// In the record set each writer has a value, and changes it without reading the others.
+// In the RRset, each writer owns one value and replaces it without reading the others.
 
 func setRRsetCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (int, error) {
 	change := api.RecordChange{Add: []string{fmt.Sprintf("%d=%d", writer, next)}}
-	for n := max(prev, next-50); n < next; n++ { // with those of unknown outcome
+	for n := max(prev, next-50); n < next; n++ {
+		// Also remove the values of writes with an unknown outcome.
 		change.Remove = append(change.Remove, fmt.Sprintf("%d=%d", writer, n))
 	}
 	_, err := c.ChangeRecord(ctx, api.ZoneRecords(contendedZone), "race", "TXT", change)

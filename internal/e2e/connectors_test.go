@@ -17,14 +17,15 @@ import (
 	"authd/internal/connector/vendortest"
 )
 
-// hired is a connector that an operator sets up as a document says, beside a node.
+// A connectorEnv runs authd-connector next to a node, configured as the documentation describes.
 type connectorEnv struct {
 	*singleNode
-	connectorBinary string // the path of authd-connector
-	dir             string // where its files are, in place of /etc/authd-dns-connector
+	connectorBinary string
+	dir             string // replaces /etc/authd-dns-connector
 }
 
-// hire makes a connector's directory.
+// newConnectorEnv builds the connector and creates a directory for its files. The result reports
+// failures to t.
 func (o *singleNode) newConnectorEnv(t *testing.T) *connectorEnv {
 	t.Helper()
 	clone := *o
@@ -39,7 +40,9 @@ func (env *connectorEnv) writeFile(name, text string) {
 	}
 }
 
-// configure writes connector.toml with the text of a document. Its paths become those of this connector, and further texts are replaced one by one.
+// writeConfig writes an example from the documentation to connector.toml. It redirects the
+// example's paths to the connector's directory and applies replacements, which are pairs of old and
+// new text. Each old text must occur in the example.
 func (env *connectorEnv) writeConfig(text string, replacements ...string) {
 	env.Helper()
 	paths := []string{"/run/authd-dns-connector", env.dir, "/var/lib/authd-dns-connector", env.dir}
@@ -51,13 +54,13 @@ func (env *connectorEnv) writeConfig(text string, replacements ...string) {
 	env.writeFile("connector.toml", strings.NewReplacer(append(paths, replacements...)...).Replace(text))
 }
 
-// check is "authd-connector check".
+// runCheck runs "authd-connector check" and returns its combined output.
 func (env *connectorEnv) runCheck() (string, error) {
 	out, err := exec.Command(env.connectorBinary, "check", "--config", filepath.Join(env.dir, "connector.toml")).CombinedOutput()
 	return string(out), err
 }
 
-// start starts the connector, and ends it with the test.
+// startConnector starts the connector and stops it when the test ends.
 func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
 	env.Helper()
 	log, err := os.Create(filepath.Join(env.dir, "log"))
@@ -79,7 +82,7 @@ func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
 	return connector
 }
 
-// until waits for something that the connector or authd does.
+// eventually calls condition until it returns nil, and fails the test if that takes too long.
 func (env *connectorEnv) eventually(description string, condition func() error) {
 	env.Helper()
 	var err error
@@ -91,7 +94,8 @@ func (env *connectorEnv) eventually(description string, condition func() error) 
 	env.Fatalf("%s: %v", description, err)
 }
 
-// documented is the part of an example in a document that has some text: a section of a file.
+// docConfigSection returns the first paragraph of an indented example that contains substr, from a
+// file in the docs directory. Such a paragraph is one section of a configuration file.
 func docConfigSection(t *testing.T, document, substr string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/" + document)
@@ -108,8 +112,8 @@ func docConfigSection(t *testing.T, document, substr string) string {
 	return ""
 }
 
-// TestConnectorsWorkForMailgunAndPostmark sets up connectors as docs/vendors.md says, beside programs that keep the vendors' documented rules.
-// First, the access key is wrong.
+// TestMailgunAndPostmarkConnectors sets up connectors as docs/vendors.md describes, against fakes
+// that follow the vendors' documented behavior. Each connector starts with a wrong access key.
 func TestMailgunAndPostmarkConnectors(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
@@ -155,7 +159,7 @@ func (env *connectorEnv) testMailgun() {
 		return nil
 	})
 	env.writeFile("mailgun.key", "secret\n")
-	stopProcess(connector) // a connector that runs on takes the new key too, but only ten seconds later
+	stopProcess(connector) // a running connector would reload the key only after ten seconds
 	env.startConnector()
 	env.eventually("the domain is ready", func() error {
 		if d := env.showDomain(domain); !d.Mail.Ready() {

@@ -17,7 +17,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// staff is somebody who uses the console of an operated cluster in a browser.
+// A consoleUser is a staff member who uses a node's console through an HTTP client with a cookie
+// jar. The client does not follow redirects.
 type consoleUser struct {
 	*singleNode
 	browser *http.Client
@@ -41,7 +42,9 @@ func (o *singleNode) newConsoleUser() *consoleUser {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
 }
 
-// open gets a page, or sends it a form. address may be a path. to is where the page sends the browser; empty: nowhere.
+// fetchPage gets a page, or posts form to it if form is not nil. The target is a URL or a path on
+// the console. The redirect result is taken from the Location or Refresh header, and is empty if
+// there is neither.
 func (user *consoleUser) fetchPage(target string, form url.Values) (status int, text, redirect string) {
 	user.Helper()
 	if strings.HasPrefix(target, "/") {
@@ -64,7 +67,7 @@ func (user *consoleUser) fetchPage(target string, form url.Values) (status int, 
 	return resp.StatusCode, string(body), resp.Header.Get("Location") + refresh
 }
 
-// mustRead opens a page, which must have a status and a text.
+// mustGetPage gets a page and fails the test unless it has the given status code and contains want.
 func (user *consoleUser) mustGetPage(target string, status int, want string) (text, redirect string) {
 	user.Helper()
 	got, text, redirect := user.fetchPage(target, nil)
@@ -76,14 +79,15 @@ func (user *consoleUser) mustGetPage(target string, status int, want string) (te
 
 var csrfTokenPattern = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
 
-// TestStaffLogInWithTheirAccounts starts authd as docs/staff.md says, beside a real provider.
+// TestConsoleLoginWithOIDCProvider configures a node as docs/staff.md describes, and logs in
+// through a real OpenID Connect provider.
 func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 	markLongParallel(t)
 	zonetest.RequirePrograms(t, "glewlwyd", "sqlite3")
 	binary := buildAuthd(t)
 	var provider *glewlwydProvider
 	o := startSingleNode(t, binary, "", func(o *singleNode) string {
-		// Ada's group is written as Keycloak does.
+		// Ada's groups have a leading slash, as in Keycloak.
 		provider = startGlewlwyd(t, o.consoleURL()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
 		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			t.Fatal(err)
@@ -111,7 +115,8 @@ groups = { dns-admins = "admin", helpdesk = "support" }
 		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*by their account`).MatchString(tokens) {
 			t.Errorf("%s has no token with the scope %s:\n%s", name, scope, tokens)
 		}
-		if name == "ada" { // an answer of the provider works once, and only in the browser that asked
+		if name == "ada" {
+			// The callback URL works only once, and only in the browser that started the login.
 			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
 			user.mustGetPage(callbackURL, http.StatusForbidden, "did not begin in this browser, or it took too long")
 		}

@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// TestLoggingOutEndsTheSessionOnAllNodes uses a cookie that somebody copied before its owner logged out.
+// TestLogoutEndsSessionOnAllNodes checks that a session cookie copied before the logout stops
+// working on every node, and that the user's other sessions continue.
 func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
@@ -41,7 +42,8 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		}
 		return string(text), jar.Cookies(resp.Request.URL)[0]
 	}
-	// as asks a node with a cookie, whoever has it.
+	// statusWithCookie sends a request with only the given cookie to a node, and returns the status
+	// code.
 	statusWithCookie := func(cookie *http.Cookie, node int, path string, form url.Values) (status int) {
 		t.Helper()
 		method := http.MethodGet
@@ -54,7 +56,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		}
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		req.AddCookie(cookie)
-		resp, err := http.DefaultTransport.RoundTrip(req) // it follows no redirect
+		resp, err := http.DefaultTransport.RoundTrip(req) // does not follow redirects
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -63,7 +65,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	}
 
 	page, copied := logIn()
-	_, other := logIn() // the same person in another browser
+	_, other := logIn() // the same user in another browser
 	for node := 1; node <= numDevNodes; node++ {
 		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK || statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
 			t.Fatalf("%s refuses the session before the log-out", nodeName(node))

@@ -13,17 +13,18 @@ import (
 	"authd/zone/zonetest"
 )
 
-// container runs the image that "make release" makes, without a container engine. It has what an engine would give to it:
-// the image's files, user and command, process and mount namespaces of its own, and nothing else.
+// A container runs the image from "make release" without a container engine. It provides only what
+// an engine would: the image's files, user and command, and new PID and mount namespaces.
 type container struct {
 	*lab
-	root    string   // the files of the image
-	user    string   // as in the image
-	command []string // as in the image
+	root    string   // unpacked file system of the image
+	user    string   // "uid:gid" from the image's configuration
+	command []string // entry point and arguments from the image's configuration
 	process *zonetest.Process
 }
 
-// A container ends with its process 1. The node goes on through all that replaces its process.
+// TestContainerSurvivesReloadFenceAndUpgrade checks that the node keeps running through every event
+// that replaces its process, although a container stops when its process 1 exits.
 func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -38,13 +39,13 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 
 	c.mustExec("/bin/kill", "-HUP", "1")
 	c.waitForReady(2)
-	c.mustExec("/bin/kill", "-HUP", "1") // now process 1 has to find the successor
+	c.mustExec("/bin/kill", "-HUP", "1") // process 1 must now forward the signal to its successor
 	c.waitForReady(3)
 
 	c.fenceByFillingDisk()
 	c.waitForReady(4)
 
-	// An upgrade is a new container with the old data.
+	// An upgrade starts a new container with the existing data.
 	c.mustExec("/bin/kill", "-TERM", "1")
 	<-c.process.Done
 	if c.process.Err != nil {
@@ -60,8 +61,9 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	}
 }
 
-// fence fills the disk until the node can't write any more, and then makes room. The node checks each second whether there is
-// room, and refuses changes if there is none. So the changes must come at once.
+// fenceByFillingDisk fills the disk until a failed write fences the node, and then frees the space.
+// The node checks its free space every second and rejects changes if there is none, so the writes
+// must follow immediately.
 func (c *container) fenceByFillingDisk() {
 	c.Helper()
 	filler, written := filepath.Join(c.dir, "data/filler"), 0
@@ -84,7 +86,8 @@ func (c *container) fenceByFillingDisk() {
 	})
 }
 
-// newContainer unpacks the image, and prepares a cluster of one node for it.
+// newContainer builds and unpacks the image, and creates the configuration of a one-node cluster
+// for it.
 func newContainer(l *lab) *container {
 	l.Helper()
 	binary := l.makeRelease("images")
@@ -112,13 +115,13 @@ func newContainer(l *lab) *container {
 	c.user, c.command = imageConfig.Config.User, append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
 	l.runProgram(binary, "start", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
-	// The node notices a full disk only when a write fails.
+	// Without a reserve, the node notices a full disk only when a write fails.
 	l.runProgram("sed", "-i", `1i disk_reserve = "1B"`, filepath.Join(l.dir, "cluster/node-1/authd.toml"))
 	l.runProgram("chown", "-R", c.user, filepath.Join(l.dir, "cluster/node-1"))
 	l.runProgram("mkdir", filepath.Join(l.dir, "data"))
 	l.runProgram("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
 	l.Cleanup(func() { l.runProgram("umount", "--lazy", filepath.Join(l.dir, "data")) })
-	// As Docker has it: a user without rights may open port 53.
+	// Let unprivileged users bind port 53, as Docker does.
 	l.runProgram("sysctl", "-qw", "net.ipv4.ip_unprivileged_port_start=0")
 	return c
 }
@@ -134,7 +137,8 @@ func (c *container) readJSON(path string, result any) {
 	}
 }
 
-// start runs the image's command as process 1. All files but the data are read-only.
+// start runs the image's command as process 1. Only the configuration and the data directory are
+// writable.
 func (c *container) start() {
 	c.Helper()
 	const setup = `set -e
@@ -150,7 +154,8 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 	c.process = c.lab.startProcess("container", exec.Command(c.programPath("unshare"), args...))
 }
 
-// try runs a program in the container's namespaces, as "docker exec" does. Only authd is of the image.
+// tryExec runs a program in the container's namespaces, like "docker exec". Only authd comes from
+// the image; other programs are the host's.
 func (c *container) tryExec(command ...string) (string, error) {
 	pid, err := os.ReadFile(filepath.Join(c.dir, "container"))
 	if err != nil {
@@ -173,7 +178,8 @@ func (c *container) mustExec(command ...string) string {
 	return out
 }
 
-// said wants words so many times in the container's log.
+// checkLogContains returns an error unless the container is running and its log contains substr at
+// least minCount times.
 func (c *container) checkLogContains(substr string, minCount int) error {
 	if !c.process.IsRunning() {
 		return fmt.Errorf("the container ended: %w", zonetest.ErrStopWaiting)
@@ -185,7 +191,8 @@ func (c *container) checkLogContains(substr string, minCount int) error {
 	return err
 }
 
-// awaitReady waits until so many processes were ready, one after the other, and the last one answers.
+// waitForReady waits until generation successive node processes have logged that they are ready,
+// and the latest answers DNS queries.
 func (c *container) waitForReady(generation int) {
 	c.Helper()
 	c.eventually(labStartTimeout, fmt.Sprintf("process %d of the node", generation), func() error {

@@ -20,10 +20,11 @@ import (
 	"github.com/miekg/dns"
 )
 
-// receiverDomain is the domain of a company that receives mail, and sends reports about it.
+// receiverDomain is the domain of a mail receiver that sends DMARC aggregate reports.
 const receiverDomain = "receiver.test"
 
-// eximReceiver sends each message to the mail server that DNS names, over TLS, and signs it.
+// reportingEximConfig is the format string for the receiver's Exim configuration. Exim signs each
+// message and delivers it over TLS to the mail server that it finds in DNS.
 const reportingEximConfig = `primary_hostname = mx.receiver.test
 local_interfaces = %s
 tls_advertise_hosts =
@@ -44,8 +45,9 @@ begin retry
 * * F,2h,1s
 `
 
-// TestReceiversSendReportsByMail configures the nodes as docs/reports.md says. Debian's Exim finds them in DNS, and sends
-// them reports as large receivers do. The operator reads the totals.
+// TestDMARCReportsArriveByMail configures the nodes as docs/reports.md describes. Debian's Exim
+// finds them in DNS and mails them reports, as large receivers do. The test then checks the totals
+// that an operator sees.
 func TestDMARCReportsArriveByMail(t *testing.T) {
 	if !requireMailServers(t) {
 		return
@@ -56,7 +58,8 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	}
 	env := startInternetEnv(l.startDev(l.buildAuthd("")), "receiver")
 	savedReportsDir := filepath.Join(l.dir, "reports")
-	for i := 1; i <= 2; i++ { // those behind the public name servers
+	for i := 1; i <= 2; i++ {
+		// These two nodes are behind the public name server addresses.
 		path := filepath.Join(env.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -90,7 +93,8 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	if err != nil || len(files) != 2 {
 		t.Fatalf("%v: %v", err, files)
 	}
-	// Another mail server passes the same report on. A node checks it, and does not count it again.
+	// Another mail server forwards the same report over HTTP. The node verifies it, but does not
+	// count it again.
 	token := filepath.Join(l.dir, "signer.token")
 	env.mustRunCLI("token", "create", "--scope", "signer", "--save", token, "--wait")
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
@@ -101,7 +105,8 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	}
 }
 
-// receiverKey makes the key with which the receiver signs, and gives its record.
+// installReceiverKey generates the receiver's DKIM key, installs it for Exim, and returns its DNS
+// record.
 func (h *mailHost) installReceiverKey() (record string) {
 	h.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -117,7 +122,8 @@ func (h *mailHost) installReceiverKey() (record string) {
 	return fmt.Sprintf("mail._domainkey TXT \"v=DKIM1; k=rsa; p=%s\" %q\n", text[:200], text[200:])
 }
 
-// fetchKeys is a mail server of the platform, which gets the keys of a domain.
+// fetchKeysAsSigner fetches a domain's keys with a new signer token, as a mail server of the
+// platform would.
 func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	env.Helper()
 	var created struct{ Token string }
@@ -129,7 +135,9 @@ func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	}
 }
 
-// mayReport asks, as receivers do before they send a report about another domain, whether the host wants it (RFC 7489 section 7.1).
+// checkReportAuthorization checks that the domain's DMARC record names the platform's report host,
+// and that the host publishes the record that authorizes reports about external domains (RFC 7489,
+// section 7.1).
 func (env *internetEnv) checkReportAuthorization(domain string) {
 	env.Helper()
 	env.eventually(labSettleTimeout, "the record that allows reports", func() error {
@@ -145,7 +153,8 @@ func (env *internetEnv) checkReportAuthorization(domain string) {
 	}
 }
 
-// report sends a report in a packed attachment.
+// sendDMARCReport mails an aggregate report in which the given number of messages passed. The
+// compression is "gz" or "zip".
 func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	h.Helper()
 	end := time.Now().Unix()
@@ -191,7 +200,7 @@ func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	}
 }
 
-// lines breaks a text where mail programs do (RFC 2045 section 6.8).
+// wrapBase64 breaks text into lines of 76 characters (RFC 2045, section 6.8).
 func wrapBase64(text string) string {
 	var wrapped strings.Builder
 	for len(text) > 76 {
@@ -201,12 +210,13 @@ func wrapBase64(text string) string {
 	return wrapped.String() + text
 }
 
-// counted waits until all places where an operator looks say how much mail passed.
+// waitForReportTotals waits until every command that shows DMARC totals prints want. It then checks
+// that the metrics count two reports.
 func (env *internetEnv) waitForReportTotals(want, selector string) {
 	env.Helper()
 	for _, command := range [][]string{{"key", "show", cnameDomain, selector}, {"check", "news@" + cnameDomain}, {"show", cnameDomain}} {
 		env.eventually(labSettleTimeout, "the reports in authd "+strings.Join(command, " "), func() error {
-			out, err := env.runCLI(3, command...) // which took none itself
+			out, err := env.runCLI(3, command...) // node 3 did not receive a report itself
 			if err != nil || !strings.Contains(out, want) {
 				return fmt.Errorf("%v, and it does not say %q:\n%s", err, want, out)
 			}

@@ -14,8 +14,10 @@ import (
 	"authd/zone/zonetest"
 )
 
-// TestANewDelegationWaitsForCachesThatDenyIt has customers whose zones Debian's Knot signs with NSEC. Before the customers delegate a
-// name, a resolver that validates has learned that there is no such name, without being asked for it (RFC 8198).
+// TestFirstKeyWaitsForAggressiveNSECCaches uses customer zones that Knot signs with NSEC. Before a
+// customer delegates a name, a validating resolver has cached an NSEC record from which it infers
+// that the name does not exist (RFC 8198). The domain's first key must not sign until that record
+// has expired.
 func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -48,7 +50,8 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		env.verifyDomain(d.ID, "verified")
 	}
 
-	env.activeKeyName(plain.Domain) // no resolver trusts this zone's signatures, so the key signs at once
+	// This zone has no chain of trust, so its key signs immediately.
+	env.activeKeyName(plain.Domain)
 	if r, err := queryDNS("udp", resolverAddress, "_domainkey."+trusted.Domain, dns.TypeTXT); err != nil || r.Rcode != dns.RcodeNameError {
 		t.Fatalf("the resolver does not deny the new name: %v %v", r, err)
 	}
@@ -60,7 +63,8 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 
 	env.writeFile("clock", "600")
 	name := env.activeKeyName(trusted.Domain)
-	if err := resolver.FlushZone("shop.test"); err != nil { // as it does by itself at that time
+	if err := resolver.FlushZone("shop.test"); err != nil {
+		// Simulate the expiry of the cached NSEC records.
 		t.Fatal(err)
 	}
 	if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
@@ -71,10 +75,13 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	}
 }
 
-// signedCustomer is what a customer's zone has before the customer hears of the platform.
+// signedCustomerRecords are the records of a customer's zone before the customer joins the
+// platform.
 const signedCustomerRecords = "@ NS ns1\nns1 A 192.0.2.21\nwww A 192.0.2.80\n"
 
-// signedCustomers has zones below test that are all signed. Only the first has a DS record above. The resolver has NSEC records of both.
+// startSignedCustomerZones serves a signed zone below test for each name, with a DS record for the
+// first zone only. It also starts a validating resolver and primes its cache with NSEC records of
+// every zone.
 func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Knot, *zonetest.Unbound) {
 	env.Helper()
 	zones, delegations := map[string]string{}, nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})+"@ NS a.nic\na.nic A 192.0.2.11\nns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\n"
@@ -99,7 +106,7 @@ func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Kno
 	return customers, resolver
 }
 
-// keyOf waits for the key with which a server signs a zone.
+// waitForDNSKEY waits until server publishes a DNSKEY record at apex, and returns the first one.
 func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 	env.Helper()
 	env.eventually(labSettleTimeout, "the key of "+apex, func() error {
@@ -113,7 +120,8 @@ func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 	return key
 }
 
-// visibleAt is until when the API says that receivers may not find a domain's records.
+// getVisibleAt returns the time until which, according to the API, receivers may not find the
+// domain's records. It returns the zero time if they can find them now.
 func (env *internetEnv) getVisibleAt(domain string) time.Time {
 	env.Helper()
 	var d struct {
@@ -123,18 +131,21 @@ func (env *internetEnv) getVisibleAt(domain string) time.Time {
 	return d.VisibleAt
 }
 
-// saysUntil checks that everybody who asks reads until when the key waits.
+// checkWaitIsShown checks that the CLI and the setup page both show until when the domain's key
+// waits.
 func (env *internetEnv) checkWaitIsShown(domain string, until time.Time) {
 	env.Helper()
 	timestamp := until.UTC().Format(time.RFC3339)
 	for _, command := range [][]string{{"show", domain}, {"check", domain, "--records"}, {"check", "news@" + domain}} {
-		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) { // it ends with an error: the domain is not ready
+		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) {
+			// The command may fail, because the domain is not ready.
 			env.Errorf("authd %s does not say %s:\n%s", strings.Join(command, " "), timestamp, out)
 		}
 	}
 	var link struct{ Secret string }
 	env.mustRequest(1, "POST", "/v1/domains/"+domain+"/links", map[string]any{}, &link)
-	resp, err := env.client.Get(fmt.Sprintf("https://127.0.0.1:%d/s/%s", labAPIPort+11, link.Secret)) // node-1's pages
+	// Port 8311 serves the web pages of node 1.
+	resp, err := env.client.Get(fmt.Sprintf("https://127.0.0.1:%d/s/%s", labAPIPort+11, link.Secret))
 	if err != nil {
 		env.Fatal(err)
 	}

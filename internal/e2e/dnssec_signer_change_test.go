@@ -6,8 +6,10 @@ import (
 	"testing"
 )
 
-// TestAnotherProgramSignsWithOtherKeys follows docs/dnssec.md after the server that signs is lost with its keys: DNSSEC ends, and begins
-// again with another program. Resolvers have answers all the time. With AUTHD_SIGNER=bind, BIND is lost, and Knot takes its place.
+// TestDNSSECRecoversFromLostSigningKeys follows docs/dnssec.md after the signing secondary is lost
+// together with its keys. It turns DNSSEC off, and then on again with different software. Names
+// must resolve throughout. By default BIND replaces Knot; with AUTHD_SIGNER=bind, Knot replaces
+// BIND.
 func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	first, next := "knot", "bind"
 	if os.Getenv("AUTHD_SIGNER") == "bind" {
@@ -49,13 +51,16 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	}
 }
 
-// unsigned waits until a secondary has the zones as the nodes have them, without signatures.
+// waitForUnsignedZones waits until a secondary serves the same unsigned zones as the nodes, and
+// then checks that names resolve.
 func (env *dnssecEnv) waitForUnsignedZones(f *labSecondary, phase string) {
 	env.Helper()
 	for _, apex := range transferredZones {
 		env.eventually(labSettleTimeout, phase+": "+apex, func() error {
 			if err := env.compareZone(1, f, apex); err != nil {
-				return errors.New(err.Error()) // also if the serial is the same: it copies the zone whole
+				// Unwrap the error to keep waiting even if the serials match, because a full zone
+				// transfer is pending.
+				return errors.New(err.Error())
 			}
 			return nil
 		})

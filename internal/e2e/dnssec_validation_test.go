@@ -16,17 +16,21 @@ import (
 	"authd/zone/zonetest"
 )
 
-// signedLab is a cluster whose platform zone a Knot signs, below a signed top-level domain.
+// A dnssecEnv is a cluster whose platform zone is signed by a secondary and delegated from a signed
+// top-level domain.
 type dnssecEnv struct {
 	*secondaryLab
 	parent     *zonetest.Knot
 	resolver   *zonetest.Unbound
-	signerAddr string // the address of the one that signs
+	signerAddr string // IP address of the signing secondary
 }
 
-// TestResolversValidateSignedZones follows docs/dnssec.md: Knot signs, BIND copies from it, and a resolver with a trust anchor
-// validates all answers while customers' keys change. Then DNSSEC ends again. The long form also gives the zone another key,
-// and has the one that signs away for a day, and then replaced. There, Knot signs or BIND:
+// TestResolversValidateSignedZones follows docs/dnssec.md. Knot signs the zone, BIND transfers it
+// from Knot, and a resolver with a trust anchor validates all answers while a customer's keys
+// rotate. Finally the test turns DNSSEC off.
+//
+// If AUTHD_SIGNER is set to knot or bind, that software signs. The test then also rolls the zone's
+// key, stops the signing secondary for a simulated day, and moves it to another address:
 //
 //	AUTHD_SIGNER=bind go test ./internal/e2e -run ResolversValidate -v
 func TestResolversValidateSignedZones(t *testing.T) {
@@ -51,7 +55,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	}
 	for _, flags := range [][]string{{"--reason", "planned"}, {"--emergency", "--reason", "lab", "--old", "revoke"}} {
 		before := env.activeSelector()
-		env.advanceClock(3 * time.Hour) // so that the next key is ready
+		env.advanceClock(3 * time.Hour) // let the standby key become ready
 		env.eventually(labSettleTimeout, "rotating "+strings.Join(flags, " "), func() error {
 			out, err := env.runCLI(1, append([]string{"rotate", cnameDomain}, flags...)...)
 			if err != nil {
@@ -92,10 +96,12 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	env.mustRunCLI("settings", "--no-hidden-nodes")
 }
 
-// wrongDS is a DS record that fits no key.
+// mismatchedDS is the RDATA of a DS record that matches no key.
 var mismatchedDS = "12345 13 2 " + strings.Repeat("AB", 32)
 
-// startSigned starts a cluster with hidden nodes, a secondary that signs and one that copies from it.
+// startDNSSECEnv starts a cluster with hidden nodes, a signing secondary, and a second secondary
+// that transfers the signed zone from the first. Like enterLab, it returns nil in the original test
+// process.
 func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnssecEnv {
 	t.Helper()
 	zonetest.RequirePrograms(t, append([]string{"dnsviz", "zonemaster-cli"}, zonetest.SecondaryPrograms...)...)
@@ -106,7 +112,8 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	env := &dnssecEnv{secondaryLab: startSecondaryLab(l), signerAddr: "192.0.2.61"}
 	customer := env.cluster.addDomain(cnameDomain, "cname")
 	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
-	env.mustRunCLI("server", "set", "face1", "192.0.2.62", "--delegated") // the one that signs has to know it
+	// The signing secondary's configuration must already list this server.
+	env.mustRunCLI("server", "set", "face1", "192.0.2.62", "--delegated")
 	env.secondaries = append(env.secondaries,
 		env.addSecondary("signer1", signerSoftware, env.signerAddr, "--delegated", "--signs"),
 		env.addSecondary("face1", replicaSoftware, "192.0.2.62", "--delegated"))
@@ -119,7 +126,8 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	return env
 }
 
-// enterDS waits until a DS record is due, and enters it at the parent zone.
+// publishDS advances the clock until authd asks for a DS record, adds that record to the parent
+// zone, and returns its RDATA.
 func (env *dnssecEnv) publishDS() (ds string) {
 	env.Helper()
 	env.waitForZoneShow("resolvers may know answers without signatures")
@@ -130,7 +138,8 @@ func (env *dnssecEnv) publishDS() (ds string) {
 	return ds
 }
 
-// endSigning removes the DS record, and ends the signatures as soon as authd lets it: two days after the leader saw that.
+// disableDNSSEC removes the DS record and turns signing off as soon as authd permits, which is two
+// days after the leader observes the removal.
 func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
@@ -142,15 +151,16 @@ func (env *dnssecEnv) disableDNSSEC() {
 	})
 }
 
-// later lets time pass for the nodes.
+// advanceClock moves the nodes' clocks forward by step.
 func (env *dnssecEnv) advanceClock(step time.Duration) {
 	env.Helper()
 	env.clockOffset += int(step.Seconds())
 	env.writeFile("clock", fmt.Sprint(env.clockOffset))
 }
 
-// passing tries until there is no error, and lets time pass for the nodes meanwhile. The leader asks parent zones once a
-// minute, for example.
+// eventuallyAdvancingClock calls condition until it returns nil, and advances the nodes' clocks by
+// step every six seconds. This triggers the leader's periodic work, such as its check of the parent
+// zones once a minute.
 func (env *dnssecEnv) eventuallyAdvancingClock(step time.Duration, description string, condition func() error) {
 	env.Helper()
 	var lastAdvance time.Time
@@ -163,7 +173,9 @@ func (env *dnssecEnv) eventuallyAdvancingClock(step time.Duration, description s
 	})
 }
 
-// delegate has the parent zone delegate p-dns.test to the secondaries, with more records.
+// updateDelegation makes the parent zone delegate p-dns.test to the secondaries with the given DS
+// records, and flushes the resolver's cache. The first call starts the root server, the parent's
+// server and the resolver.
 func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 	env.Helper()
 	const test = "test."
@@ -195,10 +207,11 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 	env.resolver = env.zonetestLab().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
 }
 
-// judgesSay are lines of dnsviz and zonemaster that tell of something wrong.
+// dnssecFindingPattern matches the output lines in which dnsviz or zonemaster reports a problem.
 var dnssecFindingPattern = regexp.MustCompile(`^ *[EW]:|^ *[0-9.]+ (ERROR|CRITICAL) `)
 
-// judged has dnsviz and zonemaster check the zone. It gives the errors that they find, and what dnsviz warns of.
+// runDNSSECCheckers checks the platform zone with dnsviz and zonemaster. It returns the errors of
+// both and the warnings of dnsviz, or "" if there are none.
 func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	env.Helper()
 	r, err := queryDNS("tcp", "192.0.2.11:53", "test.", dns.TypeDNSKEY)
@@ -207,7 +220,7 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	}
 	probeFile, anchor := filepath.Join(env.lab.dir, "dnsviz.json"), env.writeFile("anchor", r.Answer[0].String()+"\n")
 	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x", "test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
-	// dnsviz grok is the same for programs, but Debian 12's does not start.
+	// "dnsviz grok" would produce machine-readable output, but it fails to start on Debian 12.
 	output := env.runProgram("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
 	if !strings.Contains(output, "RRSIG: p-dns.test/") {
 		env.Fatalf("dnsviz saw no signature:\n%s", output)
@@ -215,14 +228,16 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	output += env.runProgram("zonemaster-cli", "p-dns.test", "--no-ipv6", "--no-progress", "--show-testcase", "--level", "ERROR", "--hints",
 		env.writeFile("hints", ". 3600 IN NS a.root.\na.root. 3600 IN A 192.0.2.10\n"))
 	for line := range strings.Lines(output) {
-		if dnssecFindingPattern.MatchString(line) && !strings.Contains(line, "ADDRESS01") { // the addresses are those for documentation
+		if dnssecFindingPattern.MatchString(line) && !strings.Contains(line, "ADDRESS01") {
+			// ADDRESS01 objects to the lab's use of documentation addresses.
 			findings += line
 		}
 	}
 	return findings
 }
 
-// otherKey gives the zone another key, by the steps of "Give a zone another key".
+// rollOverKSK replaces the zone's key-signing key, following "Give the zone another key" in
+// docs/dnssec.md. It takes the RDATA of the old DS record and returns that of the new one.
 func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	env.Helper()
 	signer, keyTag := env.secondaries[0], strings.Fields(old)[0]
@@ -259,7 +274,8 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	return ds
 }
 
-// dayWithoutSigner stops the server that signs. The resolver checks the signatures that are left as it would a day later.
+// checkDayWithoutSigner stops the signing secondary and checks that the existing signatures still
+// validate with the resolver's clock one day ahead.
 func (env *dnssecEnv) checkDayWithoutSigner() {
 	env.Helper()
 	env.secondaries[0].Stop()
@@ -273,7 +289,8 @@ func (env *dnssecEnv) checkDayWithoutSigner() {
 	env.secondaries[0].Start()
 }
 
-// otherSigner has another machine sign, by the steps of "Move it to another server".
+// moveSigner moves the signing secondary and its keys to a new address, following "Move it to
+// another server" in docs/dnssec.md.
 func (env *dnssecEnv) moveSigner(ds string) {
 	env.Helper()
 	signer, replica := env.secondaries[0], env.secondaries[1]
@@ -302,8 +319,9 @@ func (env *dnssecEnv) moveSigner(ds string) {
 	env.waitSecondariesServing()
 }
 
-// copiedWhole waits until the other secondary has the zone as it is signed, with all signatures. Changes that it got from two servers
-// that sign must not mix.
+// waitForIdenticalCopy waits until the second secondary has exactly the records and signatures of
+// the signing secondary. This shows that it has not mixed incremental changes from two different
+// signers.
 func (env *dnssecEnv) waitForIdenticalCopy() {
 	env.Helper()
 	signer, replica := env.secondaries[0], env.secondaries[1]
@@ -323,7 +341,8 @@ func (env *dnssecEnv) waitForIdenticalCopy() {
 	})
 }
 
-// only is an error with the records of one copy that another has not.
+// diffRecords returns an error that lists the records that are in a but not in b, or nil if there
+// are none. The verb describes the difference in the message.
 func diffRecords(verb string, a, b map[string]bool) error {
 	var diff []string
 	for r := range a {
@@ -338,7 +357,8 @@ func diffRecords(verb string, a, b map[string]bool) error {
 	return fmt.Errorf("the copy %s:\n%s", verb, strings.Join(diff, "\n"))
 }
 
-// says waits until authd zone show says something, and gives the DS record in it.
+// waitForZoneShow waits until the output of "authd zone show" contains text, and returns the rest
+// of that line, which may be a DS record.
 func (env *dnssecEnv) waitForZoneShow(text string) (ds string) {
 	env.Helper()
 	env.eventuallyAdvancingClock(2*time.Minute, "authd zone show says "+text, func() error {
@@ -360,7 +380,7 @@ func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 	}
 }
 
-// active is the name at which DNS answers the key that signs.
+// activeSelector returns the selector of the customer's active DKIM key, or "" if there is none.
 func (env *dnssecEnv) activeSelector() string {
 	env.Helper()
 	for _, k := range env.getDomain(1, cnameDomain).Keys {
@@ -371,10 +391,11 @@ func (env *dnssecEnv) activeSelector() string {
 	return ""
 }
 
-// validated asks the resolver, which must have checked the signatures, by AD.
+// checkValidated checks that the resolver answers with the AD bit set.
 func (env *dnssecEnv) checkValidated(phase string) { env.Helper(); env.checkResolves(phase, true) }
 
-// resolves asks for each key of the customer, and for a name that does not exist.
+// checkResolves queries the resolver for each of the customer's keys and for a nonexistent name. It
+// checks the RCODE of each response, and that the AD bit equals wantAD.
 func (env *dnssecEnv) checkResolves(phase string, wantAD bool) {
 	env.Helper()
 	if err := env.resolver.FlushZone("p-dns.test."); err != nil {

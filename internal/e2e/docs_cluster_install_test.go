@@ -14,25 +14,27 @@ import (
 	"authd/zone/zonetest"
 )
 
-// clusterPage is what an operator follows who starts with three machines.
+// clusterDocPath is the guide to installing a cluster on three machines.
 const clusterDocPath = "../../docs/cluster.md"
 
-// freshDebian is the file system of a machine on which nothing was installed yet. "make programs" makes it.
+// freshDebianDir holds the file system of a minimal Debian installation. "make programs" creates
+// it.
 const freshDebianDir = "../../.tools/debian"
 
-// installer is the operator's machine and the three fresh ones. What happens on them stays in a layer of each machine.
-// The nodes have networks of their own too.
+// An installEnv simulates the machines of an installation guide: the operator's workstation and
+// fresh Debian servers. Each machine has its own overlay file system, and each server also has its
+// own network namespace.
 type installEnv struct {
 	*lab
-	sourceDir     string            // where the operator types: the source of authd
-	hostPIDs      map[string]string // an address: the process that keeps the machine's namespaces
-	docPath       string            // that the operator follows
-	pendingBlocks []string          // of the page, that were not typed yet
+	sourceDir     string            // the operator's working directory, a stand-in for authd's source tree
+	hostPIDs      map[string]string // process that holds each machine's namespaces, by address
+	docPath       string            // the guide being followed
+	pendingBlocks []string          // code blocks of the guide that have not run yet
 }
 
-// TestClusterPageLeadsToTheFirstCustomer types every command of docs/cluster.md, in order and
-// as it stands there, on machines that have never seen authd. What others do on that day is
-// done here: the registrars enter the glue that authd prints, the customer his records.
+// TestClusterGuideCommands runs every command in docs/cluster.md, verbatim and in order, on fresh
+// machines. The test also acts for the other parties: as the registrars, it enters the glue that
+// authd prints, and as the customer, it publishes the required records.
 func TestClusterGuideCommands(t *testing.T) {
 	l := enterLab(t)
 	if l == nil || !requireInstallPrograms(t) {
@@ -68,10 +70,10 @@ func TestClusterGuideCommands(t *testing.T) {
 	env.testPackageRemoval("192.0.2.13")
 }
 
-// secondDomain is one that the page does not tell of. Its records are CNAMEs.
+// secondDomain is a domain in CNAME mode that the test adds besides the one in the guide.
 const secondDomain = "shop.customer.test"
 
-// installs types the page until the first customer is answered.
+// runInstallSteps runs the guide up to the point where the cluster serves its first customer.
 func (env *installEnv) runInstallSteps() {
 	env.Helper()
 	env.runNextBlock("authd start --files", "node-3: mail-dns/node-3 prepared")
@@ -99,7 +101,8 @@ func (env *installEnv) runInstallSteps() {
 	env.runNextBlock("--scope signer", "signer.token")
 }
 
-// backsUp types what the page says about backups, and writes the store's address and key where it says.
+// runBackupSteps fills in the object store's address and credentials, and runs the guide's backup
+// commands.
 func (env *installEnv) runBackupSteps() {
 	env.Helper()
 	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3Key + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
@@ -109,7 +112,8 @@ func (env *installEnv) runBackupSteps() {
 	env.runNextBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
 }
 
-// on types a command on a node, and wants some words in what is printed.
+// runOnNode runs a command on the node with the given address, checks that the output contains
+// every string in want, and returns the output.
 func (env *installEnv) runOnNode(address, command string, want ...string) string {
 	env.Helper()
 	out, err := env.runOperatorShell("ssh root@" + address + " '" + command + "'")
@@ -125,7 +129,8 @@ func (env *installEnv) runOnNode(address, command string, want ...string) string
 	return out
 }
 
-// upgrades installs a newer package. The node goes on as it was, until the operator does what the package says.
+// testPackageUpgrade installs a newer package. The old process must keep running until the operator
+// reloads the service, as the package instructs.
 func (env *installEnv) testPackageUpgrade(address string) {
 	env.Helper()
 	if out, err := env.runOperatorShell(`dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
@@ -157,7 +162,8 @@ scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
 	})
 }
 
-// removes removes the package. The data stay until somebody says otherwise.
+// testPackageRemoval checks that removing or purging the package keeps the data, unless the
+// operator has chosen to delete it through debconf.
 func (env *installEnv) testPackageRemoval(address string) {
 	env.Helper()
 	const filesExist, filesRemoved = "ls /etc/authd-dns/kek /var/lib/authd-dns/lock", "! ls -d /etc/authd-dns /var/lib/authd-dns /usr/bin/authd"
@@ -194,7 +200,8 @@ func newInstallEnv(l *lab) *installEnv {
 	return env
 }
 
-// network makes one for the machines. The lab's network is theirs too, so it is not all on this machine.
+// createNetwork creates the bridge that connects the machines. It moves the lab's network from the
+// loopback interface to the bridge, because the machines have addresses in it too.
 func (env *installEnv) createNetwork() {
 	env.Helper()
 	env.runProgram("ip", "addr", "del", zonetest.Network, "dev", "lo")
@@ -205,7 +212,8 @@ func (env *installEnv) createNetwork() {
 	}
 }
 
-// machine starts one. The operator's has the programs of this machine, and the nodes are fresh.
+// startMachine starts the machine with the given address. The operator's machine, 192.0.2.1,
+// overlays the host's file system; all others start from a fresh Debian.
 func (env *installEnv) startMachine(address string) {
 	env.Helper()
 	lowerDir, err := filepath.Abs(freshDebianDir)
@@ -246,7 +254,7 @@ exec chroot . sleep infinity`
 	if address == "192.0.2.1" {
 		return
 	}
-	// The lab is the first process of its namespace.
+	// The test is process 1, so "netns 1" is the lab's network namespace.
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
 	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1", "link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
 		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.hostPIDs[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
@@ -254,8 +262,9 @@ exec chroot . sleep infinity`
 	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
 }
 
-// systemctl does what the page and the packages ask of systemd, with what the unit files say. A node is of the lab, so
-// it may ask customers' servers there.
+// fakeSystemctlScript implements the systemctl commands that the guides and packages use, based on
+// the installed unit files. It also allows each node to query the customers' name servers in the
+// lab's network.
 const fakeSystemctlScript = `#!/bin/bash
 set -e
 verb=$1; unit=${@: -1}; unit=${unit%.service}; file=/usr/lib/systemd/system/$unit.service
@@ -304,8 +313,8 @@ done
 tail /var/log/$unit.log; exit 1
 `
 
-// shell runs commands on the operator's machine, as he types them one after the other: what
-// one exports the next one has.
+// runOperatorShell runs commands on the operator's machine and returns their combined output.
+// Exported variables persist between calls, as in a terminal session.
 func (env *installEnv) runOperatorShell(commands string) (string, error) {
 	script := "set -e; cd " + env.sourceDir + "; . ./env\n" + commands + "\nexport -p >env\n"
 	cmd := exec.Command(env.programPath("nsenter"), "--target="+env.hostPIDs["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
@@ -313,8 +322,8 @@ func (env *installEnv) runOperatorShell(commands string) (string, error) {
 	return string(out), err
 }
 
-// types runs the next block of the page, which has some words in it, and wants some in what
-// is printed.
+// runNextBlock runs the guide's next code block, which must contain substr. It checks that the
+// output contains every string in want, and returns the output.
 func (env *installEnv) runNextBlock(substr string, want ...string) string {
 	env.Helper()
 	if len(env.pendingBlocks) == 0 || !strings.Contains(env.pendingBlocks[0], substr) {
@@ -335,7 +344,7 @@ func (env *installEnv) runNextBlock(substr string, want ...string) string {
 	return out
 }
 
-// recordsIn are the records of a command's output.
+// extractRecords returns the lines of a command's output that are resource records.
 func extractRecords(output string) (text string) {
 	for line := range strings.Lines(output) {
 		if f := strings.Fields(line); len(f) >= 5 && f[2] == "IN" {
@@ -345,8 +354,8 @@ func extractRecords(output string) (text string) {
 	return text
 }
 
-// registers enters what authd printed with both registries, and lets the time pass until
-// resolvers see it: they start now.
+// registerDelegations enters the records that "authd zone show" printed at both registries. It
+// starts the resolver only afterwards, which simulates the wait for caches to expire.
 func (env *installEnv) registerDelegations(zoneShowOutput string) {
 	env.Helper()
 	root := "@ NS a.root.example.\na.root.example. A 192.0.2.10\n" +
@@ -362,10 +371,11 @@ func (env *installEnv) registerDelegations(zoneShowOutput string) {
 	env.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + root})
 	env.startKnot("registry-test", "192.0.2.41:53", map[string]string{"test.": zones["test."]})
 	env.startKnot("registry-example", "192.0.2.42:53", map[string]string{"example.": zones["example."]})
-	env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2") // the customer's name server starts after somebody asked for it
+	// The TTLs are short because the customer's name server starts only after it has been queried.
+	env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2")
 }
 
-// customerAdds puts the records that authd printed into the customer's own zone.
+// publishCustomerRecords serves the customer's zone with the records in authd's output.
 func (env *installEnv) publishCustomerRecords(output string) {
 	env.Helper()
 	records := extractRecords(output)
@@ -373,7 +383,7 @@ func (env *installEnv) publishCustomerRecords(output string) {
 		env.Fatalf("the customer was given %q", records)
 	}
 	env.startKnot("customer", "192.0.2.21:53", map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
-	// Unbound remembers for some seconds that nobody answered.
+	// Unbound remembers an unresponsive server for a few seconds.
 	env.eventually(labSettleTimeout, "the customer's name server, as the resolver finds it", func() error {
 		out, err := env.runOperatorShell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
 		if strings.Count(out, "\n") != 3 {
@@ -383,7 +393,8 @@ func (env *installEnv) publishCustomerRecords(output string) {
 	})
 }
 
-// certifies makes the balancer's certificate, which its owner has from elsewhere.
+// createSelfSignedCert writes a certificate and key for the load balancer to path. A real operator
+// would obtain them elsewhere.
 func (env *installEnv) createSelfSignedCert(path string) {
 	env.Helper()
 	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)

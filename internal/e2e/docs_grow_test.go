@@ -12,8 +12,9 @@ const (
 	runbookPath = "../../docs/runbook.md"
 )
 
-// TestGrowPageAndRestoreOnANewMachine types docs/grow.md: one machine becomes three, with the firewall of the package, and the second one
-// saves backups. Then all are lost. A fourth machine takes their place, by the section of docs/runbook.md.
+// TestGrowGuideAndRestoreOnNewMachine follows docs/grow.md: it extends one machine to three, with
+// the packaged firewall rules, and saves backups on the second. Then it stops all three and
+// restores the backup on a fourth machine, following docs/runbook.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	if !requireMailServers(t) {
 		return
@@ -23,7 +24,8 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		return
 	}
 	env := newFreshHostEnv(l)
-	for _, line := range readRootTranscript(l, installDocPath)[:4] { // up to the first customer's records
+	for _, line := range readRootTranscript(l, installDocPath)[:4] {
+		// Run the guide up to the first customer's records.
 		env.runTranscriptLine(line)
 	}
 	first := env.address
@@ -80,9 +82,11 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		t.Error(out)
 	}
 
-	// The machine loses its data, and systemd starts it again at once. It founds no empty cluster, and the backup is restored there too.
+	// The machine loses its data, and systemd restarts the node immediately. The node must not
+	// bootstrap an empty cluster, and it must be possible to restore the backup there too.
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /var/log/authd-dns.log; systemctl start authd-dns >/dev/null 2>&1 </dev/null &")
-	env.runOnMachine("until grep -qs 'authd start --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3") // time to elect itself
+	// The final sleep gives the node time to elect itself, which it must not do.
+	env.runOnMachine("until grep -qs 'authd start --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
 	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd start --restore") || strings.Contains(out, "this node leads") {
 		t.Errorf("without its data, the only node says: %s", out)
 	}
@@ -97,11 +101,11 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can find its record") {
 			t.Error(out)
 		}
-		env.runOnMachine(checkMilterScript) // the backup does not have this machine's token
+		env.runOnMachine(checkMilterScript) // the backup does not contain this machine's token
 	}
 	restore()
 
-	// Somebody begins anew, and remembers the backup then.
+	// The operator sets up a new cluster and only then remembers the backup.
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd server set ns1 192.0.2.14; authd zone set p.acme.example")
 	restore()
 	if out := env.runOnMachine("authd start --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
@@ -109,7 +113,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 }
 
-// indented are the lines to type in a section of a page.
+// commandsInSection returns the indented lines below a heading of the Markdown file at path.
 func commandsInSection(l *lab, path, heading string) (commands []string) {
 	l.Helper()
 	text, err := os.ReadFile(path)

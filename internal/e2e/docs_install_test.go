@@ -15,22 +15,25 @@ import (
 	"authd/zone/zonetest"
 )
 
-// startPage is what an operator follows on the first day.
+// installDocPath is the guide to installing authd on a single machine.
 const installDocPath = "../../docs/install.md"
 
-// maxTyped is how many lines somebody types until a customer's first mail is signed.
+// maxInstallCommands limits the number of commands that the guide may need until a customer's first
+// message is signed.
 const maxInstallCommands = 8
 
-// firstMachine is a machine that has never seen authd. Its owner has the domain acme.example at a DNS provider.
+// A freshHostEnv simulates an operator who installs authd on one fresh machine, and who hosts the
+// domain acme.example at a DNS provider. Commands run on the machine selected by address.
 type freshHostEnv struct {
 	*installEnv
 	address         string
 	provider        *zonetest.Process
-	providerRecords string // that the owner entered at the provider
+	providerRecords string // added by the operator, in master file format
 }
 
-// TestStartPageLeadsToSignedMail types what stands in docs/install.md on a fresh machine, and compares what is printed. The DNS provider
-// gets the printed records. Then a customer's mail leaves Postfix, and others verify it, from the root servers on.
+// TestInstallGuideLeadsToSignedMail runs the transcript in docs/install.md on a fresh machine and
+// compares the output. It publishes the printed records at the DNS provider. Then it sends a
+// customer's message through Postfix and verifies it with a key resolved from the root.
 func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if !requireDKIMPy(t) || !requireMailServers(t) {
 		return
@@ -64,10 +67,11 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	env.checkStartIsIdempotent()
 }
 
-// typedLine is a line of a transcript, with what is printed then.
+// A transcriptLine is a command in a documented terminal session, with its expected output.
 type transcriptLine struct{ command, output string }
 
-// transcript are the lines that somebody types on a page, as root.
+// readRootTranscript returns the commands after a root prompt ("# ") in the console blocks of the
+// Markdown file at path.
 func readRootTranscript(l *lab, path string) (lines []transcriptLine) {
 	l.Helper()
 	text, err := os.ReadFile(path)
@@ -89,10 +93,12 @@ func readRootTranscript(l *lab, path string) (lines []transcriptLine) {
 	return lines
 }
 
-// differs stands on a page for what differs each time, perhaps with its beginning.
+// ellipsisPattern matches a placeholder for variable output in a transcript: an ellipsis,
+// optionally preceded by the start of a random value.
 var ellipsisPattern = regexp.MustCompile(`[A-Z0-9]*…`)
 
-// pattern matches what is printed.
+// outputPattern returns a pattern that matches the command's whole output, after white space has
+// been collapsed.
 func (t transcriptLine) outputPattern() *regexp.Regexp {
 	words := strings.Join(strings.Fields(strings.ReplaceAll(t.output, "(y/n) y", "(y/n)")), " ")
 	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
@@ -114,7 +120,8 @@ func newFreshHostEnv(l *lab) *freshHostEnv {
 	return env
 }
 
-// fresh is a machine with the package.
+// startFreshMachine starts a machine and copies authd's Debian package to it, without installing
+// it.
 func (env *freshHostEnv) startFreshMachine(address string) {
 	env.Helper()
 	env.startMachine(address)
@@ -125,12 +132,14 @@ func (env *freshHostEnv) startFreshMachine(address string) {
 	env.runProgram("cp", packages[0], env.rootHomeDir(address))
 }
 
-// root is the directory of root on a machine, as the lab reaches it.
+// rootHomeDir returns the path through which the test can access /root on the machine with the
+// given address.
 func (env *freshHostEnv) rootHomeDir(address string) string {
 	return "/proc/" + env.hostPIDs[address] + "/root/root"
 }
 
-// installsPostfix gives the machine Debian's Postfix, as its owner has it. It keeps what it would send.
+// installPostfix installs and starts Debian's Postfix on the current machine. Postfix keeps
+// outgoing mail in its queue instead of delivering it.
 func (env *freshHostEnv) installPostfix() {
 	env.Helper()
 	packages, err := filepath.Abs(mailPackagesDir)
@@ -158,12 +167,13 @@ chmod 700 active bounce corrupt defer deferred flush hold incoming private saved
 	env.startProcess("postfix", env.machineCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 }
 
-// command is a program on the machine.
+// machineCommand returns a command that runs on the current machine.
 func (env *freshHostEnv) machineCommand(args ...string) *exec.Cmd {
 	return exec.Command(env.programPath("nsenter"), append([]string{"--target=" + env.hostPIDs[env.address], "--net", "--mount", "--root", "--wd"}, args...)...)
 }
 
-// onMachine runs commands that the page leaves to the owner.
+// runOnMachine runs shell commands on the current machine and returns their combined output. It
+// fails the test if one fails.
 func (env *freshHostEnv) runOnMachine(commands string) string {
 	env.Helper()
 	out, err := env.machineCommand("bash", "-ec", commands).CombinedOutput()
@@ -173,7 +183,7 @@ func (env *freshHostEnv) runOnMachine(commands string) string {
 	return string(out)
 }
 
-// screen is what a command has printed so far.
+// A syncBuffer is a buffer that can be read while a command is writing to it.
 type syncBuffer struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer
@@ -191,8 +201,9 @@ func (b *syncBuffer) String() string {
 	return b.text.String()
 }
 
-// types types a line of the page, and answers yes to its question. Records that it prints go to the DNS provider. It gives what the
-// command printed, and the time that it took without the provider.
+// runTranscriptLine runs a documented command, answers yes to its prompt, and compares its output
+// with the transcript. If the command prints records, they are published at the DNS provider. It
+// returns the output and the elapsed time, excluding the time spent on the provider.
 func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Duration) {
 	env.Helper()
 	out, published := &syncBuffer{}, false
@@ -231,7 +242,8 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 
 var printedRecordPattern = regexp.MustCompile(`(?m)^  (\S+\.) +(NS|A|AAAA|CNAME) +(\S+)(?: +\(was .*)?$`)
 
-// printedRecords are those that a command wants at the DNS provider.
+// parsePrintedRecords returns, in master file format, the records that a command's output asks the
+// operator to add at the DNS provider.
 func parsePrintedRecords(text string) (records string) {
 	for _, r := range printedRecordPattern.FindAllStringSubmatch(text, -1) {
 		records += strings.Join(r[1:], " ") + "\n"
@@ -239,7 +251,8 @@ func parsePrintedRecords(text string) (records string) {
 	return records
 }
 
-// enters adds records at the DNS provider of acme.example. They replace those with the same names and types.
+// publishAtProvider adds records to the zone acme.example, replacing those with the same name and
+// type.
 func (env *freshHostEnv) publishAtProvider(records string) {
 	env.Helper()
 	if env.provider != nil {
@@ -255,7 +268,8 @@ func (env *freshHostEnv) publishAtProvider(records string) {
 	env.provider = env.startKnot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
 }
 
-// sends sends mail from a customer's address, and gives the message as Postfix would send it.
+// sendAndCaptureMail submits a message from the given address and returns it as it appears in
+// Postfix's queue, after signing.
 func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	env.Helper()
 	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress + "\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
@@ -267,7 +281,8 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	return message
 }
 
-// startsAgain types "authd start" again. It changes nothing, and refuses another zone.
+// checkStartIsIdempotent checks that a repeated "authd start" changes nothing and rejects a
+// different zone.
 func (env *freshHostEnv) checkStartIsIdempotent() {
 	env.Helper()
 	if out := env.runOnMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {

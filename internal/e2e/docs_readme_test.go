@@ -11,7 +11,7 @@ import (
 	"authd/zone/zonetest"
 )
 
-// TestREADMETranscript runs the transcript in README.md against authd dev, with the stand-ins for
+// TestREADMETranscript runs the transcript in README.md against authd dev, with fake versions of
 // curl and dig.
 func TestREADMETranscript(t *testing.T) {
 	tools := t.TempDir()

@@ -18,24 +18,25 @@ import (
 	"time"
 )
 
-// newcomer is somebody who starts authd dev, and tries what it lists. docs/tour.md has a section for each item.
+// A tourSession simulates a new user who starts "authd dev" and tries the suggestions that it
+// prints. Each suggestion has a section in docs/tour.md.
 type tourSession struct {
 	*testing.T
 	dir        string
 	env        []string
-	ports      *strings.Replacer // the usual ports may be taken
+	ports      *strings.Replacer // replaces the default ports, which may be in use
 	browser    *http.Client
-	menu       map[string]string // what authd dev prints, by the name of the item
-	nodeKilled bool              // a node was, so nobody can say who has older keys
+	menu       map[string]string // command or URL of each printed suggestion, by title
+	nodeKilled bool              // if so, authd cannot tell which signers hold older keys
 }
 
-// item is one of the list, with what a newcomer does and sees.
+// A tourStep carries out one of the suggestions that "authd dev" prints, and checks the result.
 type tourStep struct {
 	name string
 	run  func(s *tourSession, target string)
 }
 
-// items are those of the list, in its order.
+// tourSteps lists the steps in the order in which "authd dev" prints them.
 var tourSteps = []tourStep{
 	{"Change a key", func(s *tourSession, _ string) {
 		s.runDocSection("Change a key")
@@ -112,7 +113,8 @@ var tourSteps = []tourStep{
 	}},
 }
 
-// TestTheFirstTenMinutes types what "authd dev" and docs/tour.md say, word for word. People also begin at the end.
+// TestDevTourCommands runs the commands from "authd dev" and docs/tour.md verbatim. It also runs
+// the steps in reverse, because users may try them in any order.
 func TestDevTourCommands(t *testing.T) {
 	markLongParallel(t)
 	bin := filepath.Dir(buildAuthd(t))
@@ -129,7 +131,8 @@ func TestDevTourCommands(t *testing.T) {
 		t.Parallel()
 		s := startTourSession(t, bin)
 		for _, step := range slices.Backward(tourSteps) {
-			if step.name == "Delete a record" { // until now, no key has changed
+			if step.name == "Delete a record" {
+				// No earlier step has rotated a key.
 				s.waitForDevLine("umbrella.example: authd dev has changed this customer's key by itself")
 			}
 			s.runStep(step)
@@ -138,7 +141,8 @@ func TestDevTourCommands(t *testing.T) {
 	})
 }
 
-// arrive types the first command of README.md.
+// startTourSession starts "authd dev" with the first command in README.md, and checks its
+// suggestions against docs/tour.md. The directory bin must contain the authd binary.
 func startTourSession(t *testing.T, bin string) *tourSession {
 	t.Helper()
 	readme, err := os.ReadFile("../../README.md")
@@ -205,14 +209,15 @@ func newCookieClient(t *testing.T) *http.Client {
 	return &http.Client{Jar: jar, Timeout: scriptTimeout}
 }
 
-// shell runs a command, which may leave a program behind.
+// shellCommand returns a shell command that writes to out. A file is used instead of a pipe,
+// because the command may leave a background process running.
 func (s *tourSession) shellCommand(command string, out *os.File) *exec.Cmd {
 	cmd := exec.Command("sh", "-c", command)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.dir, s.env, out, out
 	return cmd
 }
 
-// types gives what a command prints in the second terminal.
+// runCommand runs a command as if in the user's second terminal, and returns its combined output.
 func (s *tourSession) runCommand(command string) string {
 	s.Helper()
 	out, err := os.Create(filepath.Join(s.dir, "printed"))
@@ -220,7 +225,8 @@ func (s *tourSession) runCommand(command string) string {
 		s.Fatal(err)
 	}
 	defer out.Close()
-	_ = s.shellCommand(s.menu["First"]+"\n"+s.ports.Replace(command), out).Run() // what it prints says more
+	// Callers check the output instead of the exit status.
+	_ = s.shellCommand(s.menu["First"]+"\n"+s.ports.Replace(command), out).Run()
 	return s.readFile("printed")
 }
 
@@ -233,10 +239,11 @@ func (s *tourSession) readFile(name string) string {
 	return string(text)
 }
 
-// screen is what authd dev has printed.
+// devOutput returns everything that "authd dev" has printed so far.
 func (s *tourSession) devOutput() string { return s.readFile("screen") }
 
-// reads waits until authd dev has printed a line.
+// waitForDevLine waits until "authd dev" has printed a line that matches line (see docLinePattern),
+// and returns it.
 func (s *tourSession) waitForDevLine(line string) (found string) {
 	s.Helper()
 	s.waitUntil(line, func() bool {
@@ -246,7 +253,7 @@ func (s *tourSession) waitForDevLine(line string) (found string) {
 	return found
 }
 
-// prints types a command that changes nothing, until it prints what a document shows.
+// waitForCommandOutput repeats a read-only command until its output contains all lines of shown.
 func (s *tourSession) waitForCommandOutput(command, shown string) {
 	s.Helper()
 	var text string
@@ -267,7 +274,8 @@ func (s *tourSession) waitUntil(description string, condition func() bool) {
 	}
 }
 
-// follows types the commands in a section of docs/tour.md, and compares what they print. It gives what the first one printed.
+// runDocSection runs the commands in a section of docs/tour.md and compares their output with the
+// document. It returns the output of the first command.
 func (s *tourSession) runDocSection(section string) (first string) {
 	s.Helper()
 	for i, step := range readDocCommands(s.T, "../../docs/tour.md", section) {
@@ -289,13 +297,13 @@ func (s *tourSession) runDocSection(section string) (first string) {
 	return first
 }
 
-// opens gives the text of a page, and where it is.
+// getPage fetches a page and returns its body and its URL after any redirects.
 func (s *tourSession) getPage(address string) (text, finalURL string) {
 	s.Helper()
 	return s.readPage(s.browser.Get(address))
 }
 
-// presses sends a form of a page. An empty path is the page itself.
+// submitForm posts form to path on the host of pageURL, or to pageURL itself if path is empty.
 func (s *tourSession) submitForm(path, pageURL string, form url.Values) {
 	s.Helper()
 	target, err := url.Parse(pageURL)
@@ -321,10 +329,11 @@ func (s *tourSession) readPage(resp *http.Response, err error) (text, finalURL s
 	return string(body), resp.Request.URL.String()
 }
 
-// typed is a command in a document, with what it prints there.
+// A docCommand is a command shown in a document, with its expected output.
 type docCommand struct{ command, output string }
 
-// typedIn are the commands that a document shows below a heading. What stands before the first one has an empty command.
+// readDocCommands returns the commands in the console blocks below a heading. Output that precedes
+// the first prompt of a block is returned with an empty command.
 func readDocCommands(t *testing.T, path, heading string) (commands []docCommand) {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -350,7 +359,8 @@ func readDocCommands(t *testing.T, path, heading string) (commands []docCommand)
 	return commands
 }
 
-// lacks gives a line that a document shows, and that was not printed. Empty: there is none.
+// firstMissingLine returns the first line of shown that has no match in text, or "" if all lines
+// match.
 func firstMissingLine(text, shown string) string {
 	for line := range strings.Lines(shown) {
 		if !docLinePattern(line).MatchString(text) {
@@ -360,10 +370,12 @@ func firstMissingLine(text, shown string) string {
 	return ""
 }
 
-// varies is what differs each time: whatever has a digit.
+// variableTextPattern matches the parts of documented output that vary between runs: an ellipsis,
+// or any word that contains a digit.
 var variableTextPattern = regexp.MustCompile(`\S*\d\S*|…`)
 
-// asShown matches a line that a document shows. Only a zero that stands alone is the same each time.
+// docLinePattern returns a pattern for a line of documented output. Words with digits match any
+// text, except for a lone 0, which must match exactly.
 func docLinePattern(line string) *regexp.Regexp {
 	words := strings.Fields(line)
 	for i, word := range words {

@@ -11,8 +11,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// serveWithResolver stops authd dev and starts its nodes with "authd serve",
-// their configuration naming the lab's resolver.
+// restartWithLabResolver stops "authd dev" and restarts its nodes with "authd serve", configured to
+// use the lab's resolver for DNS checks.
 func (c *cluster) restartWithLabResolver() {
 	c.Helper()
 	c.dev.SignalAndWait(syscall.SIGTERM)
@@ -36,9 +36,9 @@ func (c *cluster) restartWithLabResolver() {
 	c.waitForLeader(1, 2, 3)
 }
 
-// TestVerifyThroughParent verifies domains by what the customer's own name servers say, and no others.
-// An unproven zone is refused. Of two domains in mode cname, only the one signs to which the customer's
-// CNAMEs lead.
+// TestVerificationUsesCustomerNameServers checks that only the records on the customer's own name
+// servers verify a domain. Queries for an unproven zone get REFUSED. If two tenants claim a domain
+// in CNAME mode, only the claim to which the customer's CNAME records point may sign.
 func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -61,17 +61,17 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.startResolver()
 
 	env.requireRefused(delegatedDomain)
-	env.verifyDomain(rival.ID, "pending") // the parent does not show its ID
+	env.verifyDomain(rival.ID, "pending") // the delegation does not contain the rival's ID
 	env.requireRefused(delegatedDomain)
 	env.verifyDomain(domain.ID, "verified")
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)
 	l.requireAnswers("proven by its parent", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
-	env.verifyDomain(rival.ID, "pending") // another owns its name
+	env.verifyDomain(rival.ID, "pending") // another tenant now owns the name
 
-	env.verifyDomain(squatter.ID, "pending") // no CNAME leads to its keys
+	env.verifyDomain(squatter.ID, "pending") // no CNAME record points to its keys
 	env.verifyDomain(cname.ID, "verified")
-	env.activeKeyName(cname.ID) // it has one
+	env.activeKeyName(cname.ID) // wait for an active key
 	env.waitForReplication(1, 2, 3)
 	selector := strings.TrimSuffix(cname.Records[0].Name, "._domainkey."+cnameDomain)
 	if keys := env.fetchSigningKeys(2, cnameDomain); len(keys) != 1 || keys[0].Selector != selector {
@@ -79,8 +79,9 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	}
 }
 
-// verifyDomain asks node 3 to check the customer's DNS, and wants the domain to have a state then. On a busy machine, name servers may
-// answer too late: then it checks again.
+// verifyDomain has node 3 check the customer's DNS, and requires the domain to be in the state want
+// afterwards. It repeats the check if name servers did not respond in time, which can happen on a
+// busy machine.
 func (env *internetEnv) verifyDomain(id, want string) {
 	env.Helper()
 	type result struct {
@@ -103,7 +104,7 @@ func (env *internetEnv) verifyDomain(id, want string) {
 	}
 }
 
-// mustRefuse checks that every node refuses a zone.
+// requireRefused checks that every node answers a query for apex with REFUSED.
 func (env *internetEnv) requireRefused(apex string) {
 	env.Helper()
 	for i := 1; i <= numLabNodes; i++ {
@@ -114,14 +115,16 @@ func (env *internetEnv) requireRefused(apex string) {
 	}
 }
 
-// answersOf is what a domain must be answered with.
+// expectedDomainAnswers returns the RRsets that the nodes must serve for the domain with the given
+// ID.
 func (env *internetEnv) expectedDomainAnswers(id string) []expectedAnswer {
 	env.Helper()
 	return env.servedRRsets(1, "/v1/domains/"+id+"/records?served=true")
 }
 
-// TestResolverFollowsBothModes asks a strictly minimising resolver for every kind
-// of name of both modes, by the names that mail receivers ask for.
+// TestResolverResolvesBothModes resolves every record of a delegated domain and of a domain in
+// CNAME mode, under the names that mail receivers query. The resolver uses strict QNAME
+// minimization.
 func TestResolverResolvesBothModes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -143,7 +146,7 @@ func TestResolverResolvesBothModes(t *testing.T) {
 		env.requireResolves(a.owner, a.qtype, a.records)
 		numQueries++
 	}
-	// In CNAME mode the receiver asks for the customer's names.
+	// In CNAME mode, receivers query the names in the customer's zone.
 	targets := env.expectedDomainAnswers(cname.ID)
 	for _, record := range cname.Records {
 		if record.Type != "CNAME" {
@@ -162,11 +165,11 @@ func TestResolverResolvesBothModes(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]int{
-		"_domainkey." + delegatedDomain:                dns.RcodeSuccess,   // an empty non-terminal (RFC 8020)
-		"b.deep." + delegatedDomain:                    dns.RcodeSuccess,   //
-		"none._domainkey." + delegatedDomain:           dns.RcodeNameError, //
-		"_dmarc." + delegatedDomain:                    dns.RcodeNameError, // inherited from the parent's policy
-		"nobody.dkim.p-dns.test":                       dns.RcodeNameError, //
+		"_domainkey." + delegatedDomain:                dns.RcodeSuccess, // an empty non-terminal (RFC 8020)
+		"b.deep." + delegatedDomain:                    dns.RcodeSuccess,
+		"none._domainkey." + delegatedDomain:           dns.RcodeNameError,
+		"_dmarc." + delegatedDomain:                    dns.RcodeNameError, // the parent domain's policy applies
+		"nobody.dkim.p-dns.test":                       dns.RcodeNameError,
 		strings.ToLower(cname.ID) + ".dkim.p-dns.test": dns.RcodeSuccess,
 	} {
 		r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
@@ -178,7 +181,8 @@ func TestResolverResolvesBothModes(t *testing.T) {
 	t.Logf("unbound with strict QNAME minimisation got %d names of both modes right", numQueries)
 }
 
-// resolves checks what the resolver finds at a name; TTLs may have gone down.
+// requireResolves checks that the resolver returns the given records for name. It ignores TTLs,
+// which decrease in a cache.
 func (env *internetEnv) requireResolves(name string, qtype uint16, records string) {
 	env.Helper()
 	network := "udp"
@@ -204,7 +208,7 @@ func (env *internetEnv) requireResolves(name string, qtype uint16, records strin
 	}
 }
 
-// withoutTTL drops the second field of every line that canonical wrote.
+// withoutTTL removes the TTL from each line of canonicalRRset's output.
 func withoutTTL(text string) string {
 	var lines []string
 	for line := range strings.SplitSeq(text, "\n") {

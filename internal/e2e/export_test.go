@@ -15,7 +15,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestOtherProgramsGoOnWithAnExport exports a customer of each kind. Knot then answers as the nodes do, and OpenDKIM signs.
+// TestExportWorksWithKnotAndOpenDKIM exports one domain in each mode. With the exported files, Knot
+// must give the same answers as the nodes, and OpenDKIM must produce valid signatures.
 func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -38,7 +39,8 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, records)
 	}
-	l.writeFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+soaRecord+"@ NS ns.invalid.\n"+records) // the customer's own
+	// This is the customer's own zone.
+	l.writeFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+soaRecord+"@ NS ns.invalid.\n"+records)
 	zones, queries := readExportedZones(t, dir)
 	knotAddr := l.startKnotWithExport(dir, zones)
 	if err := compareReplies(c.dnsAddr(1), knotAddr, queries); err != nil {
@@ -53,7 +55,8 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	}
 }
 
-// knotWith starts Knot with the zone files as they are, and gives its address.
+// startKnotWithExport starts Knot on the unmodified zone files in the export directory dir, and
+// returns its address.
 func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
 	l.Helper()
 	const ip = "127.0.0.60"
@@ -75,7 +78,8 @@ func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
 	return ip + ":53"
 }
 
-// textsAt are the TXT records to which a name leads at one server.
+// lookupTXTFollowingCNAMEs returns the TXT records for name from a single server, following CNAME
+// records for up to four queries.
 func lookupTXTFollowingCNAMEs(server, name string) (texts []string, err error) {
 	for aliases := 0; len(texts) == 0 && aliases < 4; aliases++ {
 		r, err := queryDNS("udp", server, name, dns.TypeTXT)
@@ -94,7 +98,7 @@ func lookupTXTFollowingCNAMEs(server, name string) (texts []string, err error) {
 	return texts, nil
 }
 
-// onlyForTheUser checks that nobody else can read the files.
+// checkOwnerOnlyPermissions checks that nothing in dir is accessible to the group or to others.
 func checkOwnerOnlyPermissions(t *testing.T, dir string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -112,7 +116,8 @@ func checkOwnerOnlyPermissions(t *testing.T, dir string) {
 	}
 }
 
-// exportedZones are the zones with files, and a question for each record and for names that are not there.
+// readExportedZones returns the apexes of the zone files in dir. It also returns a query for each
+// record in them, and queries for types and names that do not exist.
 func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dnsQuestion]bool) {
 	t.Helper()
 	queries = map[dnsQuestion]bool{}
@@ -128,7 +133,7 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 		apex := strings.TrimSuffix(filepath.Base(path), ".zone")
 		zones = append(zones, apex)
 		if apex == "two.test" {
-			continue // no node answers it
+			continue // the nodes do not serve the customer's own zone
 		}
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
@@ -144,11 +149,12 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 
 var (
 	tableSettingPattern = regexp.MustCompile(`(?m)^ +((?:Key|Signing)Table .*)`)
-	// insertedHeader is how opendkim -t shows the header that it adds.
+	// insertedHeaderPattern matches the header field that "opendkim -t" reports it would add.
 	insertedHeaderPattern = regexp.MustCompile(`(?s)hname='(DKIM-Signature)' hvalue='([^']*)'`)
 )
 
-// signedByOpenDKIM signs a message as README.txt says. The directories above those of a test are open to others.
+// signWithOpenDKIM signs a message with the configuration in the export's README.txt. It turns off
+// RequireSafeKeys, because the parents of a test's directory are accessible to other users.
 func (l *lab) signWithOpenDKIM(dir, from string) []byte {
 	l.Helper()
 	guide, err := os.ReadFile(filepath.Join(dir, "README.txt"))

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// probed is what the lab reads of authd check --outside -o json.
+// An outsideCheckResult holds the fields of "authd check --outside -o json" that the test uses.
 type outsideCheckResult struct {
 	Result  string `json:"result"`
 	Problem struct {
@@ -21,7 +21,8 @@ type outsideCheckResult struct {
 	Notes []string `json:"notes"`
 }
 
-// probe runs authd check --outside as on a machine outside: without a token and an address of the API.
+// runOutsideCheck runs "authd check --outside" as an external monitor would, without a token or an
+// API address. It returns the exit status and the decoded output.
 func (env *internetEnv) runOutsideCheck(name string) (status int, result outsideCheckResult) {
 	env.Helper()
 	cmd := exec.Command(env.binary, "check", "--outside", name, "-o", "json", "--root", "192.0.2.10,2001:db8::10")
@@ -36,8 +37,9 @@ func (env *internetEnv) runOutsideCheck(name string) (status int, result outside
 	return status, result
 }
 
-// TestProbeSeesAClusterFromOutside checks real nodes from a real root, while all is well, and after some servers
-// were exchanged.
+// TestOutsideCheckDiagnosesDelegation checks real nodes starting from a real root server: first
+// while the delegation is healthy, and then with a lame or unresponsive server at the address of
+// ns2.
 func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {

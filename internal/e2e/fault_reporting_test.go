@@ -20,12 +20,13 @@ import (
 	"authd/api"
 )
 
-// troubleSpeed is how many times faster than ours the cluster's clock runs. At a much higher speed, what the leader found out about a
-// parent zone would be too old before it asks again.
+// faultClockSpeed is how many times faster than real time the cluster's clock runs. At a much
+// higher speed, the leader's observations of a parent zone would expire before its next check.
 const faultClockSpeed = 20
 
-// TestTwentyTroubles brings troubles about one after the other, and measures the time until the list has each. Then "authd status", the
-// console and the metric must show what the list has. bench/RESULTS.md has the table that it prints.
+// TestInjectedFaultsAreReportedAsIssues injects twenty faults, one after another, and measures how
+// long each takes to appear in the API's list of issues. "authd status", the console and the
+// metrics must then show the same issue. The table that the test logs appears in bench/RESULTS.md.
 func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -43,13 +44,14 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	env.Logf("\n%s", &table)
 }
 
-// troubled is a cluster whose platform zone is delegated as it should be, with a secondary.
+// A faultEnv is an initially healthy cluster, with a correctly delegated platform zone and a
+// secondary, into which a test injects faults.
 type faultEnv struct {
 	*internetEnv
 	parent            *relayBackend
 	secondary         *labSecondary
-	clockStart        time.Time // then, the cluster's clock was like ours
-	reportAsConnector func()    // reports as a vendor's connector does; nil: none runs
+	clockStart        time.Time // when the cluster's clock matched real time
+	reportAsConnector func()    // sends a vendor connector's report; nil if none is running
 	browser           *http.Client
 }
 
@@ -59,7 +61,7 @@ type injectedFault struct {
 }
 
 const (
-	numFaultCustomers = 24 // more than the leader believes to lose their records at once
+	numFaultCustomers = 24 // enough for the leader to distrust a simultaneous loss of their records
 	faultParentZone   = soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n"
 	faultConsoleURL   = "https://127.0.0.1:8311"
 )
@@ -83,7 +85,7 @@ func startFaultEnv(l *lab) *faultEnv {
 	env.startRelay(&env.queries, "test.", env.parent, "192.0.2.11", "2001:db8::11")
 	env.startRelay(&env.queries, "platform", newRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
 	env.startResolver()
-	// The API of the third node gets a certificate file of its own.
+	// Give the API of node 3 its own certificate file.
 	env.runProgram("sh", "-ec", `cd "$0"; cp -p node-3/cert.pem node-3/api.pem; sed -i '/^\[api\]/,/^cert_file/ s#node-3/cert.pem#node-3/api.pem#' node-3.toml`, env.dir)
 	env.restartWithLabResolver()
 	env.runCommandLine("server set ns1 192.0.2.31 --force")
@@ -168,7 +170,7 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "customer_dns", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
-			var wg sync.WaitGroup // each check takes seconds
+			var wg sync.WaitGroup // each check takes several seconds
 			for i := range numFaultCustomers {
 				wg.Go(func() {
 					if r, err := env.tryRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/verify", i), nil); err != nil || r.status != http.StatusOK {
@@ -198,7 +200,7 @@ func (env *faultEnv) nodeLossFaults() []injectedFault {
 	}
 }
 
-// types runs a command at the first node.
+// runCommandLine runs authd against node 1 with the space-separated arguments in line.
 func (env *faultEnv) runCommandLine(line string) {
 	env.Helper()
 	if out, err := env.runCLI(1, strings.Fields(line)...); err != nil {
@@ -206,7 +208,8 @@ func (env *faultEnv) runCommandLine(line string) {
 	}
 }
 
-// tokenThatEnds makes a token for a minute more than two weeks. Of shorter ones, the list says nothing.
+// createExpiringToken creates a token that expires in two weeks and one minute, by the cluster's
+// clock. No issue is raised for tokens with a lifetime of two weeks or less.
 func (env *faultEnv) createExpiringToken() {
 	const twoWeeks = 14 * 24 * time.Hour
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
@@ -219,7 +222,8 @@ func (env *faultEnv) createExpiringToken() {
 	})
 }
 
-// holder is the cluster for somebody with a new token.
+// withNewToken creates a token with the given command-line options, and returns a copy of the
+// cluster that authenticates with it.
 func (env *faultEnv) withNewToken(options string) *cluster {
 	env.Helper()
 	file := filepath.Join(env.TempDir(), "token")
@@ -233,7 +237,7 @@ func (env *faultEnv) withNewToken(options string) *cluster {
 	return &c
 }
 
-// spoil writes over a file of the cluster.
+// overwriteFile replaces the content of a file in the cluster's directory.
 func (env *faultEnv) overwriteFile(name, text string) {
 	env.Helper()
 	if err := os.WriteFile(filepath.Join(env.dir, name), []byte(text), 0o600); err != nil {
@@ -241,7 +245,8 @@ func (env *faultEnv) overwriteFile(name, text string) {
 	}
 }
 
-// listed is the first entry with a code.
+// findIssue returns the first issue with the given code that node 1 lists. It first sends the
+// simulated connector's report, if there is a connector.
 func (env *faultEnv) findIssue(code string) (api.Issue, error) {
 	if env.reportAsConnector != nil {
 		env.reportAsConnector()
@@ -257,7 +262,8 @@ func (env *faultEnv) findIssue(code string) (api.Issue, error) {
 	return api.Issue{}, fmt.Errorf("the list has only %q", codes)
 }
 
-// shownAlike compares all views of an entry.
+// checkIssueShownEverywhere returns an error unless "authd status", the console and the metrics all
+// show the issue with the given code.
 func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	issue, err := env.findIssue(code)
 	if err != nil {
@@ -271,13 +277,15 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	if err != nil {
 		return err
 	}
-	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(text, -1) { // the console writes times for its reader
+	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(text, -1) {
+		// Skip timestamps, which the console formats differently.
 		if !strings.Contains(page, part) {
 			return fmt.Errorf("the console lacks %q:\n%s", part, page)
 		}
 	}
 	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
-	if code == "leader" { // a node that is cut off would say it too, so the alert counts the leaders
+	if code == "leader" {
+		// A partitioned node would report this issue too, so the alert counts leaders instead.
 		line = "\nauthd_raft_leader 0\n"
 	}
 	for i := 1; i <= numLabNodes; i++ {
@@ -288,7 +296,8 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	return errors.New("no node has the metric " + line)
 }
 
-// console logs in, and gives the overview.
+// fetchConsoleOverview logs in to the console and returns the overview page, with HTML entities
+// decoded.
 func (env *faultEnv) fetchConsoleOverview() (string, error) {
 	r, err := env.browser.PostForm(faultConsoleURL+"/login", url.Values{"token": {env.token}})
 	if err != nil {

@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// A node's files hold customers' names, who changed what, and sealed keys. Libraries create
-// some of them for everybody, and only the umask takes that away: this one takes nothing.
+// TestNodeFilesArePrivateWithZeroUmask checks that a node's files are private even under umask 0.
+// They hold customers' names, the audit log and sealed keys, and some libraries create files that
+// are world-accessible unless the umask prevents it.
 func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	markLongParallel(t)
 	dir := t.TempDir()
@@ -23,13 +24,15 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	if err := os.Mkdir(outDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	t.Run("cluster", func(t *testing.T) { // which has ended behind it, and written all that it writes then
+	t.Run("cluster", func(t *testing.T) {
+		// The cluster stops at the end of the subtest, so the files written at shutdown are checked
+		// too.
 		startAuthdDev(t, zeroUmaskAuthd, filepath.Join(outDir, "dev"))
 		socket := "unix:" + filepath.Join(outDir, "dev", "node-1", "api.sock")
 		for _, args := range [][]string{
-			{"key", "fetch", "send.acme.example"}, // which the journal of reads has
+			{"key", "fetch", "send.acme.example"}, // writes the key access log
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
-			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // which each node keeps
+			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
 			{"token", "create", "--scope", "backup", "--save", filepath.Join(outDir, "backup.token")},
 			{"start", "--files", filepath.Join(outDir, "prepared"), "--node", "node-1=192.0.2.11:7301"},
 		} {
@@ -41,7 +44,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 		}
 		for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 			if snapshots, _ := filepath.Glob(filepath.Join(outDir, "dev", "node-1", "snapshots", "*", "state.bin")); len(snapshots) > 0 {
-				break // the restored state; that it never comes is told below
+				break // if the snapshot never appears, the check below reports it
 			}
 		}
 	})
@@ -57,7 +60,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 		}
 		seen[d.Name()] = true
 		if d.Type() == fs.ModeSymlink {
-			return nil // what it points to counts
+			return nil // only the target's mode matters
 		}
 		allowed := fs.FileMode(0)
 		if public[d.Name()] {

@@ -23,14 +23,16 @@ import (
 	"authd/internal/cli"
 )
 
-// typist runs commands against a cluster whose changes are noted, and not made.
+// A commandRecorder runs authd commands in this process and records the API requests that they
+// make.
 type commandRecorder struct {
 	*testing.T
-	timeout  time.Duration // with each command: some wait for what never comes
-	mu       sync.Mutex    // guards notes
+	timeout  time.Duration // for each command; some wait for a change that is never applied
+	mu       sync.Mutex    // guards requests
 	requests []string
 }
 
+// recordRequest records r and returns its body, which remains readable.
 func (rec *commandRecorder) recordRequest(r *http.Request) (body []byte) {
 	body, _ = io.ReadAll(r.Body)
 	r.Body = io.NopCloser(bytes.NewReader(body))
@@ -40,9 +42,11 @@ func (rec *commandRecorder) recordRequest(r *http.Request) (body []byte) {
 	return body
 }
 
-var numberPattern = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`) // times and their like
+// numberPattern matches numbers and durations, which vary between runs.
+var numberPattern = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`)
 
-// does is what a command line does: its requests, and what it prints.
+// runCommand runs a command line. It returns a summary of its effects (exit code, requests, output
+// and JSON files) and the exit code.
 func (rec *commandRecorder) runCommand(args []string) (effects string, code int) {
 	rec.requests = nil
 	var out bytes.Buffer
@@ -52,7 +56,7 @@ func (rec *commandRecorder) runCommand(args []string) (effects string, code int)
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
 	slices.Sort(rec.requests)
-	jsonFiles, _ := filepath.Glob("*.json") // the template for DNS providers
+	jsonFiles, _ := filepath.Glob("*.json") // such as the Domain Connect template
 	for _, name := range jsonFiles {
 		text, err := os.ReadFile(name)
 		if err != nil {
@@ -63,7 +67,7 @@ func (rec *commandRecorder) runCommand(args []string) (effects string, code int)
 	return fmt.Sprint(code, strings.Join(slices.Compact(rec.requests), "\n"), numberPattern.ReplaceAllString(out.String(), "N")), code
 }
 
-// typedValues are values by the placeholder of their flag.
+// sampleFlagValues maps a flag's placeholder in the help text to a valid value.
 var sampleFlagValues = map[string]string{
 	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77", "NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
 	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TIME": "3s", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
@@ -73,7 +77,7 @@ var sampleFlagValues = map[string]string{
 	"NAME=DURATION": "publish_safety=25h", "'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "leaving", "ORIGINS": "https://typed.example", "30h": "3h", "1h": "3h", "key|store": "store", "retire|revoke|revoke_when_switched": "retire", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "IP|NAME": "192.0.2.77", "OUTCOME": "waiting", "POOL": "typed",
 }
 
-// typedFiles are there, as examples name them.
+// sampleFiles holds the contents of the files that the help examples refer to.
 var sampleFiles = map[string]string{
 	"customers.csv":        "tenant,domain,mode,labels\nacme,typed.example,cname,\nacme,send.acme.example,delegated,typed=typed\n",
 	"send.zone":            "typed 30 IN TXT typed\n",
@@ -84,10 +88,11 @@ var sampleFiles = map[string]string{
 	"elsewhere.txt":        "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=",
 }
 
-// typedKey is an Ed25519 key that nobody uses.
+// samplePrivateKey is an Ed25519 key that is used only in tests.
 const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n-----END PRIVATE KEY-----\n"
 
-// typedElse are flags that do something only where more happens than here.
+// exemptFlags lists the flags that have no effect in [TestNoFlagIsIgnored], with the condition that
+// each one needs.
 var exemptFlags = map[string]string{
 	"--follow": "after a change, and none is made", "--save": "the same", "server set --for": "the same", "domain import --update": "the same",
 	"domain import --skip-bad": "with a bad line", "domain import --compare-node": "with targets", "domain recover --unproven": "with an ID in the customer's DNS",
@@ -96,7 +101,9 @@ var exemptFlags = map[string]string{
 	"pool move --account": "with a vendor's connector",
 }
 
-// Whoever types a flag means it. Beside each example of --help: each flag changes the requests or what is printed, or it is refused.
+// TestNoFlagIsIgnored adds each flag of a command to each example in its help text. The flag must
+// change the requests or the output, or be rejected. A proxy keeps the commands from changing the
+// cluster.
 func TestNoFlagIsIgnored(t *testing.T) {
 	skipIfShort(t)
 	binary := buildAuthd(t)
@@ -109,7 +116,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	rec := &commandRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
-	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} { // so that there is one to restore
+	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} {
+		// Provide a deleted domain for the examples that restore one.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
 			t.Fatal(out)
 		}
@@ -122,7 +130,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}
-		if r.Method == http.MethodPatch || r.Method == http.MethodPut { // as if it had been so before
+		if r.Method == http.MethodPatch || r.Method == http.MethodPut {
+			// Reply with the current resource, as if the update had changed nothing.
 			r.Method, r.Body, r.ContentLength = http.MethodGet, http.NoBody, 0
 			r.Header.Del("If-Match")
 			apiProxy.ServeHTTP(rw, r)
@@ -146,12 +155,12 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	numFlags := 0
 	for _, command := range parser.Model.Leaves(true) {
 		if !slices.ContainsFunc(slices.Concat(command.AllFlags(true)...), func(f *kong.Flag) bool { return f.Name == "token-file" }) {
-			continue // it asks no API
+			continue // the command does not use the API
 		}
 		for _, example := range helpExamples(command) {
 			without, code := rec.runCommand(example)
 			if code == cli.ExitUsage {
-				continue // it names files of a node
+				continue // the example needs a node's files
 			}
 			for _, flag := range slices.Concat(command.AllFlags(true)...) {
 				if flag.Name == "help" || exemptFlags["--"+flag.Name] != "" || exemptFlags[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
@@ -175,6 +184,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	}
 }
 
+// sampleFlagValue returns a value for f that differs from its default.
 func sampleFlagValue(f *kong.Flag) string {
 	if f.Enum != "" {
 		others := slices.DeleteFunc(f.EnumSlice(), func(value string) bool { return value == "" || value == f.Default })
@@ -188,7 +198,8 @@ func sampleFlagValue(f *kong.Flag) string {
 
 var quotedArgPattern = regexp.MustCompile(`"([^"]*)"|'([^']*)'`)
 
-// examplesOf are the command lines of a command's help that a shell would pass on as they are.
+// helpExamples returns the arguments of each example in a command's help text, except for examples
+// that need a shell.
 func helpExamples(command *kong.Node) (examples [][]string) {
 	for line := range strings.Lines(command.Detail) {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), "   #")

@@ -11,11 +11,12 @@ import (
 	"testing"
 )
 
-// edit replaces a text that is in its file once.
+// A sourceEdit replaces a string that occurs exactly once in a source file.
 type sourceEdit struct{ file, old, new string }
 
-// faster is for both programs. Snapshots and cut logs come after some changes: otherwise a follower that lags gets
-// entries, and never a snapshot. The storage version rises after a second, unless it is held back.
+// speedupEdits are applied to both binaries of an upgrade test. They make nodes take snapshots and
+// compact their logs after a few changes, so that a lagging follower needs a snapshot. They also
+// raise the storage version after one second, unless it is pinned.
 var speedupEdits = []sourceEdit{
 	{"cluster/snapshot_policy.go", "maxTail   = 256 << 20", "maxTail   = 4 << 10"},
 	{"cluster/snapshot_policy.go", "minTrailing  = 1024", "minTrailing  = 8"},
@@ -25,17 +26,17 @@ var speedupEdits = []sourceEdit{
 	{"internal/node/successor.go", "tooOldTime = 30 * time.Second", "tooOldTime = time.Second"},
 }
 
-// nextStorageVersion is the storage version of tomorrow's data.
+// nextStorageVersion is the storage version of the release that [nextReleaseEdits] simulates.
 const nextStorageVersion = 2
 
-// tomorrow makes the next release of today's source: a new command with a new event, a new field in
-// a known command and in a domain's record, and a changed rule of Apply, of Render and of a ring of keys. Each edit is
-// what a maintainer would do.
+// nextReleaseEdits turn the current source into a simulated next release, as a maintainer would.
+// They add a command with a new event, add a field to an existing command and to the stored domain,
+// and change the behavior of the state machine, of zone rendering and of key rings.
 //
-// Edits are better than a build tag: the program itself has no places that are only for a test.
+// Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseEdits = []sourceEdit{
 	{"cluster/state/storage_version.go", "const KnownStorageVersion = 1", "const KnownStorageVersion = 2"},
-	// The command.
+	// Add a command.
 	{"cluster/state/commands.go", "	entry[accounts.PatchTenant]{", "	entry[accounts.GreetTenant]{apply: ofAccounts((*accounts.Accounts).GreetTenant), since: 2},\n	entry[accounts.PatchTenant]{"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
@@ -57,7 +58,7 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 	}
 	name := in.Body.Name
 `},
-	// The field, in PatchDomain and in a domain.
+	// Add a field to PatchDomain and to Domain.
 	{"cluster/state/command.go", "	Names *Names `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "	Names *Names `cbor:\"7,keyasint\"`\n	Colour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
 	{"cluster/state/apply_domain.go", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n	if c.Colour != \"\" {\n		d.Colour = c.Colour\n	}\n"},
@@ -65,9 +66,9 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 	{"cluster/state/record.go", "const recordVersion = 1", "const recordVersion = 2"},
 	{"cluster/state/record.go", "func (d *Domain) version() byte {\n", "func (d *Domain) version() byte {\n	if d.Colour != \"\" {\n		return 2\n	}\n"},
 	{"cluster/state/record.go", "func (d *Domain) life(c *codec) {\n", "func (d *Domain) life(c *codec) {\n	if c.version >= 2 {\n		c.text(&d.Colour)\n	}\n"},
-	// The rules.
+	// Change behavior at storage version 2.
 	{"cluster/state/accounts/tenant.go", "	a.number++\n", "	if a.number++; w.StorageVersion() >= 2 {\n		c.MaxDomains = 7\n	}\n"},
-	// A set-up link, which a customer may bring to any node.
+	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func signLink(", `func linkOwner(m state.Machine, d *state.Domain) *state.Domain {
 	if m.StorageVersion().Number < 2 {
 		return d
@@ -82,7 +83,8 @@ func signLink(`},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
-// overlay writes edited files into a directory, and the list of them that "go build -overlay" takes.
+// writeOverlay writes edited copies of source files to dir, and returns the path of a file for "go
+// build -overlay" that lists them.
 func writeOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	t.Helper()
 	replace := map[string]string{}
@@ -122,8 +124,9 @@ func TestSourceEditsApply(t *testing.T) {
 	writeOverlay(t, t.TempDir(), slices.Concat(speedupEdits, nextReleaseEdits))
 }
 
-// The same log gives the same machine while the storage version rises somewhere in it, and rules change with it: a node that
-// replays it, one that got a snapshot, and one that was there agree.
+// TestReplicasAgreeAcrossVersionBump runs the state machine's determinism test on the simulated
+// next release, whose behavior changes when the log raises the storage version. Replicas must agree
+// whether they applied the log live, replayed it or loaded a snapshot.
 func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	markLongParallel(t)
 	compileMu.Lock()
@@ -134,10 +137,11 @@ func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	}
 }
 
-// compiling lets one test at a time compile edited source. The next one finds the packages in Go's cache, which saves minutes.
+// compileMu serializes builds of edited source. Later builds then find the packages in Go's build
+// cache, which saves minutes.
 var compileMu sync.Mutex
 
-// buildEdited builds a program from the source with edits.
+// buildWithEdits builds authd with edits applied, and writes the binary to path.
 func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
 	t.Helper()
 	compileMu.Lock()

@@ -16,13 +16,13 @@ import (
 	"authd/zone/zonetest"
 )
 
-// generators is where make programs puts what makes clients of api/openapi.json.
+// clientGeneratorDir is where "make programs" installs the OpenAPI client generators from npm.
 const clientGeneratorDir = "../../.tools/clients"
 
-// goGenerator is oapi-codegen.
+// oapiCodegenPath is the path of the generator for Go clients.
 const oapiCodegenPath = "../../.tools/oapi-codegen-v2.9.0"
 
-// codeOf is all code of a language that a document shows.
+// fencedCodeBlocks returns the code blocks of the given language in a Markdown file.
 func fencedCodeBlocks(t *testing.T, document, language string) (blocks []string) {
 	t.Helper()
 	text, err := os.ReadFile(document)
@@ -41,8 +41,9 @@ func fencedCodeBlocks(t *testing.T, document, language string) (blocks []string)
 
 const apiDocPath = "../../docs/api.md"
 
-// TestGeneratedClientsWork makes clients with common generators, compiles a small program with each, and runs it against a node. One program
-// is that of docs/api.md. A document may be valid and still have clients that nobody can use.
+// TestGeneratedClientsWork generates API clients with common generators, compiles a small program
+// with each, and runs it against a node. One of the programs comes from docs/api.md. Linting is not
+// enough, because a valid OpenAPI document can still yield unusable clients.
 func TestGeneratedClientsWork(t *testing.T) {
 	skipIfShort(t)
 	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"), oapiCodegenPath, "/usr/lib/python3/dist-packages/httpx/__init__.py")
@@ -133,7 +134,8 @@ func TestGeneratedClientsWork(t *testing.T) {
 	}
 }
 
-// newPlatform starts a node, and tells programs of all languages where it is. They have an application's token.
+// startAPINode starts a node, and sets environment variables with which client programs find it,
+// trust its CA and authenticate as an application. It returns the path of the token file.
 func startAPINode(t *testing.T) (tokenFile string) {
 	t.Helper()
 	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallow = [\"127.0.0.0/8\"]\n" })
@@ -142,7 +144,8 @@ func startAPINode(t *testing.T) (tokenFile string) {
 	o.mustRunCLI("zone", "set", "p-dns.test")
 	o.mustRunCLI("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("settings", "--address", "https://setup.acme.example")
-	// A domain's next key can sign at once only if it came with the domain, and a new node has no keys yet.
+	// Wait for the node to generate keys. A standby key can sign at once only if it was created
+	// together with its domain.
 	enoughKeys := regexp.MustCompile(`(?m)^authd_keys_ready ([89]|\d\d+)$`)
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H", "Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
@@ -167,7 +170,7 @@ func startAPINode(t *testing.T) (tokenFile string) {
 	return tokenFile
 }
 
-// People copy the commands and the Python of docs/api.md.
+// TestAPIDocExamplesWork runs the shell and Python examples in docs/api.md.
 func TestAPIDocExamplesWork(t *testing.T) {
 	skipIfShort(t)
 	dir := filepath.Dir(startAPINode(t))
@@ -188,7 +191,8 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	t.Setenv("ID", added.ID)
 	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
-	for _, want := range []string{"verified", "verified", "", "leaving"} { // a webhook has no such state, and this node asks nobody's DNS
+	for _, want := range []string{"verified", "verified", "", "leaving"} {
+		// The third reply is a webhook, which has no state. DNS verification is off.
 		var reply struct {
 			State, Detail string
 			Signs         []string

@@ -11,31 +11,34 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// What people do with a page: they know its words, and not its HTML.
+// The helpers in this file operate a page as a user does: they find elements by their visible text,
+// not by their markup.
 
-// pressable finds what has some words on it and can be pressed. The first that has nothing else wins.
+// findClickableJS is a JavaScript function that returns the first visible link, button or summary
+// with a given label. An exact match takes precedence over a prefix match.
 const findClickableJS = `(words => {
 	const said = e => (e.getAttribute("aria-label") ?? e.innerText ?? "").trim();
 	const all = [...document.querySelectorAll("a, button, summary")].filter(e => e.checkVisibility());
 	return all.find(e => said(e) === words) ?? all.find(e => said(e).startsWith(words));
 })`
 
-// press clicks with the mouse on some words. Pages renew themselves, so the words may be gone from a place in the moment of the click.
-// Then it presses them where they are now.
+// click clicks the element with the given label. Pages refresh their own content, so the element
+// may move at the moment of the click. In that case click tries again at the new position.
 func (p *browserPage) click(label string) {
 	p.Helper()
 	for p.tryClick(label); ; p.tryClick(label) {
 		ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
 		missed, err := chromedp.Run(ctx, chromedp.Evaluate[bool](`window.pressed === false`))
 		cancel()
-		if !missed || err != nil || p.scriptsDisabled { // an error: it leads to another page
+		if !missed || err != nil || p.scriptsDisabled { // an error means that the click started a navigation
 			return
 		}
 	}
 }
 
-// click clicks where some words are. The page lets only a click on them pass, and notes that in window.pressed. It needs scripts for
-// that, and without scripts it does not renew itself.
+// tryClick clicks once at the position of the element with the given label. It installs a listener
+// that suppresses a click on any other element and records in window.pressed whether the click hit.
+// The listener needs scripts, but without scripts the page does not refresh itself either.
 func (p *browserPage) tryClick(label string) {
 	p.Helper()
 	point := evalJS[[]float64](p, fmt.Sprintf(`(() => {
@@ -59,13 +62,13 @@ func (p *browserPage) tryClick(label string) {
 	runAction(p, chromedp.MouseClickXY(point[0], point[1]))
 }
 
-// has says whether some words can be pressed.
+// hasClickable reports whether the page has a visible link, button or summary with the given label.
 func (p *browserPage) hasClickable(label string) bool {
 	p.Helper()
 	return evalJS[bool](p, fmt.Sprintf(`!!%s(%q)`, findClickableJS, label))
 }
 
-// write types into the field with a label.
+// fillField types text into the form field with the given label, replacing its content.
 func (p *browserPage) fillField(label, text string) {
 	p.Helper()
 	if !evalJS[bool](p, fmt.Sprintf(`(() => {
@@ -78,10 +81,11 @@ func (p *browserPage) fillField(label, text string) {
 	runAction(p, chromedp.KeyEvent(text))
 }
 
-// most is how often a person presses the tab key before they give up.
+// maxTabPresses is the number of Tab key presses after which a keyboard user would give up.
 const maxTabPresses = 80
 
-// tabTo goes to some words with the tab key. Wherever it gets, people must see where they are.
+// focusWithTabKey presses the Tab key until the element with the given label has the focus. It
+// checks that every element on the way shows a focus indicator.
 func (p *browserPage) focusWithTabKey(label string) {
 	p.Helper()
 	for range maxTabPresses {
@@ -109,7 +113,7 @@ func (p *browserPage) pressEnter() {
 	runAction(p, chromedp.KeyEvent(kb.Enter))
 }
 
-// copied is what a person would paste now.
+// clipboardText returns the content of the browser's clipboard.
 func (p *browserPage) clipboardText() string {
 	p.Helper()
 	_, err := chromedp.CallBrowser(p.ctx, browser.SetPermission, browser.SetPermissionParams{
@@ -122,7 +126,7 @@ func (p *browserPage) clipboardText() string {
 	return evalJS[string](p, `navigator.clipboard.readText()`)
 }
 
-// noScript switches the scripts of pages off, for all that the tab loads from now on.
+// disableScripts turns off JavaScript for all pages that are loaded from now on.
 func (p *browserPage) disableScripts() {
 	p.Helper()
 	p.scriptsDisabled = true
@@ -134,7 +138,8 @@ func (p *browserPage) setScriptsEnabled(enabled bool) {
 	callCDP(p, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !enabled})
 }
 
-// links are the addresses to which the page leads, without those of other origins.
+// sameOriginLinks returns the paths of the page's links, except for downloads and links to other
+// origins.
 func (p *browserPage) sameOriginLinks() (paths []string) {
 	p.Helper()
 	for _, link := range evalJS[[]string](p, `[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// Pages with one fault each: a check that finds none would be worth nothing.
+// TestBrowserHarnessDetectsPageDefects serves pages with one defect each, to show that the checks
+// which all other browser tests rely on are able to fail.
 func TestBrowserHarnessDetectsPageDefects(t *testing.T) {
 	markLongParallel(t)
 	b := startChromium(t)

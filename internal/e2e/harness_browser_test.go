@@ -24,25 +24,27 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// A real browser for tests of pages: Debian's chromium, without a window. Each page that a test checks
-// must have no fault that the browser or axe can see: see tab.faults.
+// Page tests run in Debian's Chromium in headless mode. Every page that a test checks must be free
+// of the defects that the browser and axe-core can detect; see [browserPage.collectDefects].
 
-// axePath is where make programs puts axe-core, which judges whether people with disabilities can use a page.
+// axePath is where "make programs" installs axe-core, an accessibility checker.
 const axePath = "../../.tools/axe-core.js"
 
-// browserPatience is how long a test waits for a page or for words on it. A busy machine may need that long.
+// browserTimeout is how long a test waits for a page to load or to show a text. It is generous
+// because the machine may be busy.
 const browserTimeout = 2 * time.Minute
 
-// browserPoll is how often it checks. To read a page costs the browser something.
+// browserPollInterval is how often a waiting test reads the page. Each read costs the browser CPU
+// time.
 const browserPollInterval = 100 * time.Millisecond
 
-// chromium is one browser that several tests share.
+// A chromium is a browser process that several subtests share.
 type chromium struct {
-	ctx       context.Context // ends with the test that started it
-	axeSource string          // the text of axe-core
+	ctx       context.Context // canceled when the test that started the browser ends
+	axeSource string          // JavaScript source of axe-core
 }
 
-// startChromium starts chromium with an empty profile, and ends it with the test.
+// startChromium starts Chromium with an empty profile and stops it when the test ends.
 func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromium {
 	t.Helper()
 	paths := zonetest.RequirePrograms(t, "chromium", axePath)
@@ -51,10 +53,11 @@ func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromiu
 	if err != nil {
 		t.Fatal(err)
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], // an empty profile, and nothing that calls home
+	// The defaults select an empty profile and turn off background network traffic.
+	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(program), chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
 	if os.Getuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // it has none for root
+		options = append(options, chromedp.NoSandbox) // Chromium's sandbox does not work for root
 	}
 	allocator, cancelAllocator := chromedp.NewExecAllocator(context.Background(), append(options, flags...)...)
 	t.Cleanup(cancelAllocator)
@@ -66,20 +69,21 @@ func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromiu
 	return &chromium{ctx: ctx, axeSource: string(axeSource)}
 }
 
-// tab is a page with cookies of its own. It notes what goes wrong while it is open.
+// A browserPage is a browser tab with its own cookies. While it is open, it records the defects
+// that the browser reports.
 type browserPage struct {
 	*testing.T
 	ctx       context.Context
 	axeSource string
 	origin    string // such as http://127.0.0.1:8401
 
-	mu      sync.Mutex // guards seen: the browser tells it at any time
-	defects []string   // what went wrong
+	mu      sync.Mutex // guards defects, because browser events arrive at any time
+	defects []string   // reported by the browser since the last takeRecordedDefects
 
-	scriptsDisabled bool // pages may run no scripts
+	scriptsDisabled bool // set by disableScripts
 }
 
-// open makes a tab for the pages at an origin.
+// newPage opens a tab for the pages served at origin.
 func (b *chromium) newPage(t *testing.T, origin string) *browserPage {
 	t.Helper()
 	ctx, cancel := chromedp.NewContext(b.ctx, chromedp.WithNewBrowserContext())
@@ -88,13 +92,15 @@ func (b *chromium) newPage(t *testing.T, origin string) *browserPage {
 	if err := chromedp.Listen(ctx, p.handleEvent); err != nil {
 		t.Fatalf("opening a tab: %v", err)
 	}
-	// A world of its own has the page's events, and leaves the page's scripts alone.
+	// A script in an isolated world receives the page's events without affecting the page's own
+	// scripts.
 	callCDP(p, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{
 		WorldName: "test",
 		Source: `document.addEventListener("securitypolicyviolation",
 			v => console.error("the content security policy forbids " + v.violatedDirective + " " + v.blockedURI))`,
 	})
-	callCDP(p, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}) // other tabs are at work too
+	// Other tabs are in use at the same time, so emulate the focus.
+	callCDP(p, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true})
 	p.setViewport(1280, false)
 	return p
 }
@@ -105,7 +111,7 @@ func (p *browserPage) recordDefect(format string, args ...any) {
 	p.defects = append(p.defects, fmt.Sprintf(format, args...))
 }
 
-// listen notes what the browser tells of a page.
+// handleEvent records a defect if a browser event indicates one.
 func (p *browserPage) handleEvent(event any) {
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
@@ -117,7 +123,8 @@ func (p *browserPage) handleEvent(event any) {
 			p.recordDefect("%s answers %d", e.Response.URL, e.Response.Status)
 		}
 	case *log.EventEntryAdded:
-		if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork { // that is told above
+		if e.Entry.Level == log.EntryLevelError && e.Entry.Source != log.EntrySourceNetwork {
+			// Network errors are already recorded above.
 			p.recordDefect("%s: %s", e.Entry.Source, e.Entry.Text)
 		}
 	case *runtime.EventExceptionThrown:
@@ -131,7 +138,8 @@ func (p *browserPage) handleEvent(event any) {
 	}
 }
 
-// inTab does something in the tab, and fails the test where it cannot be done.
+// runAction runs a browser action on p and returns its result. It fails the test if the action
+// fails.
 func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
 	p.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
@@ -143,24 +151,25 @@ func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
 	return v
 }
 
+// callCDP sends a Chrome DevTools Protocol command to p and returns its result.
 func callCDP[P, R any](p *browserPage, c cdp.Command[P, R], params P) R {
 	p.Helper()
 	return runAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
 }
 
-// eval gives what an expression in JavaScript is.
+// evalJS returns the value of a JavaScript expression, waiting for it if it is a promise.
 func evalJS[T any](p *browserPage, expression string) T {
 	p.Helper()
 	return runAction(p, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
 }
 
-// visit loads a path, and gives the status.
+// navigate loads path from the page's origin and returns the HTTP status code.
 func (p *browserPage) navigate(path string) int {
 	p.Helper()
 	return int(runAction(p, chromedp.NavigateResponse(p.origin+path)).Status)
 }
 
-// words is the page's text as people see it.
+// visibleText returns the rendered text of the page, or an error message if it cannot be read.
 func (p *browserPage) visibleText() string {
 	ctx, cancel := context.WithTimeout(p.ctx, browserTimeout)
 	defer cancel()
@@ -171,7 +180,7 @@ func (p *browserPage) visibleText() string {
 	return text
 }
 
-// says waits until the page has some words.
+// waitForText waits until the page's visible text contains all of the phrases.
 func (p *browserPage) waitForText(phrases ...string) {
 	p.Helper()
 	var text string
@@ -184,18 +193,21 @@ func (p *browserPage) waitForText(phrases ...string) {
 	p.Fatalf("%s has not all of %q:\n%s", runAction(p, chromedp.Location()), phrases, text)
 }
 
-// until waits for an expression in JavaScript to become true.
+// waitForJS waits until a JavaScript expression is true. The description appears in the failure
+// message.
 func (p *browserPage) waitForJS(description, expression string) {
 	p.Helper()
 	for deadline := time.Now().Add(browserTimeout); time.Now().Before(deadline); time.Sleep(browserPollInterval) {
-		if ok, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool](expression)); err == nil && ok { // an error: it loads
+		if ok, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool](expression)); err == nil && ok {
+			// Evaluation fails while the page is loading.
 			return
 		}
 	}
 	p.Fatalf("%s did not come:\n%s", description, p.visibleText())
 }
 
-// turn does what leads to another page, and waits for that.
+// waitForNavigation calls action, which must start a navigation, and waits until the new page has
+// loaded.
 func (p *browserPage) waitForNavigation(action func()) {
 	p.Helper()
 	evalJS[bool](p, `window.old = true`)
@@ -203,7 +215,8 @@ func (p *browserPage) waitForNavigation(action func()) {
 	p.waitForJS("the next page", `!window.old && document.readyState === "complete"`)
 }
 
-// resize sets how wide the page is, and whether the person likes it dark.
+// setViewport sets the width of the viewport in pixels and selects the dark or the light color
+// scheme.
 func (p *browserPage) setViewport(width int64, dark bool) {
 	p.Helper()
 	scheme := "light"
@@ -216,10 +229,10 @@ func (p *browserPage) setViewport(width int64, dark bool) {
 	}})
 }
 
-// narrow is the width of a small phone.
+// phoneWidth is the viewport width of a small phone, in CSS pixels.
 const phoneWidth = 360
 
-// check fails the test for each fault of the page as it is now.
+// checkDefects reports a test error for each defect of the page in its current state.
 func (p *browserPage) checkDefects() {
 	p.Helper()
 	for _, defect := range p.collectDefects() {
@@ -227,7 +240,8 @@ func (p *browserPage) checkDefects() {
 	}
 }
 
-// beyond is what lies outside of a page: texts first, which may leave their elements.
+// findOverflowJS is a JavaScript expression that lists up to three nodes that extend past the right
+// edge of the page. It includes text nodes, because text can overflow its element.
 const findOverflowJS = `(() => {
 	const out = [], range = document.createRange(), all = document.createTreeWalker(document.body);
 	while (all.nextNode() && out.length < 3) {
@@ -238,11 +252,14 @@ const findOverflowJS = `(() => {
 	return out.map(text => text.trim().slice(0, 200)).join("\n");
 })()`
 
-// faults are what went wrong since the last call, and what is wrong with the page: light and wide,
-// then dark and narrow.
+// collectDefects returns the defects that the browser has reported since the last call, followed by
+// the layout and accessibility defects of the current page. It checks the page in a wide, light
+// viewport and then in a narrow, dark one.
 func (p *browserPage) collectDefects() []string {
 	p.Helper()
-	if p.scriptsDisabled { // axe needs timers; the page's own scripts were not loaded
+	if p.scriptsDisabled {
+		// Axe needs timers. Enabling scripts now is harmless, because the page's own scripts were
+		// not loaded.
 		p.setScriptsEnabled(true)
 		defer p.setScriptsEnabled(false)
 	}
@@ -258,7 +275,7 @@ func (p *browserPage) collectDefects() []string {
 	return append(p.takeRecordedDefects(), defects...)
 }
 
-// told is what the browser told since the last call.
+// takeRecordedDefects returns the defects that the browser has reported, and clears the list.
 func (p *browserPage) takeRecordedDefects() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -267,7 +284,8 @@ func (p *browserPage) takeRecordedDefects() []string {
 	return defects
 }
 
-// noted fails the test for each fault that the browser told by itself.
+// checkRecordedDefects reports a test error for each defect that the browser has reported. Unlike
+// checkDefects, it does not examine layout or accessibility.
 func (p *browserPage) checkRecordedDefects() {
 	p.Helper()
 	for _, defect := range p.takeRecordedDefects() {
@@ -275,7 +293,9 @@ func (p *browserPage) checkRecordedDefects() {
 	}
 }
 
-// judge asks axe what is wrong; only limits it to some rules. It runs beside the page's own scripts, which the page's policy binds.
+// runAxe runs axe-core on the page and returns the violations, each prefixed with viewport. The
+// options, which may be empty, are inserted into axe's configuration object. Axe runs in an
+// isolated world, where the page's content security policy does not apply.
 func (p *browserPage) runAxe(viewport, options string) (defects []string) {
 	p.Helper()
 	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{

@@ -11,14 +11,16 @@ import (
 	"testing"
 )
 
-// long marks a test that takes minutes. make test-all runs it, beside others.
+// markLongParallel marks a test that takes minutes. The test is skipped in short mode and otherwise
+// runs in parallel with others, as in "make test-all".
 func markLongParallel(t *testing.T) {
 	t.Helper()
 	skipIfShort(t)
 	t.Parallel()
 }
 
-// longAlone is long for a test that changes the environment.
+// skipIfShort skips a long test in short mode. Tests that change the environment use it instead of
+// markLongParallel, because they cannot run in parallel.
 func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -26,19 +28,20 @@ func skipIfShort(t *testing.T) {
 	}
 }
 
-// links has the programs that this run of the tests has built.
+// builtPrograms records the paths of the programs that this test process has already built.
 var builtPrograms struct {
 	sync.Mutex
 	done map[string]bool
 }
 
-// build gives the built program. To link it takes seconds, so all tests with the same GOFLAGS have copies of one file.
+// buildAuthd returns the path of a private copy of the authd binary. Linking takes seconds, so the
+// program is built only once for each value of GOFLAGS.
 func buildAuthd(t *testing.T) (binary string) {
 	t.Helper()
 	return buildProgram(t, "authd")
 }
 
-// buildProgram is like build for the program in cmd/name.
+// buildProgram is like buildAuthd, but builds the program in cmd/name.
 func buildProgram(t *testing.T, name string) (binary string) {
 	t.Helper()
 	binary = filepath.Join(t.TempDir(), name)

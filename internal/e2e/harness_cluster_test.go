@@ -22,43 +22,46 @@ import (
 	"authd/zone/zonetest"
 )
 
-// Ports of the clusters that lab tests start: those of "authd dev".
+// These constants describe the clusters that lab tests start. The ports are those of "authd dev".
 const (
 	numLabNodes = 3
-	labDNSPort  = 5300 // node i: +i
+	labDNSPort  = 5300 // node i listens on this port plus i
 	labAPIPort  = 8300
 )
 
-// labStart bounds the start of a cluster; labSettle what follows the loss of a
-// node or a leader. A busy machine may need that long. Nobody waits for longer than it takes.
+// labStartTimeout limits the wait for a cluster to start, and labSettleTimeout the wait for it to
+// recover from the loss of a node or leader. Both allow for a busy machine. Tests poll, so they
+// wait only as long as necessary.
 const (
 	labStartTimeout  = 3 * time.Minute
 	labSettleTimeout = 2 * time.Minute
 )
 
-// cluster is a cluster on loopback, started by the built binary.
+// A cluster is an authd cluster that runs from the built binary on the lab's loopback interface.
 type cluster struct {
 	*lab
 	binary string
 	dir    string
 	token  string
-	client *http.Client              // speaks HTTP/2 and trusts the cluster's CA alone
-	dev    *zonetest.Process         // authd dev, where it started the nodes
-	nodes  map[int]*zonetest.Process // nodes that "authd serve" started
+	client *http.Client              // uses HTTP/2 and trusts only the cluster's CA
+	dev    *zonetest.Process         // the "authd dev" process, if it started the nodes
+	nodes  map[int]*zonetest.Process // nodes started with "authd serve", by number
 }
 
-// build builds the binary; with tags, for example "lab". To link it takes seconds. So all tests have copies of one file, which go build
-// leaves as it is if it is up to date.
+// buildAuthd builds authd with the given build tags, such as "lab", and returns the path of a
+// private copy. Linking takes seconds, so all tests build to one shared file, which go build leaves
+// alone if it is up to date.
 func (l *lab) buildAuthd(tags string) string {
 	l.Helper()
 	return l.buildProgram("authd", tags)
 }
 
-// buildProgram is like build for the program in cmd/name.
+// buildProgram is like buildAuthd, but builds the program in cmd/name.
 func (l *lab) buildProgram(name, tags string) string {
 	l.Helper()
 	binary, sharedPath := filepath.Join(l.dir, name+"-"+tags), filepath.Join(filepath.Dir(os.Args[0]), name+"-"+tags+os.Getenv("CGO_ENABLED"))
-	// -buildvcs=false: in a user namespace the tree may seem to be another's.
+	// The flag -buildvcs=false is needed because, in a user namespace, the repository may appear to
+	// belong to another user.
 	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" "../../cmd/$4"; cp "$2" "$3"`, "sh", tags, sharedPath, binary, name)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		l.Fatalf("building %s: %v\n%s", name, err, out)
@@ -66,17 +69,19 @@ func (l *lab) buildProgram(name, tags string) string {
 	return binary
 }
 
-// makeRelease makes a part of a release in dist, as "make release" does, and gives the program that is in it. The
-// program needs no time for keys.
+// makeRelease builds one part of a release in the lab's dist directory, as "make release" does, and
+// returns the path of the authd binary that it packaged. The binary has the "lab" build tag, which
+// makes key generation instantaneous.
 func (l *lab) makeRelease(part string) (binary string) {
 	l.Helper()
 	return l.makeReleaseWithTags(part, "lab")
 }
 
-// release is makeRelease with the tags of the program. Without "lab", its keys sign mail.
+// makeReleaseWithTags is like makeRelease, but takes the build tags. Only a binary without the
+// "lab" tag generates keys that can sign mail.
 func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	l.Helper()
-	l.Setenv("CGO_ENABLED", "0") // releases need no libraries
+	l.Setenv("CGO_ENABLED", "0") // releases are statically linked
 	binary = l.buildAuthd(tags)
 	programs := filepath.Join(l.dir, "programs")
 	l.runProgram("install", "-D", binary, filepath.Join(programs, "amd64/authd"))
@@ -96,19 +101,19 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	return binary
 }
 
-// startDev starts "authd dev" with an empty cluster, whose API is over TLS as a real one's,
-// and waits for "ready".
+// startAuthdDev starts an empty cluster with "authd dev" and waits until it prints "ready". The API
+// uses TLS, as in production.
 func (l *lab) startDev(binary string) *cluster {
 	l.Helper()
 	return l.startDevIn(binary, filepath.Join(l.dir, "cluster"))
 }
 
-// startDevIn is startDev with the cluster's directory.
+// startDevIn is like startAuthdDev, but keeps the cluster's files in dir.
 func (l *lab) startDevIn(binary, dir string) *cluster {
 	l.Helper()
 	c := &cluster{lab: l, binary: binary, dir: dir, nodes: map[int]*zonetest.Process{}}
 	c.dev = l.startProcess("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
-	// In order, so that the ports are free when the cleanup is done.
+	// Shut down gracefully, so that the ports are free when the cleanup returns.
 	l.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
 	l.eventually(labStartTimeout, "authd dev printing ready", func() error {
 		if !c.dev.IsRunning() {
@@ -125,7 +130,7 @@ func (l *lab) startDevIn(binary, dir string) *cluster {
 	return c
 }
 
-// trust is what a client needs to know the nodes.
+// clientTLSConfig returns a TLS configuration that trusts only the cluster's CA.
 func (c *cluster) clientTLSConfig() *tls.Config {
 	c.Helper()
 	caPEM, err := os.ReadFile(c.caFile())
@@ -148,24 +153,25 @@ func (c *cluster) readToken() {
 	c.token = strings.TrimSpace(string(token))
 }
 
-// dns is where node i answers queries; apiURL where it takes requests.
+// dnsAddr returns the address on which node i answers DNS queries.
 func (c *cluster) dnsAddr(i int) string { return fmt.Sprintf("127.0.0.1:%d", labDNSPort+i) }
 func (c *cluster) apiURL(i int) string  { return fmt.Sprintf("https://127.0.0.1:%d", labAPIPort+i) }
 func (c *cluster) caFile() string       { return filepath.Join(c.dir, "ca.pem") }
 
-// reply is what a node said to a request.
+// An apiResponse is a node's response to an API request.
 type apiResponse struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
-// try makes a request to node i and gives what came, whatever it was.
+// tryRequest sends an API request to node i and returns the response, whatever its status code.
 func (c *cluster) tryRequest(i int, method, path string, body any) (*apiResponse, error) {
 	return c.tryRequestWithKey(i, "", method, path, body)
 }
 
-// send is try with an Idempotency-Key; empty: without one.
+// tryRequestWithKey is like tryRequest, but sends key as the Idempotency-Key header unless it is
+// empty.
 func (c *cluster) tryRequestWithKey(i int, key, method, path string, body any) (*apiResponse, error) {
 	var content io.Reader
 	if body != nil {
@@ -195,14 +201,15 @@ func (c *cluster) tryRequestWithKey(i int, key, method, path string, body any) (
 	return &apiResponse{resp.StatusCode, resp.Header, text}, err
 }
 
-// call makes a request that must succeed, and decodes the reply into "into"
-// (nil: not). On a busy machine, the nodes may elect another leader at any time. Then the cluster says that the same request
-// can be sent again, and call does that as all clients do.
+// mustRequest sends an API request to node i and fails the test unless it succeeds. It decodes the
+// response into result if that is not nil. On a busy machine the leader can change at any time, so
+// mustRequest retries after a status code that permits it, as real clients do.
 func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *apiResponse) {
 	c.Helper()
 	key := ""
 	if method != http.MethodGet && !strings.HasPrefix(path, "/v1/cluster/") && !strings.HasPrefix(path, "/v1/tokens") {
-		key = rand.Text() // the others need none, or make another token each time
+		// Cluster requests need no key, and a retried token request must create a new token.
+		key = rand.Text()
 	}
 	c.eventually(labSettleTimeout, fmt.Sprintf("%s %s at node %d", method, path, i), func() (err error) {
 		if r, err = c.tryRequestWithKey(i, key, method, path, body); err != nil {
@@ -225,7 +232,7 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 	return r
 }
 
-// cli runs the binary as a client of node i; it gives all that was printed.
+// runCLI runs an authd command against node i and returns its combined output.
 func (c *cluster) runCLI(i int, args ...string) (string, error) {
 	cmd := exec.Command(c.binary, args...)
 	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+c.apiURL(i), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.caFile())
@@ -233,7 +240,8 @@ func (c *cluster) runCLI(i int, args ...string) (string, error) {
 	return string(out), err
 }
 
-// leader waits until the cluster has a leader, as one of the given nodes sees it.
+// waitForLeader waits until one of the given nodes reports a leader, and returns the leader's
+// number.
 func (c *cluster) waitForLeader(nodes ...int) (waitForLeader int) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a leader", func() error {
@@ -258,7 +266,7 @@ func (c *cluster) waitForLeader(nodes ...int) (waitForLeader int) {
 	return waitForLeader
 }
 
-// pid is the process id of node i, as the node wrote it.
+// nodePID returns the process ID in node i's pid file.
 func (c *cluster) nodePID(i int) int {
 	c.Helper()
 	text, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprintf("node-%d", i), "pid"))
@@ -272,7 +280,7 @@ func (c *cluster) nodePID(i int) int {
 	return pid
 }
 
-// kill ends node i with SIGKILL and waits until it is gone.
+// killNode sends SIGKILL to node i and waits until the process has exited.
 func (c *cluster) killNode(i int) {
 	c.Helper()
 	pid := c.nodePID(i)
@@ -282,11 +290,11 @@ func (c *cluster) killNode(i int) {
 	c.waitForExit(pid)
 }
 
-// gone waits until a process is no more.
+// waitForExit waits until the process with the given ID no longer exists.
 func (c *cluster) waitForExit(pid int) {
 	c.Helper()
 	c.eventually(labSettleTimeout, fmt.Sprintf("process %d gone", pid), func() error {
-		// The lab is the first process of its namespace: orphans become its children.
+		// The test is process 1 of its PID namespace, so it has to reap orphans.
 		_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
 		if err := syscall.Kill(pid, 0); err != syscall.ESRCH {
 			return fmt.Errorf("it is there still (%v)", err)
@@ -295,7 +303,7 @@ func (c *cluster) waitForExit(pid int) {
 	})
 }
 
-// killAll ends authd dev and every node at once with SIGKILL: a power cut.
+// killAll simulates a power failure by sending SIGKILL to the given nodes and to "authd dev".
 func (c *cluster) killAll(nodes ...int) {
 	c.Helper()
 	var pids []int
@@ -303,10 +311,10 @@ func (c *cluster) killAll(nodes ...int) {
 		pids = append(pids, c.nodePID(i))
 	}
 	if c.dev != nil && c.dev.IsRunning() {
-		_ = c.dev.Cmd.Process.Signal(syscall.SIGSTOP) // so that it restarts none
+		_ = c.dev.Cmd.Process.Signal(syscall.SIGSTOP) // keep it from restarting the nodes
 	}
 	for _, pid := range pids {
-		_ = syscall.Kill(pid, syscall.SIGKILL) // an error: it ended meanwhile
+		_ = syscall.Kill(pid, syscall.SIGKILL) // fails if the process has already exited
 	}
 	if c.dev != nil {
 		c.dev.SignalAndWait(syscall.SIGKILL)
@@ -320,7 +328,8 @@ func (c *cluster) killAll(nodes ...int) {
 	}
 }
 
-// serve starts node i alone with "authd serve" and waits until its API answers.
+// serveNode starts node i with "authd serve" and waits until it answers DNS queries and API
+// requests.
 func (c *cluster) serveNode(i int) {
 	c.Helper()
 	p := c.startProcess(fmt.Sprintf("node-%d", i), exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
@@ -337,7 +346,8 @@ func (c *cluster) serveNode(i int) {
 	})
 }
 
-// caughtUp waits until the nodes have applied what the first has.
+// waitForReplication waits until all of the given nodes have reached the applied index of the first
+// one.
 func (c *cluster) waitForReplication(nodes ...int) {
 	c.Helper()
 	var want uint64
@@ -370,7 +380,8 @@ func (c *cluster) waitForReplication(nodes ...int) {
 	})
 }
 
-// later starts all nodes again, after a time.
+// restartWithClockOffset kills all nodes and restarts them with their clocks ahead of real time by
+// offset. It requires a binary with the "lab" build tag.
 func (c *cluster) restartWithClockOffset(offset time.Duration) {
 	c.Helper()
 	c.killAll(1, 2, 3)

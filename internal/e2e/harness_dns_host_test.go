@@ -13,8 +13,8 @@ import (
 	"authd/api"
 )
 
-// freeDNS is a DNS host that gives names away. All customers here are at it. Another of its addresses answers for the zones above them, and as a
-// resolver.
+// A fakeDNSProvider is a free DNS hosting service that serves the zones of all customers in a test.
+// On a second address, it also acts as the name server of the parent zones and as a resolver.
 type fakeDNSProvider struct {
 	port int
 
@@ -62,7 +62,7 @@ func (f *fakeDNSProvider) addRecord(t *testing.T, name, rrtype, value string) {
 	f.records[r.Header().Name] = append(f.records[r.Header().Name], r)
 }
 
-// addAll adds what authd asks the customer of a domain to add.
+// addRequiredRecords adds the records that authd asks the customer of d to publish.
 func (f *fakeDNSProvider) addRequiredRecords(t *testing.T, d *api.Domain) {
 	t.Helper()
 	for _, r := range d.Records {
@@ -93,7 +93,7 @@ func (f *fakeDNSProvider) serveQuery(w dns.ResponseWriter, q *dns.Msg) {
 		host = parentNameServer
 	}
 	newApexRecord := func(rdata string) dns.RR {
-		r, _ := dns.NewRR(apex + " 60 IN " + rdata) // both are right
+		r, _ := dns.NewRR(apex + " 60 IN " + rdata) // the NS and SOA texts below always parse
 		return r
 	}
 	switch {

@@ -18,13 +18,13 @@ import (
 	"authd/zone/zonetest"
 )
 
-// A relay stands at port 53 of an address, passes DNS messages on to where the
-// server really listens, and notes every question: an exact count of what
-// reaches a server, whatever the server or the resolver would log.
+// A relay listens on port 53 of an address, forwards DNS messages to the real server, and logs each
+// query. This yields an exact count of the queries that reach a server, independent of the server's
+// or the resolver's own logging.
 
-// asked is one question that reached a server.
+// A loggedQuery is a DNS query that passed through a relay.
 type loggedQuery struct {
-	server string // the relay's name
+	server string // name of the relay
 	tcp    bool
 	name   string
 	qtype  uint16
@@ -34,7 +34,8 @@ func (q loggedQuery) String() string {
 	return fmt.Sprintf("%s ← %s %s", q.server, q.name, dns.TypeToString[q.qtype])
 }
 
-// backend is where a relay passes messages on to; it can be changed meanwhile.
+// A relayBackend holds the address to which a relay forwards queries. A test may change it while
+// the relay runs.
 type relayBackend struct{ addr atomic.Pointer[string] }
 
 func newRelayBackend(addr string) *relayBackend {
@@ -46,9 +47,9 @@ func newRelayBackend(addr string) *relayBackend {
 func (b *relayBackend) set(addr string) { b.addr.Store(&addr) }
 func (b *relayBackend) get() string     { return *b.addr.Load() }
 
-// ledger collects what relays saw.
+// A queryLog collects the queries that pass through relays.
 type queryLog struct {
-	mu          sync.Mutex // guards what follows; the relays' goroutines take it
+	mu          sync.Mutex // guards the fields below
 	queries     []loggedQuery
 	lastQueryAt time.Time
 }
@@ -65,7 +66,7 @@ func (log *queryLog) record(server string, tcp bool, message []byte) {
 	log.lastQueryAt = time.Now()
 }
 
-// all is what was seen since the last forget.
+// snapshot returns a copy of the queries logged since the last reset.
 func (log *queryLog) snapshot() []loggedQuery {
 	log.mu.Lock()
 	defer log.mu.Unlock()
@@ -78,8 +79,8 @@ func (log *queryLog) reset() {
 	log.queries = nil
 }
 
-// settle waits until nothing was seen for a while, at most 5 s: resolvers go on
-// asking in the background after they have answered.
+// waitUntilIdle waits until no query has been logged for idlePeriod, but at most five seconds.
+// Resolvers keep sending queries in the background after they have answered.
 func (log *queryLog) waitUntilIdle(idlePeriod time.Duration) {
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(idlePeriod / 10) {
 		log.mu.Lock()
@@ -91,11 +92,13 @@ func (log *queryLog) waitUntilIdle(idlePeriod time.Duration) {
 	}
 }
 
-// relay starts a relay at port 53 of the addresses to a server.
+// startRelay listens on UDP and TCP port 53 of each address, forwards queries to backend, and
+// records them in log under name.
 func (l *lab) startRelay(log *queryLog, name string, backend *relayBackend, addresses ...string) {
 	l.Helper()
 	for _, address := range addresses {
-		if strings.Contains(address, ":") { // of IPv6, lo has only what it was given
+		if strings.Contains(address, ":") {
+			// Unlike IPv4 addresses, each IPv6 address must be assigned to lo explicitly.
 			l.runProgram("ip", "-6", "addr", "replace", address+"/128", "dev", "lo", "nodad")
 		}
 		addr := net.JoinHostPort(address, "53")
@@ -170,8 +173,8 @@ func relayTCP(log *queryLog, name string, backend *relayBackend, ln net.Listener
 	}
 }
 
-// knot starts a Knot with zones (apex to master file text) at an address and
-// port, and waits until it answers for all of them.
+// startKnot starts a Knot server on addr (host:port) and waits until it answers for all zones. The
+// zones map holds the master file text for each apex.
 func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Process {
 	l.Helper()
 	host, port, err := net.SplitHostPort(addr)
@@ -206,15 +209,15 @@ func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Pr
 	return p
 }
 
-// soa is the SOA record of every zone of the lab's own.
+// soaRecord is the SOA record of every zone that the lab itself defines, in master file format.
 const soaRecord = "@ SOA ns.invalid. hostmaster.invalid. 1 3600 600 86400 300\n"
 
-// resolverAddress is where the lab's unbound answers.
+// resolverAddress is the address of the lab's Unbound resolver.
 const resolverAddress = "192.0.2.100:53"
 
-// unbound starts a resolver with an empty cache and Debian's defaults but for
-// DNSSEC (the lab's zones are not signed), the root hints, and the built-in
-// zone "test." (RFC 6761). Extra are further lines of its server clause.
+// startUnbound starts a resolver with an empty cache. It uses Debian's defaults, except that it
+// does not validate DNSSEC (the lab's zones are unsigned), uses the given root hints, and has no
+// built-in zone for "test." (RFC 6761). The extra lines are added to the server clause.
 func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
 	l.Helper()
 	dir, err := os.MkdirTemp(l.dir, "unbound-")
@@ -249,18 +252,19 @@ remote-control:
 		if !p.IsRunning() {
 			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
-		// A name that unbound answers itself (RFC 6761 section 6.3): no question leaves.
+		// Unbound answers this name itself (RFC 6761, section 6.3), so it sends no upstream query.
 		_, err := queryDNS("udp", resolverAddress, "localhost.", dns.TypeA)
 		return err
 	})
 	return p
 }
 
-// dnsPatience is how long the lab waits for an answer. On a busy machine, a resolver without a cache may need seconds.
+// dnsTimeout is how long lab tests wait for a DNS response. On a busy machine, a resolver with a
+// cold cache may need several seconds.
 const dnsTimeout = 30 * time.Second
 
-// ask asks one question without recursion desired being refused: RD is set, as
-// dig does, and ignored by authoritative servers.
+// queryDNS sends one EDNS query to server and returns the response. Like dig, it sets the RD bit,
+// which authoritative servers ignore.
 func queryDNS(network, server, name string, qtype uint16) (*dns.Msg, error) {
 	m := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype)
 	m.SetEdns0(1232, false)

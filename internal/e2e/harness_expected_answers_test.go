@@ -10,14 +10,14 @@ import (
 	"github.com/miekg/dns"
 )
 
-// answer is an RRset that DNS must answer, as the API says.
+// An expectedAnswer is an RRset that the nodes must serve, according to the API.
 type expectedAnswer struct {
 	owner   string
 	qtype   uint16
-	records string // the records, one a line, sorted, TTL included
+	records string // as formatted by canonicalRRset
 }
 
-// newAnswer makes an answer from the API's presentation forms.
+// newExpectedAnswer parses an RRset in the presentation format that the API uses.
 func newExpectedAnswer(name, qtype string, ttl uint32, values []string) (expectedAnswer, error) {
 	a := expectedAnswer{owner: dns.CanonicalName(name), qtype: dns.StringToType[qtype]}
 	var rrs []dns.RR
@@ -32,8 +32,9 @@ func newExpectedAnswer(name, qtype string, ttl uint32, values []string) (expecte
 	return a, nil
 }
 
-// canonical writes records so that equal sets are equal strings: TXT strings
-// joined, because how a text is cut carries no meaning (RFC 7208 section 3.3).
+// canonicalRRset formats records as sorted lines that include the TTL, so that equal sets yield
+// equal strings. It concatenates the strings of a TXT record, because their boundaries carry no
+// meaning (RFC 7208, section 3.3).
 func canonicalRRset(rrs []dns.RR) string {
 	lines := make([]string, 0, len(rrs))
 	for _, rr := range rrs {
@@ -50,12 +51,11 @@ func canonicalRRset(rrs []dns.RR) string {
 	return strings.Join(lines, "\n")
 }
 
-// checkBatch is how many questions go over one TCP connection, or from one
-// socket, before the next.
+// maxQueriesPerConn is the number of queries sent over one TCP connection or UDP socket.
 const maxQueriesPerConn = 500
 
-// mustAnswer asks the servers for every answer over UDP and TCP and fails the
-// test where one differs.
+// requireAnswers queries each server for every answer, over both UDP and TCP, and fails the test if
+// a response differs. Messages are prefixed with phase.
 func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...string) {
 	l.Helper()
 	if len(answers) == 0 {
@@ -68,12 +68,12 @@ func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...
 	l.Logf("%s: %d answers right at %d nodes over UDP and TCP", phase, numQueries, len(servers))
 }
 
-// askAll asks the servers for every answer over UDP and TCP, and describes those
-// that differ.
+// compareAllAnswers queries each server for every answer, over both UDP and TCP. It returns the
+// number of queries and a description of each response that differs.
 func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries int, mismatches []string) {
 	var (
 		wg sync.WaitGroup
-		mu sync.Mutex // guards asked and wrong
+		mu sync.Mutex // guards numQueries and mismatches
 	)
 	sem := make(chan struct{}, 8)
 	for _, server := range servers {
@@ -95,8 +95,8 @@ func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries 
 	return numQueries, mismatches
 }
 
-// compare asks one server for answers over one connection and describes those
-// that differ.
+// compareAnswers queries server for the answers over a single connection, and returns a description
+// of each response that differs.
 func compareAnswers(network, server string, answers []expectedAnswer) (mismatches []string) {
 	c := dns.Client{Net: network, Timeout: dnsTimeout, UDPSize: 1232}
 	conn, err := c.Dial(server)
@@ -118,7 +118,8 @@ func compareAnswers(network, server string, answers []expectedAnswer) (mismatche
 	return mismatches
 }
 
-// differs says how a reply differs from what is wanted; empty where it does not.
+// describeMismatch describes how r differs from a complete, authoritative response with a's
+// records. It returns "" if r matches.
 func (a expectedAnswer) describeMismatch(r *dns.Msg) string {
 	if got := canonicalRRset(r.Answer); got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
 		return fmt.Sprintf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
@@ -127,7 +128,7 @@ func (a expectedAnswer) describeMismatch(r *dns.Msg) string {
 	return ""
 }
 
-// dig asks with dig, a second client, and compares.
+// requireAnswerWithDig checks an answer with dig, which serves as an independent client.
 func (l *lab) requireAnswerWithDig(server string, a expectedAnswer) {
 	l.Helper()
 	host, port, _ := strings.Cut(server, ":")

@@ -20,17 +20,19 @@ import (
 	"time"
 )
 
-// glewlwyd is a real provider of OpenID Connect, from Debian, on loopback.
+// A glewlwydProvider is a running Glewlwyd, a real OpenID Connect provider that Debian packages. It
+// listens on the loopback interface.
 type glewlwydProvider struct {
 	*testing.T
-	baseURL string // its address
-	stop    func() // ends it
+	baseURL string
+	stop    func() // kills the server; may be called more than once
 }
 
-// glewlwydTables make its database.
+// glewlwydSchemaPath is the SQL script that initializes Glewlwyd's database.
 const glewlwydSchemaPath = "/usr/share/dbconfig-common/data/glewlwyd/install/sqlite3"
 
-// startGlewlwyd starts it with people and their groups. After a log-in, it sends people back to an address.
+// startGlewlwyd starts a provider that redirects to redirectURI after a login. The userGroups map
+// lists the groups of each user.
 func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]string) *glewlwydProvider {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -45,7 +47,7 @@ func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]str
 		t.Fatal(err)
 	}
 	sqlite := exec.Command("sqlite3", filepath.Join(dir, "db"))
-	// People have groups there.
+	// Extend the schema so that users have a groups property.
 	sqlite.Stdin = bytes.NewReader(append(schema, `UPDATE g_user_module_instance SET gumi_parameters = json_set(gumi_parameters, '$."data-format".groups', json('{"multiple":true,"read":true,"write":true}'));`...))
 	if out, err := sqlite.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -101,7 +103,7 @@ database={ type="sqlite3" path="%s" };
 	return g
 }
 
-// furnish has the console as a client, and people.
+// provision enables OpenID Connect, registers the console as a client, and creates the users.
 func (g *glewlwydProvider) provision(redirectURI string, userGroups map[string][]string) {
 	g.Helper()
 	admin := g.newHTTPClient()
@@ -166,7 +168,8 @@ func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body
 	}
 }
 
-// logIn does in a browser what the provider's pages do, and returns the address to which the person is sent back.
+// logIn makes the requests that the provider's login pages would make for the named user. It
+// returns the URL to which the provider redirects the user.
 func (g *glewlwydProvider) logIn(name, authURL string) (callbackURL string) {
 	g.Helper()
 	client := g.newHTTPClient()

@@ -19,34 +19,37 @@ import (
 	"golang.org/x/net/publicsuffix"
 )
 
-// inboxAddress is where the lab's mail servers send everything.
+// inboxAddress is the IP address to which the lab's mail servers relay all mail.
 const inboxAddress = "127.0.0.60"
 
 const (
 	recipientAddress = "someone@receiver.example"
-	// elsewhere is another machine, on which an application runs.
+	// remoteClientAddress is the source address of an application that does not run on the mail
+	// server.
 	remoteClientAddress = "192.0.2.70"
 )
 
-// inbox is the mail server of all recipients. It verifies each message at once, with keys that it looks up anew.
+// An smtpInbox is the SMTP server of all recipients. It verifies each message on arrival and looks
+// up the DKIM keys every time.
 type smtpInbox struct {
 	verifications sync.WaitGroup
 	verify        func(text []byte, from string) error
-	unavailable   atomic.Bool // it takes no mail now
+	unavailable   atomic.Bool // makes the server defer all mail
 
-	mu       sync.Mutex // guards got
+	mu       sync.Mutex // guards messages
 	messages map[string]*receivedMessage
 }
 
-// maxKept bounds the valid messages that stay in memory. A lab may take many.
+// maxRetainedMessageSize is the size in bytes above which the text of a verified message is
+// discarded to save memory.
 const maxRetainedMessageSize = 10_000
 
-// received is a message that arrived.
+// A receivedMessage is a message that arrived at the inbox.
 type receivedMessage struct {
 	arrivedAt time.Time
 	text      []byte
-	keys      []string // with which it is signed: "selector.domain"
-	err       error    // why a receiver would not accept the signatures
+	keys      []string // "selector.domain" of each signature
+	err       error    // result of verifying the signatures
 
 	mailFrom string // the envelope sender
 }
@@ -72,10 +75,11 @@ func (l *lab) startInbox() *smtpInbox {
 	return in
 }
 
-// serve speaks as much SMTP as a mail server needs to send (RFC 5321 section 4.5.1).
+// serveSMTP implements the part of SMTP that a mail server needs to deliver mail (RFC 5321, section
+// 4.5.1).
 func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 	defer c.Close()
-	reply := func(line string) { _ = c.PrintfLine("%s", line) } // the next read fails too
+	reply := func(line string) { _ = c.PrintfLine("%s", line) } // if the write fails, so does the next read
 	reply("220 inbox")
 	mailFrom := ""
 	for {
@@ -86,7 +90,8 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 		switch verb, _, _ := strings.Cut(strings.ToUpper(line), " "); verb {
 		case "EHLO":
 			reply("250-inbox")
-			reply("250 SMTPUTF8") // and not 8BITMIME: then some mail servers encode signed mail anew
+			// Do not offer 8BITMIME: it makes some mail servers re-encode signed mail.
+			reply("250 SMTPUTF8")
 		case "MAIL":
 			if in.unavailable.Load() {
 				reply("451 try again later")
@@ -112,10 +117,11 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 	}
 }
 
-// signatureTag finds the selector and the domain of a signature.
+// signatureTagPatterns extract the s= (selector) and d= (domain) tags from a DKIM-Signature field.
 var signatureTagPatterns = map[string]*regexp.Regexp{"s": regexp.MustCompile(`(?:^|;)\s*s=([^;\s]+)`), "d": regexp.MustCompile(`(?:^|;)\s*d=([^;\s]+)`)}
 
-// headerFields finds all fields of a name. Careless programs write headers that net/mail doesn't read.
+// headerValues returns the values of all header fields with the given name. It does not use
+// net/mail, which rejects the malformed headers that some tests send.
 func headerValues(text []byte, name string) (values []string) {
 	header, _, _ := bytes.Cut(text, []byte("\r\n\r\n"))
 	for _, match := range regexp.MustCompile(`(?i)(?:^|\n)`+name+`[ \t]*:[ \t]*((?:[^\n]*\n[ \t])*[^\r\n]*)`).FindAllSubmatch(header, -1) {
@@ -124,7 +130,8 @@ func headerValues(text []byte, name string) (values []string) {
 	return values
 }
 
-// take notes a message, and verifies it behind the reply.
+// recordMessage stores a message and verifies it in the background, so that the SMTP reply is not
+// delayed.
 func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
 	r := &receivedMessage{arrivedAt: time.Now(), text: text, mailFrom: mailFrom}
 	for _, signature := range headerValues(text, "DKIM-Signature") {
@@ -146,8 +153,9 @@ func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
 	})
 }
 
-// judge verifies all signatures of a message, as receivers do. One of them must be by the organisation in From:. If the
-// receiver cannot find a key, it tries again: the nodes may be away, twice in a row.
+// verifyAlignedDKIM verifies all DKIM signatures of a message, as a receiver does. At least one
+// must belong to the organizational domain of the From address. It retries temporary lookup
+// failures for long enough to outlast two consecutive outages of the nodes.
 func verifyAlignedDKIM(text []byte, from string) error {
 	address, err := mail.ParseAddress(from)
 	if err != nil {
@@ -159,7 +167,7 @@ func verifyAlignedDKIM(text []byte, from string) error {
 		if err != nil {
 			return err
 		}
-		orgDomain, _ := publicsuffix.EffectiveTLDPlusOne(domain) // none: nothing aligns
+		orgDomain, _ := publicsuffix.EffectiveTLDPlusOne(domain) // on error, no signature aligns
 		aligned := false
 		for _, v := range results {
 			if err == nil && v.Err != nil {
@@ -182,7 +190,7 @@ func verifyAlignedDKIM(text []byte, from string) error {
 
 var errUnsigned = errors.New("it is unsigned")
 
-// find gives a message, if it has arrived.
+// lookupMessage returns the message with the given Message-ID and reports whether it has arrived.
 func (in *smtpInbox) lookupMessage(id string) (r receivedMessage, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -192,7 +200,8 @@ func (in *smtpInbox) lookupMessage(id string) (r receivedMessage, ok bool) {
 	return r, false
 }
 
-// keysOf are the keys with which all messages from a name are signed.
+// keysUsedBy returns the set of keys ("selector.domain") that have signed messages from the given
+// domain.
 func (in *smtpInbox) keysUsedBy(from string) map[string]bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -207,16 +216,18 @@ func (in *smtpInbox) keysUsedBy(from string) map[string]bool {
 	return keys
 }
 
-// sender is a program that sends mail through one of the mail servers. If the server says "later", it tries again.
+// A mailSender is an application that sends mail through one of the lab's mail servers. It retries
+// after temporary failures.
 type mailSender struct {
 	*mailHost
 	inbox         *smtpInbox
-	sent          []string // the messages' IDs
-	mustNotArrive []string // those of messages that must not arrive
-	numDeferrals  int      // replies that said so
+	sent          []string // IDs of the messages that the server accepted
+	mustNotArrive []string // IDs of the messages that must not be delivered
+	numDeferrals  int      // number of 4xx replies
 }
 
-// try gives a message to the mail server over SMTP, from this machine or another one in turn.
+// sendOnceViaSMTP submits one message from the given domain over SMTP. It alternates between a
+// local and a remote source address.
 func (s *mailSender) sendOnceViaSMTP(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
 		local := []string{"127.0.0.1", remoteClientAddress}[len(s.sent)%2]
@@ -224,12 +235,13 @@ func (s *mailSender) sendOnceViaSMTP(from string) error {
 	})
 }
 
-// queue gives a message to the command sendmail, as programs on the mail server do. It always takes the message, which then
-// waits until it can be signed.
+// sendViaSendmail submits one message with the sendmail command, as programs on the mail server do.
+// The command always accepts the message, which then stays in the queue until it can be signed.
 func (s *mailSender) sendViaSendmail(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
 		cmd := s.hostCommand(s.sendmail, "-f", mailFrom, recipientAddress)
-		if s.name != "milter" || len(s.sent)%2 == 0 { // some programs write the wrong line ends
+		if s.name != "milter" || len(s.sent)%2 == 0 {
+			// Some programs end lines with a bare LF.
 			text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 		}
 		cmd.Stdin = bytes.NewReader(text)
@@ -241,9 +253,12 @@ func (s *mailSender) sendViaSendmail(from string) error {
 	})
 }
 
-// oddMail makes a message as careless programs write it: folded, with 8-bit text, long lines, and white space that nobody sees.
+// sloppyMailReplacer rewrites a message the way careless programs write it: with a folded header,
+// 8-bit text, a long line and trailing white space.
 var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihre\r\n\tBestellung  f\xfcr", "Thank you.", "Danke sch\xf6n. \t\r\n.\r\n"+strings.Repeat("long ", 1000)+"\r\n\r\n \r\n")
 
+// composeAndSend composes a message from the given domain and passes it to transmit. If that
+// succeeds, it records the message ID.
 func (s *mailSender) composeAndSend(from string, transmit func(mailFrom string, text []byte) error) error {
 	id := fmt.Sprintf("<%d.%s@%s>", len(s.sent), s.name, from)
 	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order %d\r\nDate: %s\r\nMessage-ID: %s\r\n"+
@@ -258,7 +273,8 @@ func (s *mailSender) composeAndSend(from string, transmit func(mailFrom string, 
 	return err
 }
 
-// submit sends a message from one of this machine's addresses. login is the user's name; empty: nobody logs in.
+// submitSMTP sends a message to server from the source address local. It authenticates as the user
+// login unless that is empty.
 func submitSMTP(local, server, login, mailFrom string, text []byte) error {
 	c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(local)}, Timeout: labSettleTimeout}).Dial("tcp", server)
 	if err != nil {
@@ -284,22 +300,23 @@ func submitSMTP(local, server, login, mailFrom string, text []byte) error {
 	if _, err := data.Write(text); err != nil {
 		return err
 	}
-	return data.Close() // with the reply to the whole message
+	return data.Close() // returns the server's reply to the whole message
 }
 
-// isLater says whether a mail server wants a message later.
+// isTemporarySMTPError reports whether err is a 4xx reply.
 func isTemporarySMTPError(err error) bool {
 	var smtpErr *textproto.Error
 	return errors.As(err, &smtpErr) && smtpErr.Code/100 == 4
 }
 
-// isNever says whether a mail server refuses a message for good.
+// isPermanentSMTPError reports whether err is a 5xx reply.
 func isPermanentSMTPError(err error) bool {
 	var smtpErr *textproto.Error
 	return errors.As(err, &smtpErr) && smtpErr.Code/100 == 5
 }
 
-// says tries until the mail server's reply is of a kind. It may not have heard yet what is so now.
+// sendUntilReply sends messages until the result of one satisfies matches. The retries allow for a
+// mail server that has not yet learned of a recent change.
 func (s *mailSender) sendUntilReply(from string, matches func(error) bool) error {
 	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(100 * time.Millisecond) {
 		if err := s.sendOnceViaSMTP(from); matches(err) {
@@ -310,7 +327,8 @@ func (s *mailSender) sendUntilReply(from string, matches func(error) bool) error
 	}
 }
 
-// send sends a message, however long the mail server delays it. Each third one goes by the command sendmail.
+// sendWithRetry sends one message, and retries for up to labSettleTimeout while the mail server
+// defers it. Every third message is submitted with the sendmail command.
 func (s *mailSender) sendWithRetry(from string) error {
 	if len(s.sent)%3 == 2 {
 		return s.sendViaSendmail(from)
@@ -324,7 +342,8 @@ func (s *mailSender) sendWithRetry(from string) error {
 	}
 }
 
-// until sends messages until a good one arrives, and gives the time when it did.
+// sendUntilReceived sends messages until one arrives that satisfies matches, and returns its
+// arrival time.
 func (s *mailSender) sendUntilReceived(from string, matches func(receivedMessage) bool) (time.Time, error) {
 	first := len(s.sent)
 	for deadline := time.Now().Add(labSettleTimeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {

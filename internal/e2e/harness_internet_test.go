@@ -10,26 +10,26 @@ import (
 	"authd/zone/zonetest"
 )
 
-// world is a small internet round a cluster: a root, two top-level domains with
-// a platform zone under each, the customers' own name servers, and the platform's public addresses, behind
-// which the nodes answer.
+// An internetEnv is a miniature internet around a cluster. It has a root zone, two top-level
+// domains with one platform zone each, the customers' name servers, and relays that forward the
+// platform's public addresses to the nodes.
 type internetEnv struct {
 	*cluster
 	queries queryLog
-	// fronts are what stands behind ns1's and ns2's addresses.
+	// platformBackends select the servers behind the public addresses of ns1 and ns2.
 	platformBackends [2]*relayBackend
-	// tlds are what answers for test and example.
+	// tldBackends select the servers for the top-level domains test and example.
 	tldBackends [2]*relayBackend
 }
 
-// Names of the world's customers: the first delegates send.customer.test, the
-// second has the five CNAMEs of CNAME mode.
+// These are the domains of the two default customers. The first is delegated to the platform, and
+// the second uses CNAME mode.
 const (
 	delegatedDomain = "send.customer.test"
 	cnameDomain     = "customer2.test"
 )
 
-// domainReply is what the lab reads of GET /v1/domains/{domain}.
+// A domainResponse holds the fields of GET /v1/domains/{domain} that lab tests use.
 type domainResponse struct {
 	Domain  string `json:"domain"`
 	ID      string `json:"id"`
@@ -47,10 +47,10 @@ type keyResponse struct {
 	Selector  string `json:"selector"`
 	Algorithm string `json:"algorithm"`
 	Stage     string `json:"stage"`
-	ReadyAt   string `json:"ready_at"` // empty: not known yet
+	ReadyAt   string `json:"ready_at"` // empty if not yet known
 }
 
-// customerRecords are the records the customer must add, in master file text.
+// customerRecords returns the records that the customer must add, in master file format.
 func (d *domainResponse) customerRecords() (text string) {
 	for _, r := range d.Records {
 		text += fmt.Sprintf("%s %d %s %s\n", dns.Fqdn(r.Name), r.TTL, r.Type, dns.Fqdn(r.Value))
@@ -58,8 +58,9 @@ func (d *domainResponse) customerRecords() (text string) {
 	return text
 }
 
-// startWorld starts everything but the customers' name servers, whose zones
-// depend on what the platform tells the customers. More are further names below test.
+// startInternetEnv starts everything except the resolver and the customers' name servers, whose
+// zones depend on the records that the platform will ask for. Each of extraZones is a label below
+// test that is also delegated to the customers' name servers.
 func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	c.Helper()
 	env := &internetEnv{cluster: c}
@@ -85,7 +86,8 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	return env
 }
 
-// inWorld makes what the platform has in the world: name servers with public addresses, two zones, and a pool.
+// configurePublicPlatform creates two name servers with public addresses, a second platform zone,
+// the default pool and a tenant.
 func (c *cluster) configurePublicPlatform() {
 	c.Helper()
 	for i := range 2 {
@@ -97,7 +99,8 @@ func (c *cluster) configurePublicPlatform() {
 	c.createPoolsAndTenant("default")
 }
 
-// platform makes the pools and the tenant that lab domains use.
+// createPoolsAndTenant creates the named pools and the tenant acme, which the domains of lab tests
+// use.
 func (c *cluster) createPoolsAndTenant(pools ...string) {
 	c.Helper()
 	for i, pool := range pools {
@@ -110,28 +113,29 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 	c.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "acme", "name": "Acme"}, nil)
 }
 
-// add claims a domain for the tenant acme and gives it as the API shows it.
+// addDomain adds a domain for the tenant acme and returns the API's response.
 func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
 	c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
 	return d
 }
 
-// domain is a domain as a node shows it.
+// getDomain fetches a domain from the API of the given node.
 func (c *cluster) getDomain(node int, getDomain string) (d domainResponse) {
 	c.Helper()
 	c.mustRequest(node, "GET", "/v1/domains/"+getDomain, nil, &d)
 	return d
 }
 
-// customers starts the customers' own name servers: their zones hold the records
-// that the platform asked them to add, and nothing else.
+// startDefaultCustomerZones serves the zones of the two default customers. The arguments are the
+// records that the platform asked each of them to add.
 func (env *internetEnv) startDefaultCustomerZones(delegated, cnames string) {
 	env.Helper()
 	env.startCustomerZones(map[string]string{"customer.test.": delegated, "customer2.test.": cnames})
 }
 
-// customerZones are the zones of any customers, with the records that each has added.
+// startCustomerZones starts the customers' name server. The records map holds the customer's added
+// records for each zone apex.
 func (env *internetEnv) startCustomerZones(records map[string]string) {
 	env.Helper()
 	zones := map[string]string{}
@@ -141,12 +145,13 @@ func (env *internetEnv) startCustomerZones(records map[string]string) {
 	env.startKnot("customers", "127.0.0.21:5353", zones)
 }
 
-// resolve starts a cold, strictly minimising resolver (RFC 9156).
+// startResolver starts a resolver with a cold cache and strict QNAME minimization (RFC 9156).
 func (env *internetEnv) startResolver() *zonetest.Process {
 	return env.startUnbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: yes")
 }
 
-// lookupTXT looks a name up through the lab's resolver, for verifiers.
+// lookupTXT queries the lab's resolver for the TXT records of name. DKIM verifiers use it to find
+// keys.
 func lookupTXT(name string) ([]string, error) { return lookupTXTAt(resolverAddress, name) }
 
 func lookupTXTAt(server, name string) ([]string, error) {
@@ -158,7 +163,7 @@ func lookupTXTAt(server, name string) ([]string, error) {
 		return nil, err
 	}
 	if r.Rcode != dns.RcodeSuccess {
-		// Receivers try again later if a resolver reaches no name server (RFC 6376 section 6.1.2).
+		// SERVFAIL is a temporary error, after which receivers retry (RFC 6376, section 6.1.2).
 		return nil, &net.DNSError{Err: dns.RcodeToString[r.Rcode], Name: name, IsTemporary: r.Rcode == dns.RcodeServerFailure, IsNotFound: r.Rcode == dns.RcodeNameError}
 	}
 	var texts []string

@@ -8,17 +8,18 @@ import (
 	"authd/zone/zonetest"
 )
 
-// The lab drives the built binary and real programs (Knot, unbound, dig,
-// python3-dkim) in network and process namespaces of its own: see zonetest.
+// Lab tests run the built binary and real programs (Knot, Unbound, dig, python3-dkim) in their own
+// network and PID namespaces. See package zonetest.
 
-// lab is a namespace with the programs started in it.
+// A lab is the environment of a test that runs in its own network and PID namespaces.
 type lab struct {
 	*testing.T
 	dir string
 }
 
-// enterLab runs the test in a namespace of its own. It returns nil in the
-// process that the test began in, once the other has ended: the caller returns.
+// enterLab runs the test again in a child process with new namespaces. In the child, it returns the
+// lab. In the original process, it returns nil after the child has exited, and the caller must then
+// return.
 func enterLab(t *testing.T) *lab {
 	t.Helper()
 	inner := zonetest.EnterLab(t)
@@ -30,32 +31,33 @@ func enterLab(t *testing.T) *lab {
 
 func (l *lab) zonetestLab() *zonetest.Lab { return &zonetest.Lab{T: l.T, Dir: l.dir} }
 
-// program finds a program that the lab checked for.
+// programPath returns the path of one of the programs that lab tests require.
 func (l *lab) programPath(name string) string {
 	l.Helper()
 	return l.zonetestLab().ProgramPath(name)
 }
 
-// run runs a program to its end and gives its output.
+// runProgram runs a program to completion and returns its output. It fails the test if the program
+// fails.
 func (l *lab) runProgram(name string, args ...string) string {
 	l.Helper()
 	return l.zonetestLab().Run(name, args...)
 }
 
-// start starts a program that goes on running.
+// startProcess starts a program in the background.
 func (l *lab) startProcess(name string, cmd *exec.Cmd) *zonetest.Process {
 	l.Helper()
 	return l.zonetestLab().Start(name, cmd)
 }
 
-// eventually tries until there is no error, and fails the test with the last one
-// when the time is over.
+// eventually calls condition until it returns nil. After timeout, it fails the test with the last
+// error.
 func (l *lab) eventually(timeout time.Duration, description string, condition func() error) {
 	l.Helper()
 	l.zonetestLab().Eventually(timeout, description, condition)
 }
 
-// write writes a file below the lab's directory and gives its path.
+// writeFile writes a file below the lab's directory and returns its path.
 func (l *lab) writeFile(name, text string) string {
 	l.Helper()
 	return l.zonetestLab().WriteFile(name, text)

@@ -13,31 +13,34 @@ import (
 	"authd/zone/zonetest"
 )
 
-// mailPackages is where make programs unpacks Debian's mail servers.
+// mailPackagesDir is where "make programs" unpacks Debian's mail server packages.
 const mailPackagesDir = "../../.tools/mailservers"
 
-// signingPage has the configuration of each mail server. The lab uses it as it stands there.
+// signingDocPath is the document that shows how to configure each mail server. Lab tests take their
+// configurations from it.
 const signingDocPath = "../../docs/signing.md"
 
-// mailHost is a machine with a mail server and the agent. It has the files of this machine and of Debian's packages. What
-// is written there is gone when the lab ends.
+// A mailHost simulates a machine that runs a mail server and the agent. It is a mount namespace in
+// which Debian's mail packages overlay the real file system. Files written there are discarded when
+// the test ends.
 type mailHost struct {
 	*internetEnv
 	name    string
-	address string // of the mail server; of the agent too
-	user    string // runs the agent
-	pid     string // of the process that keeps the machine's mounts
+	address string // IP address of the mail server and the agent
+	user    string // user that runs the agent
+	pid     string // process that keeps the mount namespace alive
 
-	sendmail     string // the command
+	sendmail     string // path of the sendmail command
 	agent        *zonetest.Process
 	postfix      *zonetest.Process
-	signer       *zonetest.Process // signs Postfix's mail, if the agent doesn't
-	tokenID      string            // the ID of the agent's token
-	signsOnNodes bool              // new tokens read no private keys: nodes sign
+	signer       *zonetest.Process // signs for Postfix if the agent does not
+	tokenID      string            // ID of the agent's token
+	signsOnNodes bool              // new tokens cannot fetch private keys
 }
 
-// mailHostSetup makes the machine. $1 is its directory, $2 the packages, the others are users that the packages' own
-// scripts would make.
+// mailHostSetupScript prepares the mount namespace of a mailHost. $1 is its state directory and $2
+// the directory of the packages. The remaining arguments are the users that the packages' install
+// scripts would create.
 const mailHostSetupScript = `set -e
 read -r pid rest </proc/self/stat
 state=$1; packages=$2; shift 2
@@ -57,7 +60,8 @@ echo $pid >$state.new; mv $state.new $state.pid
 exec sleep infinity
 `
 
-// requireMailServers ends the test where they are missing.
+// requireMailServers checks that the mail server packages are installed and that the test runs as
+// root. Otherwise it fails the test, or skips it in short mode.
 func requireMailServers(t *testing.T) bool {
 	t.Helper()
 	if _, err := os.Stat(mailPackagesDir); err != nil {
@@ -71,8 +75,8 @@ func requireMailServers(t *testing.T) bool {
 	return true
 }
 
-// newMailHost starts a machine with an agent, whose configuration is that of docs/signing.md. The first user runs the
-// agent.
+// newMailHost creates a mail host with the given IP address and system users. The first user will
+// run the agent.
 func (env *internetEnv) newMailHost(name, address string, users ...string) *mailHost {
 	env.Helper()
 	h := &mailHost{internetEnv: env, name: name, address: address, user: users[0], sendmail: "/usr/sbin/sendmail"}
@@ -95,10 +99,10 @@ func (env *internetEnv) newMailHost(name, address string, users ...string) *mail
 	return h
 }
 
-// path is where the lab finds a file of the machine.
+// hostPath returns the path through which the test can access a file of the mail host.
 func (h *mailHost) hostPath(hostPath string) string { return "/proc/" + h.pid + "/root" + hostPath }
 
-// put writes a file on the machine.
+// writeHostFile writes a file on the mail host.
 func (h *mailHost) writeHostFile(path, text string) {
 	h.Helper()
 	if err := os.WriteFile(h.hostPath(path), []byte(text), 0o644); err != nil {
@@ -106,12 +110,12 @@ func (h *mailHost) writeHostFile(path, text string) {
 	}
 }
 
-// in is a program on the machine.
+// hostCommand returns a command that runs on the mail host.
 func (h *mailHost) hostCommand(args ...string) *exec.Cmd {
 	return exec.Command(h.programPath("nsenter"), append([]string{"--mount=/proc/" + h.pid + "/ns/mnt"}, args...)...)
 }
 
-// shell runs commands on the machine.
+// runShell runs shell commands on the mail host and fails the test if one fails.
 func (h *mailHost) runShell(commands string) {
 	h.Helper()
 	if out, err := h.hostCommand("bash", "-ec", commands).CombinedOutput(); err != nil {
@@ -119,7 +123,7 @@ func (h *mailHost) runShell(commands string) {
 	}
 }
 
-// startAgent starts the agent as the page says, with more lines that the page has for this mail server.
+// startAgent starts the agent with the configuration in docs/signing.md, followed by extraConfig.
 func (h *mailHost) startAgent(extraConfig string) {
 	h.Helper()
 	config := signingDocExample(h.lab, "nodes = [") + extraConfig
@@ -129,7 +133,8 @@ func (h *mailHost) startAgent(extraConfig string) {
 	} {
 		config = replaceOnce(h.lab, config, from, to)
 	}
-	if strings.Contains(extraConfig, "[[output]]") { // all machines of the lab have the same name
+	if strings.Contains(extraConfig, "[[output]]") {
+		// All mail hosts share one host name, so each output needs an explicit name.
 		config += fmt.Sprintf("name = %q\n", h.name)
 	}
 	ca, err := os.ReadFile(h.caFile())
@@ -141,7 +146,7 @@ func (h *mailHost) startAgent(extraConfig string) {
 	h.replaceAgentToken()
 }
 
-// newToken gives the agent a new token, and starts it anew.
+// replaceAgentToken creates a new token for the agent and restarts the agent.
 func (h *mailHost) replaceAgentToken() {
 	h.Helper()
 	var created struct {
@@ -167,25 +172,27 @@ func (h *mailHost) restartAgent() {
 	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent"))
 }
 
-// holdFor changes for how long the agent may hold keys while no node answers.
+// setKeyHoldTime sets how long the agent may keep keys while no node is reachable, and restarts the
+// agent.
 func (h *mailHost) setKeyHoldTime(duration string) {
 	h.Helper()
 	h.runShell(`sed -i '1i hold = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
 	h.restartAgent()
 }
 
-// as is a program on the machine that runs as the agent's user.
+// commandAsAgentUser is like hostCommand, but the command runs as the agent's user.
 func (h *mailHost) commandAsAgentUser(args ...string) *exec.Cmd {
 	return h.hostCommand(append([]string{"setpriv", "--reuid", h.user, "--regid", h.user, "--clear-groups"}, args...)...)
 }
 
-// pageBlock is the one example of docs/signing.md that has some words.
+// signingDocExample returns the only example in docs/signing.md that contains substr.
 func signingDocExample(l *lab, substr string) string {
 	l.Helper()
 	return docExample(l, signingDocPath, substr)
 }
 
-// exampleIn is the one example of a page that has some words.
+// docExample returns the indented example that contains substr in the Markdown file at path. It
+// fails the test unless there is exactly one.
 func docExample(l *lab, path, substr string) string {
 	l.Helper()
 	page, err := os.ReadFile(path)
@@ -204,7 +211,7 @@ func docExample(l *lab, path, substr string) string {
 	return found[0]
 }
 
-// replaceOnce replaces words that a text has once.
+// replaceOnce replaces from with to in text. It fails the test unless from occurs exactly once.
 func replaceOnce(l *lab, text, from, to string) string {
 	l.Helper()
 	if strings.Count(text, from) != 1 {
@@ -213,7 +220,8 @@ func replaceOnce(l *lab, text, from, to string) string {
 	return strings.Replace(text, from, to, 1)
 }
 
-// startPostfix starts a Postfix that sends everything to the lab's inbox. The page says how it asks a milter.
+// startPostfix starts a Postfix that passes mail through the given milter, configured as in
+// docs/signing.md, and relays it to the lab's inbox.
 func (h *mailHost) startPostfix(milter string) {
 	h.Helper()
 	config := replaceOnce(h.lab, signingDocExample(h.lab, "# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
@@ -227,7 +235,7 @@ maillog_file = /dev/stdout
 minimal_backoff_time = 1s
 queue_run_delay = 1s
 `, h.address, inboxAddress))
-	// What the package's script does when it is installed.
+	// Do the work of the package's install script.
 	h.runShell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
 postconf -F '*/*/chroot=n' pickup/unix/wakeup=1
 cd /var/spool/postfix
@@ -238,15 +246,16 @@ chmod 700 active bounce corrupt defer deferred flush hold incoming private saved
 	h.restartPostfix()
 }
 
-// restartPostfix ends Postfix with all that it does, and starts it again.
+// restartPostfix stops all Postfix processes, if any are running, and starts Postfix again.
 func (h *mailHost) restartPostfix() {
 	h.Helper()
 	if h.postfix != nil {
 		h.postfix.SignalAndWait(syscall.SIGTERM)
-		// Its other processes end a little later. Until then, they would answer in the place of the new Postfix.
+		// The child processes exit a little later. Until then, they would accept connections meant
+		// for the new Postfix.
 		group := -h.postfix.Cmd.Process.Pid
 		h.eventually(labSettleTimeout, "the end of Postfix on "+h.name, func() error {
-			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // orphans are the lab's children
+			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // the test is process 1 and must reap orphans
 			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
 				return fmt.Errorf("some of its processes are left (%v)", err)
 			}
@@ -263,7 +272,7 @@ func (h *mailHost) restartPostfix() {
 	})
 }
 
-// startRspamd starts rspamd with Postfix.
+// startRspamdWithPostfix starts the agent, an rspamd that signs with the agent's keys, and Postfix.
 func (h *mailHost) startRspamdWithPostfix() {
 	h.Helper()
 	h.startAgent("")
@@ -277,7 +286,7 @@ func (h *mailHost) startRspamdWithPostfix() {
 	h.startPostfix("inet:127.0.0.1:11332")
 }
 
-// runRspamd starts rspamd. What has nothing to do with signatures is off, because it takes minutes to start.
+// startRspamd starts rspamd with only its DKIM modules, because the others take minutes to load.
 func (h *mailHost) startRspamd() {
 	h.Helper()
 	h.writeHostFile("/etc/rspamd/tlds", "test\nexample\n")
@@ -292,7 +301,7 @@ install -d -o _rspamd -g _rspamd /run/rspamd /var/lib/rspamd /var/log/rspamd`)
 	h.signer = h.startProcess("rspamd", h.hostCommand("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
 }
 
-// startMilter lets the agent sign Postfix's mail.
+// startMilterWithPostfix starts Postfix with the agent as its signing milter.
 func (h *mailHost) startMilterWithPostfix() {
 	h.Helper()
 	h.startAgent("\n" + replaceOnce(h.lab, signingDocExample(h.lab, "[milter]"), "127.0.0.1", h.address))
@@ -300,7 +309,8 @@ func (h *mailHost) startMilterWithPostfix() {
 	h.runShell("postconf smtp_line_length_limit=0")
 }
 
-// startOpenDKIM starts OpenDKIM with Postfix. OpenDKIM comes first, and tries again until the agent has written its tables.
+// startOpenDKIMWithPostfix starts OpenDKIM, the agent and Postfix. OpenDKIM starts first, and is
+// restarted until the agent has written its tables.
 func (h *mailHost) startOpenDKIMWithPostfix() {
 	h.Helper()
 	config, err := os.ReadFile(h.hostPath("/etc/opendkim.conf"))
@@ -309,7 +319,7 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 	}
 	h.writeHostFile("/etc/opendkim.conf", string(config)+signingDocExample(h.lab, "# /etc/opendkim.conf"))
 	h.runShell("install -d -o opendkim -g opendkim /run/opendkim")
-	h.signer = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // as systemd does
+	h.signer = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
 	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
 	h.startPostfix("inet:127.0.0.1:8891")
 	h.eventually(labStartTimeout, "OpenDKIM with its tables", func() error {
@@ -324,7 +334,9 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 	}
 }
 
-// eximConfig sends everything to the lab's inbox. What follows the addresses is from the page.
+// eximConfig is the format string for an Exim configuration that relays all mail to the lab's
+// inbox. Its arguments are the host's address, the inbox's address, and four examples from
+// docs/signing.md.
 const eximConfig = `primary_hostname = mx.platform.example
 local_interfaces = %[1]s
 smtp_accept_max = 0
@@ -352,7 +364,7 @@ begin retry
 * * F,2h,1s
 `
 
-// startExim starts Exim.
+// startExim starts the agent and an Exim that signs with the agent's key files.
 func (h *mailHost) startExim() {
 	h.Helper()
 	h.sendmail = "/usr/sbin/exim4"

@@ -19,19 +19,20 @@ import (
 	"time"
 )
 
-// strictProvider is a provider of OpenID Connect Core 1.0 that tells each person's groups as some test wants. It takes only what the
-// standard allows, and each code once. See harness_glewlwyd_test.go for a real provider.
+// A fakeOIDCProvider is an OpenID Connect Core 1.0 provider whose claims a test controls. It
+// accepts only requests that conform to the standard, and each authorization code only once. See
+// [glewlwydProvider] for a real provider.
 type fakeOIDCProvider struct {
 	*testing.T
 	issuerURL, redirectURI, secret string
-	groupsScope                    string                    // without which it tells no groups
-	userClaims                     map[string]map[string]any // what it says of each person besides
+	groupsScope                    string                    // scope required to receive userClaims
+	userClaims                     map[string]map[string]any // additional ID token claims, by user name
 
 	mu    sync.Mutex
-	codes map[string]url.Values // what a log-in that has a code began with
+	codes map[string]url.Values // authorization request for each unused code
 }
 
-// startProvider starts it for the console, which people come back to.
+// startFakeOIDCProvider starts a provider whose only client is the console.
 func startFakeOIDCProvider(t *testing.T, redirectURI, secret, groupsScope string, userClaims map[string]map[string]any) *fakeOIDCProvider {
 	t.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -67,7 +68,8 @@ func (p *fakeOIDCProvider) writeJSON(w http.ResponseWriter, status int, body any
 	}
 }
 
-// begin logs somebody in whose name is in login_hint, without asking for a password.
+// handleAuthorize serves the authorization endpoint. It logs in the user named in login_hint
+// without asking for a password.
 func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	if q.Get("response_type") != "code" || q.Get("client_id") != "authd" || q.Get("redirect_uri") != p.redirectURI || !slices.Contains(strings.Fields(q.Get("scope")), "openid") ||
@@ -83,7 +85,8 @@ func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Reques
 	http.Redirect(w, r, p.redirectURI+"?"+url.Values{"code": {code}, "state": {q.Get("state")}}.Encode(), http.StatusFound)
 }
 
-// end tells who logged in.
+// handleToken serves the token endpoint. It exchanges an authorization code for an ID token signed
+// with key.
 func (p *fakeOIDCProvider) handleToken(w http.ResponseWriter, r *http.Request, key *rsa.PrivateKey) {
 	p.mu.Lock()
 	authRequest := p.codes[r.FormValue("code")]
@@ -117,7 +120,8 @@ func (p *fakeOIDCProvider) handleToken(w http.ResponseWriter, r *http.Request, k
 	p.writeJSON(w, http.StatusOK, map[string]any{"access_token": rand.Text(), "token_type": "Bearer", "id_token": signingInput + "." + base64URL(signature)})
 }
 
-// logIn does what a person's browser does, and gives the page with which the log-in ends.
+// logIn follows the redirects of a login at a [fakeOIDCProvider] as the named user, and returns the
+// status code and body of the final page.
 func (user *consoleUser) logIn(name string) (status int, page string) {
 	user.Helper()
 	_, authURL := user.mustGetPage("/login/account?next=/domains", http.StatusSeeOther, "")
@@ -126,7 +130,8 @@ func (user *consoleUser) logIn(name string) (status int, page string) {
 	return status, page
 }
 
-// section is that of a node's configuration, with all keys.
+// nodeConfigSection returns a [pages.login] section that makes a node use this provider. It sets
+// every key of the section.
 func (p *fakeOIDCProvider) nodeConfigSection(consoleURL string) string {
 	return fmt.Sprintf(`
 [pages.login]

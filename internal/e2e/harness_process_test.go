@@ -8,19 +8,19 @@ import (
 	"syscall"
 )
 
-// What authd dev does with ports and names, for tests of whole clusters.
+// These offsets mirror how "authd dev" derives its other ports from the DNS and API ports.
 const (
-	peerPortOffset      = 2000 // a node link's port is the DNS port and this
-	pagesPortOffset     = 10   // the pages' port is the API's and this
-	panelPortOffset     = 9    // the demo customer's DNS panel is at the first API port and this
-	setupLinkPortOffset = 19   // so is the address of links, which leads to a node that runs
+	peerPortOffset      = 2000 // from a node's DNS port to its peer port
+	pagesPortOffset     = 10   // from a node's API port to its web pages
+	panelPortOffset     = 9    // from the first API port to the demo DNS provider's control panel
+	setupLinkPortOffset = 19   // from the first API port to the proxy that serves setup links from a running node
 )
 
 func loopbackAddr(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
 func nodeName(i int) string { return "node-" + strconv.Itoa(i) }
 
-// alive says whether a process is there.
+// processExists reports whether a process with the given ID exists.
 func processExists(pid int) bool { return pid > 0 && syscall.Kill(pid, 0) == nil }
 
 // readPID reads a node's pid file.

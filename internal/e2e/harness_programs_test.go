@@ -20,11 +20,13 @@ import (
 	"github.com/miekg/dns"
 )
 
-// programs are what people type beside authd. Tests type the same, and need Go alone: they put this test binary into PATH under these
-// names. Each knows as much as the tests use, and refuses the rest. The labs have the real ones.
+// fakePrograms are minimal implementations of the tools that documents and test scripts run besides
+// authd, so that those tests need only Go. The test binary is linked into PATH under each name. A
+// fake supports the options that the tests use and rejects all others. Lab tests use the real
+// tools.
 var fakePrograms = map[string]func(args []string) (code int, err error){"curl": fakeCurl, "dig": fakeDig}
 
-// TestMain runs the tests, or the program whose name this binary has.
+// TestMain runs the tests, unless the binary was invoked under the name of one of the fakePrograms.
 func TestMain(m *testing.M) {
 	name := filepath.Base(os.Args[0])
 	run, ok := fakePrograms[name]
@@ -38,7 +40,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// putPrograms puts the programs into a directory.
+// installFakePrograms creates a symbolic link to the test binary in dir for each of the
+// fakePrograms.
 func installFakePrograms(t *testing.T, dir string) {
 	t.Helper()
 	self, err := os.Executable()
@@ -52,7 +55,8 @@ func installFakePrograms(t *testing.T, dir string) {
 	}
 }
 
-// curl ends with the codes of the real one: 22 for a reply that is an error, if -f is given.
+// fakeCurl implements a subset of curl. It returns curl's exit codes, such as 22 for an HTTP error
+// when -f is set.
 func fakeCurl(args []string) (code int, err error) {
 	var (
 		client                          = http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
@@ -76,7 +80,8 @@ func fakeCurl(args []string) (code int, err error) {
 			failOnHTTPError, printErrorBody = true, true
 			continue
 		}
-		if strings.Trim(option, "-sSfL") == "" { // quiet, but for errors; fail; follow
+		if strings.Trim(option, "-sSfL") == "" {
+			// These are combinations of --silent, --show-error, --fail and --location.
 			failOnHTTPError = failOnHTTPError || strings.Contains(option, "f")
 			if strings.Contains(option, "L") {
 				client.CheckRedirect = nil
@@ -153,7 +158,7 @@ func fakeCurl(args []string) (code int, err error) {
 	return code, err
 }
 
-// dig asks as the real one does, and writes messages as miekg/dns does.
+// fakeDig implements a subset of dig. It prints messages in the format of miekg/dns.
 func fakeDig(args []string) (code int, err error) {
 	var (
 		server, port, tries = "", "53", 3
@@ -173,7 +178,7 @@ func fakeDig(args []string) (code int, err error) {
 			port = args[i]
 		case option == "+short":
 			short = true
-		case option == "+noall": // always with +answer
+		case option == "+noall": // always used together with +answer
 		case option == "+answer":
 			answerOnly = true
 		case option == "+tcp":
@@ -215,7 +220,8 @@ func fakeDig(args []string) (code int, err error) {
 		text := r.String()
 		if short {
 			text = strings.TrimPrefix(text, r.Header().String())
-			if start := strings.Index(text, `\# `); start >= 0 { // a type without a name
+			if start := strings.Index(text, `\# `); start >= 0 {
+				// This is the generic format for an unknown type (RFC 3597).
 				text = strings.ToUpper(text[start:])
 			}
 		}

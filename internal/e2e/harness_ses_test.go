@@ -22,21 +22,21 @@ import (
 	"authd/zone/zonetest"
 )
 
-// atSES is a platform that sends through Amazon SES: a node, the DNS of customers, a connector, and testdata/ses in place of Amazon.
-// The node's clock can be set forward.
+// An sesEnv is a platform that sends mail through Amazon SES. It consists of one node with an
+// adjustable clock, the customers' DNS provider, connectors, and the fake SES in testdata/ses.
 type sesEnv struct {
 	*browserEnv
-	connectorBinary string                 // the path of authd-connector
-	workDir         string                 // the connectors' directory
-	sesURL          string                 // where the stand-in is
-	callLogPath     string                 // the file in which it writes what it was asked
-	clock           labClock               // of the node
-	connectors      map[string]*exec.Cmd   // by the name of the account
-	setupClients    map[string]*api.Client // what a customer's page may ask, by domain
-	setupSecrets    map[string]string      // the same as in the address of the page
+	connectorBinary string
+	workDir         string                 // holds the connectors' files
+	sesURL          string                 // base URL of the fake SES
+	callLogPath     string                 // file in which the fake SES logs its requests
+	clock           labClock               // the node's clock
+	connectors      map[string]*exec.Cmd   // by account name
+	setupClients    map[string]*api.Client // authorized by a setup link, by domain
+	setupSecrets    map[string]string      // secret of that setup link, by domain
 }
 
-// sesPython is Debian's own Python, which python3-cryptography is installed for.
+// sesPython is Debian's Python interpreter, for which python3-cryptography is installed.
 const sesPython = "/usr/bin/python3"
 
 func requireSESPython(t *testing.T) {
@@ -46,7 +46,7 @@ func requireSESPython(t *testing.T) {
 	}
 }
 
-// startAtSES starts all but the connector.
+// startSESEnv starts the node and the fake SES, but no connector.
 func startSESEnv(t *testing.T) *sesEnv {
 	t.Helper()
 	requireSESPython(t)
@@ -66,7 +66,8 @@ func startSESEnv(t *testing.T) *sesEnv {
 	return env
 }
 
-// makeKeysFast has programs that the test builds make real keys in no time, of some primes. Any two of these make another key.
+// enableFastKeyGeneration makes the programs that the test builds derive valid RSA keys from
+// numPrimes precomputed primes. Each pair of primes yields a different key.
 func enableFastKeyGeneration(t *testing.T, dir string, numPrimes int) {
 	t.Helper()
 	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -buildvcs=false -tags=lab")
@@ -91,7 +92,7 @@ func (env *sesEnv) writeFile(t *testing.T, name, text string) {
 	}
 }
 
-// startSES starts the stand-in for Amazon.
+// startFakeSES starts the fake SES and waits until it accepts requests.
 func (env *sesEnv) startFakeSES() {
 	env.Helper()
 	_, port, err := testPorts.allocate()
@@ -107,11 +108,12 @@ func (env *sesEnv) startFakeSES() {
 		}
 		return err
 	})
-	// SES gives up after 72 hours, and here after three seconds. Two connectors may call at the same time.
+	// The real SES stops looking for a record after 72 hours; the fake stops after three seconds.
+	// Its rate limit is off, because two connectors may call at the same time.
 	env.configureSES(`{"find": 1, "recheck": 1, "fail_after": 3, "rate": 0}`)
 }
 
-// run starts a program that ends with the test, and shows what it said if the test fails.
+// startProcess starts cmd and stops it when the test ends. If the test fails, it logs the output.
 func (env *sesEnv) startProcess(name string, cmd *exec.Cmd) {
 	env.Helper()
 	var output bytes.Buffer
@@ -127,15 +129,17 @@ func (env *sesEnv) startProcess(name string, cmd *exec.Cmd) {
 	})
 }
 
-// stop ends a program, if it runs.
+// stopProcess sends SIGTERM to cmd and waits for it to exit. It does nothing if cmd is nil or has
+// already been waited for.
 func stopProcess(cmd *exec.Cmd) {
 	if cmd != nil && cmd.ProcessState == nil {
-		_ = cmd.Process.Signal(syscall.SIGTERM) // an error: it ended meanwhile
+		_ = cmd.Process.Signal(syscall.SIGTERM) // fails if the process has already exited
 		_ = cmd.Wait()
 	}
 }
 
-// connector starts the connector of an account, or starts it again.
+// restartConnector starts the connector for an SES account, after stopping the previous one if it
+// is running.
 func (env *sesEnv) restartConnector(account string) {
 	env.Helper()
 	stopProcess(env.connectors[account])
@@ -155,7 +159,8 @@ endpoint = %q
 	env.startProcess("connector "+account, env.connectors[account])
 }
 
-// forgets takes a connector's disk away.
+// wipeConnectorState stops an account's connector and deletes its state, as if its disk had been
+// lost.
 func (env *sesEnv) wipeConnectorState(account string) {
 	env.Helper()
 	stopProcess(env.connectors[account])
@@ -166,13 +171,14 @@ func (env *sesEnv) wipeConnectorState(account string) {
 	}
 }
 
-// sesIs changes how SES behaves. testdata/ses/ses.py has all that can be changed, as C.
+// configureSES changes the behavior of the fake SES. The dictionary C in testdata/ses/ses.py lists
+// the settings.
 func (env *sesEnv) configureSES(jsonText string) {
 	env.Helper()
 	env.postToSES("/_ctl", jsonText)
 }
 
-// sesHas changes what SES has of a domain.
+// setSESIdentity overwrites fields of the fake SES's identity for domain.
 func (env *sesEnv) setSESIdentity(domain, jsonText string) {
 	env.Helper()
 	env.postToSES("/_ids", fmt.Sprintf("{%q: %s}", domain, jsonText))
@@ -190,7 +196,8 @@ func (env *sesEnv) postToSES(path, jsonText string) {
 	}
 }
 
-// sesGaveUp waits until SES does not look for a domain's record any more.
+// waitForSESFailure waits until the fake SES has stopped looking for the domain's record and
+// reports the status FAILED.
 func (env *sesEnv) waitForSESFailure(domain string) {
 	env.Helper()
 	env.waitFor("SES giving up on "+domain, func() error {
@@ -210,7 +217,8 @@ func (env *sesEnv) waitForSESFailure(domain string) {
 	})
 }
 
-// sesHadKeys counts the keys that SES got although it had them. It does not sign while it looks for the record of a key that it got.
+// countRedundantKeyUploads returns how often SES was sent a key that it already had. Such uploads
+// do harm, because SES stops signing while it looks up the record of an uploaded key.
 func (env *sesEnv) countRedundantKeyUploads() (n int) {
 	env.Helper()
 	text, err := os.ReadFile(env.callLogPath)
@@ -229,7 +237,8 @@ func (env *sesEnv) countRedundantKeyUploads() (n int) {
 	return n
 }
 
-// must runs a command of an operator.
+// mustRunCLI runs an authd command as the administrator and returns its standard output. It fails
+// the test if the command fails.
 func (env *sesEnv) mustRunCLI(args ...string) string {
 	env.Helper()
 	out, err := env.runCLI(args...)
@@ -239,7 +248,8 @@ func (env *sesEnv) mustRunCLI(args ...string) string {
 	return out
 }
 
-// command is must for one that may fail. It gives what was printed for programs.
+// runCLI runs an authd command as the administrator and returns its standard output. If the command
+// fails, the error includes its standard error.
 func (env *sesEnv) runCLI(args ...string) (string, error) {
 	cmd := exec.Command(env.binary, args...)
 	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopbackAddr(env.apiPort), "AUTHD_TOKEN="+env.adminToken())
@@ -250,7 +260,8 @@ func (env *sesEnv) runCLI(args ...string) (string, error) {
 	return string(out), err
 }
 
-// customer adds a domain whose customer has added all records.
+// addVerifiedDomain adds a domain and a setup link for it, publishes all of its records at the DNS
+// provider, and runs a DNS check.
 func (env *sesEnv) addVerifiedDomain(domain string) {
 	env.Helper()
 	env.mustRunCLI("add", domain, "--tenant", "initech", "--mode", "cname", "--pool", "ses")
@@ -263,7 +274,7 @@ func (env *sesEnv) addVerifiedDomain(domain string) {
 	env.runDNSCheck(domain)
 }
 
-// loses takes a customer's records out of their DNS.
+// deleteCustomerRecords deletes the domain's records at the DNS provider and runs a DNS check.
 func (env *sesEnv) deleteCustomerRecords(domain string) {
 	env.Helper()
 	d, err := env.admin.Domain(env.Context(), domain)
@@ -276,7 +287,8 @@ func (env *sesEnv) deleteCustomerRecords(domain string) {
 	env.runDNSCheck(domain)
 }
 
-// provider changes the DNS of a customer.
+// postToDNSPanel changes a customer's records by submitting a form to the demo DNS provider's
+// control panel.
 func (env *sesEnv) postToDNSPanel(action string, form url.Values) {
 	env.Helper()
 	resp, err := http.PostForm("http://"+loopbackAddr(env.apiPort+panelPortOffset)+"/"+action, form)
@@ -289,7 +301,7 @@ func (env *sesEnv) postToDNSPanel(action string, form url.Values) {
 	}
 }
 
-// check has authd check a customer's DNS now.
+// runDNSCheck makes the node check the domain's records immediately.
 func (env *sesEnv) runDNSCheck(domain string) {
 	env.Helper()
 	if _, err := env.admin.VerifyDomain(env.Context(), domain); err != nil {
@@ -297,7 +309,7 @@ func (env *sesEnv) runDNSCheck(domain string) {
 	}
 }
 
-// passes lets time pass for the node.
+// advanceClock moves the node's clock forward by d.
 func (env *sesEnv) advanceClock(d time.Duration) {
 	env.Helper()
 	env.clock.advance(env.T, nil, d)

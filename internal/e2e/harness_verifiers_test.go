@@ -15,16 +15,18 @@ import (
 	"authd/zone/zonetest"
 )
 
-// receivers are three programs that verify signatures, as those who get the mail have them: OpenDKIM, rspamd and go-msgauth. They ask a
-// resolver with a cache.
+// dkimVerifiers are three independent DKIM verifiers of the kind that mail receivers run: OpenDKIM,
+// rspamd and go-msgauth. They look up keys through a caching resolver.
 type dkimVerifiers struct{ *mailHost }
 
-// startReceivers starts them on a machine, which has the users _rspamd and opendkim.
+// startDKIMVerifiers starts the verifiers on h, which must have the users _rspamd and opendkim. It
+// checks that each of them rejects an unsigned message.
 func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	h.Helper()
 	v := &dkimVerifiers{h}
 	h.writeHostFile("/etc/opendkim.conf", "Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
-	h.writeHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n") // otherwise its resolver knows that test. has no names
+	// Without this, OpenDKIM's built-in resolver answers NXDOMAIN for every name below test.
+	h.writeHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n")
 	h.writeHostFile("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
 	h.startRspamd()
 	h.eventually(labStartTimeout, "rspamd", func() error {
@@ -43,7 +45,8 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	return v
 }
 
-// verify says which of them do not accept a message, because it is not signed by exactly this domain.
+// verify returns an error for each verifier that does not find a valid signature by exactly the
+// given domain.
 func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	var errs error
 	if err := verifyDKIMAt(resolverAddress, text, domain); err != nil {
@@ -62,7 +65,8 @@ func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	return errs
 }
 
-// verifiedAt verifies a message with go-msgauth and the keys that a name server gives.
+// verifyDKIMAt verifies a message with go-msgauth, querying server for the keys. All signatures
+// must be valid, and one must be by domain.
 func verifyDKIMAt(server string, text []byte, domain string) error {
 	lookup := func(name string) ([]string, error) { return lookupTXTAt(server, name) }
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(text), &dkim.VerifyOptions{LookupTXT: lookup})
@@ -82,7 +86,7 @@ func verifyDKIMAt(server string, text []byte, domain string) error {
 	return nil
 }
 
-// rspamdSays is a part of rspamd's reply.
+// An rspamdResult holds the part of rspamd's scan result that the tests use.
 type rspamdResult struct {
 	Symbols map[string]struct{ Options []string }
 }
@@ -100,12 +104,14 @@ func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err er
 	return result, err
 }
 
-// ownServer is a mail server of the platform. It signs as "Your own program" in docs/signing.md, with keys from the agent beside it.
+// A customSigner is a platform's own mail server. It signs with keys from the local agent, as
+// described under "Your own program" in docs/signing.md.
 type customSigner struct{ *mailHost }
 
-func (s customSigner) ServeHTTP(http.ResponseWriter, *http.Request) {} // it has no API
+func (s customSigner) ServeHTTP(http.ResponseWriter, *http.Request) {} // a customSigner has no API
 
-// Send implements vendortest.Vendor. Without a message, it only asks for the keys.
+// Send implements vendortest.Vendor. It returns the signed message. If message is nil, it only
+// fetches the keys.
 func (s customSigner) Send(from string, message []byte) ([]byte, error) {
 	req, err := http.NewRequest(http.MethodGet, "http://"+s.address+":8200/v1/dkim/"+from, nil)
 	if err != nil {

@@ -11,8 +11,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestNodesCanBeHiddenAndShownUnderLoad follows docs/hidden.md in both directions, with two Knots in front of the nodes.
-// Meanwhile a resolver with a short memory is asked for customers' records all the time, and answers each question.
+// TestHiddenPrimaryToggleUnderLoad follows docs/hidden.md to turn the nodes into hidden primaries
+// behind two Knot secondaries, and back. Throughout, a resolver with a one-second cache must answer
+// every query for customers' records.
 func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -65,7 +66,9 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	load.stopAndCheck()
 }
 
-// registrar has the parent zones list name servers of the platform zones.
+// setParentDelegation makes the parent zones delegate the platform zones to the given
+// space-separated servers. Each call starts new TLD servers, and needs a distinct generation to
+// name them and choose their port.
 func (w *internetEnv) setParentDelegation(servers string, generation int) {
 	w.Helper()
 	addresses := map[string]int{"ns1.p-dns": 31, "ns2.p-dns": 32, "face1.p-dns": 61, "face2.p-dns": 62}
@@ -88,7 +91,8 @@ func (w *internetEnv) setParentDelegation(servers string, generation int) {
 	}
 }
 
-// nodesAreAsked says whether resolvers have asked the nodes for text lately. Secondaries never do.
+// nodesReceiveQueries reports whether the nodes receive a TXT query within the next two seconds.
+// Such a query comes from a resolver, never from a secondary.
 func (w *internetEnv) nodesReceiveQueries() bool {
 	w.queries.reset()
 	time.Sleep(2 * time.Second)
@@ -100,21 +104,22 @@ func (w *internetEnv) nodesReceiveQueries() bool {
 	return false
 }
 
-// load asks the resolver for customers' records until it ends.
+// A resolverLoad continuously queries the resolver for customers' records and collects failures.
 type resolverLoad struct {
 	w         *internetEnv
 	questions []dnsQuestion
 	done      chan struct{}
 	workers   sync.WaitGroup
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	numQueries int
 	failures   []string
 }
 
-// loadWorkers is how many questions are on their way at the same time.
+// resolverLoadWorkers is the number of concurrent queries of a [resolverLoad].
 const resolverLoadWorkers = 4
 
+// startResolverLoad waits until both customers' active keys resolve, and then starts querying them.
 func (w *internetEnv) startResolverLoad() *resolverLoad {
 	w.Helper()
 	l := &resolverLoad{w: w, done: make(chan struct{}), questions: []dnsQuestion{{delegatedDomain + ".", dns.TypeMX}}}
@@ -159,7 +164,8 @@ func (l *resolverLoad) queryLoop() {
 	}
 }
 
-// through waits until the resolver has forgotten what was before, and looks at its answers.
+// checkPhase waits until the resolver's cache has expired, and fails the test if any query has
+// failed so far.
 func (l *resolverLoad) checkPhase(phase string) {
 	l.w.Helper()
 	time.Sleep(5 * time.Second)

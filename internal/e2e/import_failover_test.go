@@ -21,14 +21,13 @@ import (
 	"authd/zone/zonetest"
 )
 
-// customersFile has a thousand customers in both modes, with the variety that
-// real ones have.
+// customersFile is an import file with a thousand varied customers in both modes.
 const customersFile = "../../testdata/customers.csv"
 
-// digSample is how many of the answers are asked for with dig as well.
+// digSampleSize is the number of answers that are also checked with dig.
 const digSampleSize = 200
 
-// served is the reply of GET …/records?served=true.
+// A servedRecordsReply is the response to GET …/records?served=true.
 type servedRecordsReply struct {
 	Records []struct {
 		Name   string   `json:"name"`
@@ -38,7 +37,7 @@ type servedRecordsReply struct {
 	} `json:"items"`
 }
 
-// answers are what the API of a node says is served at a path.
+// servedRRsets returns the RRsets that a node's API lists at path.
 func (c *cluster) servedRRsets(node int, path string) (all []expectedAnswer) {
 	c.Helper()
 	var s servedRecordsReply
@@ -53,8 +52,8 @@ func (c *cluster) servedRRsets(node int, path string) (all []expectedAnswer) {
 	return all
 }
 
-// expected is everything the cluster must answer, as a node's API says: the
-// platform zones and every domain.
+// allServedRRsets returns every RRset of the platform zones and of all domains, according to a
+// node's API. It also returns the number of domains.
 func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) {
 	c.Helper()
 	for _, raw := range c.listItems(node, "/v1/zones") {
@@ -77,9 +76,9 @@ func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) 
 	return all, domains
 }
 
-// mustAgree asks nodes for all that one of them says is served, and fails the
-// test where an answer differs. The rotator goes on meanwhile (a standby that is
-// published moves serials), so it begins again where the index has moved.
+// checkAllAnswers queries the nodes for every RRset that the first node's API lists, and fails the
+// test if an answer differs. Key rotation continues meanwhile, and publishing a standby key changes
+// serials, so the check is retried if the applied index has advanced.
 func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAnswer, domains int) {
 	c.Helper()
 	var servers []string
@@ -104,13 +103,13 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 	return all, domains
 }
 
-// index is how far a node is.
+// appliedIndex returns a node's applied index, from the X-Authd-Index header.
 func (c *cluster) appliedIndex(node int) string {
 	c.Helper()
 	return c.mustRequest(node, "GET", "/v1/cluster", nil, nil).header.Get("X-Authd-Index")
 }
 
-// items is every item of a list.
+// listItems returns the items on all pages of an API list.
 func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage) {
 	c.Helper()
 	for cursor := ""; ; {
@@ -133,7 +132,7 @@ func (c *cluster) decodeJSON(raw []byte, v any) {
 	}
 }
 
-// customersIn reads the pools and domains of an import file.
+// readCustomersFile returns the pools and domains that an import file names.
 func readCustomersFile(l *lab, file string) (pools []string, domains map[string]bool) {
 	l.Helper()
 	f, err := os.Open(file)
@@ -161,19 +160,20 @@ func readCustomersFile(l *lab, file string) (pools []string, domains map[string]
 	return pools, domains
 }
 
-// importable starts a cluster that has the pools of the customers' file.
+// startClusterForImport starts a cluster with the pools that [customersFile] needs. It also returns
+// the number of domains in that file.
 func (l *lab) startClusterForImport() (c *cluster, domains int) {
 	l.Helper()
-	// Keys of the lab source: distinct and of real size, but they cost nothing.
+	// The lab build generates distinct keys of realistic size at almost no cost.
 	c = l.startDev(l.buildAuthd("lab"))
 	pools, names := readCustomersFile(l, customersFile)
 	c.createPoolsAndTenant(pools...)
 	return c, len(names)
 }
 
-// TestImportThousandCustomersRightOnEveryNode imports and then asks every node
-// for every record: at once, after a restart of all nodes, and on one node alone
-// after all were killed.
+// TestImportedDomainsServedByEveryNode imports a thousand customers, and queries every node for
+// every record: immediately, after all nodes have restarted, and on a single node after all were
+// killed.
 func TestImportedDomainsServedByEveryNode(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -201,7 +201,7 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 		l.Fatalf("%d RRsets after a restart, not %d", len(all), len(reimported))
 	}
 
-	// Serials left out: the rotator may move one between the last check and the kill.
+	// Omit serials, because key rotation may change one between the last check and the kill.
 	last := append(withoutSerials(all), c.makeFinalWrites()...)
 	c.killAll(1, 2, 3)
 	c.serveNode(3)
@@ -223,8 +223,8 @@ func (c *cluster) restartAll() {
 	c.waitForLeader(1, 2, 3)
 }
 
-// lastWrites makes further writes, each confirmed by every node, and gives what
-// must be answered because of them. Nothing is waited for after the last.
+// makeFinalWrites adds domains and records, each confirmed by every node, and returns the answers
+// that must result. It returns immediately after the last write.
 func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
 	c.Helper()
 	const writes = 20
@@ -245,14 +245,15 @@ func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
 	return all
 }
 
-// withoutSerials leaves out the RRsets that hold a serial: the SOA records, and the text at zone.SerialName.
+// withoutSerials returns all without the RRsets that contain a serial: SOA records and the TXT
+// record at _serial.dkim.
 func withoutSerials(all []expectedAnswer) []expectedAnswer {
 	return slices.DeleteFunc(slices.Clone(all), func(a expectedAnswer) bool {
 		return a.qtype == dns.TypeSOA || strings.HasPrefix(a.owner, "_serial.dkim.")
 	})
 }
 
-// digSample asks with dig for a sample of the answers, spread over the nodes.
+// checkSampleWithDig uses dig to check a random sample of the answers, spread over the nodes.
 func (c *cluster) checkSampleWithDig(all []expectedAnswer) {
 	c.Helper()
 	random := rand.New(rand.NewPCG(1, 2)) // the same sample in every run
@@ -262,7 +263,7 @@ func (c *cluster) checkSampleWithDig(all []expectedAnswer) {
 	c.Logf("dig agrees on a sample of %d", min(digSampleSize, len(all)))
 }
 
-// mustEqual compares two sets of answers in any order.
+// checkSameAnswers fails the test unless got and want hold the same RRsets, in any order.
 func checkSameAnswers(l *lab, phase string, got, want []expectedAnswer) {
 	l.Helper()
 	format := func(answers []expectedAnswer) []string {
@@ -287,22 +288,23 @@ func checkSameAnswers(l *lab, phase string, got, want []expectedAnswer) {
 	}
 }
 
-// TestImportGoesOnAfterLeaderKilled imports through one node and kills another,
-// the leader, in the middle.
+// TestImportSurvivesLeaderKill imports through a follower, and kills the leader during the import.
 func TestImportSurvivesLeaderKill(t *testing.T) {
 	if l := enterLab(t); l != nil {
 		l.killLeaderWhileImporting(false)
 	}
 }
 
-// TestImportResumesAfterItsLeaderKilled imports through the leader itself: the
-// import, which has nobody to speak to, is stopped and run again at another node.
+// TestImportResumesOnAnotherNode imports through the leader and kills it. The import has then lost
+// its only node, so the test stops it and runs it again on another node.
 func TestImportResumesOnAnotherNode(t *testing.T) {
 	if l := enterLab(t); l != nil {
 		l.killLeaderWhileImporting(true)
 	}
 }
 
+// killLeaderWhileImporting kills the leader during an import, and checks that repeating the import
+// completes it. If viaLeader is set, the first import talks to the leader.
 func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	l.Helper()
 	c, domains := l.startClusterForImport()
@@ -334,7 +336,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		importer.SignalAndWait(syscall.SIGTERM)
 	}
 	<-importer.Done
-	if numImported >= domains || viaLeader && importer.Err == nil { // on a busy machine, the kill may come too late
+	if numImported >= domains || viaLeader && importer.Err == nil {
+		// On a busy machine, the import may finish before the kill. Start over in that case.
 		l.eventually(labSettleTimeout, "all domains of an import that is done", func() error {
 			if n := len(c.listItems(survivors[1], "/v1/domains")); n != domains {
 				return fmt.Errorf("%d of %d are there", n, domains)
@@ -361,9 +364,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	c.checkAllAnswers("once that node is back", 1, 2, 3)
 }
 
-// TestKillLeaderSameAnswersEverywhere asks all the time while the leader is
-// killed: the others go on answering, writes come back, and the node that
-// returns answers the same.
+// TestAnswersUnchangedAfterLeaderKill kills the leader, and checks that the other nodes keep
+// answering, that writes succeed again, and that the restarted node serves the same answers.
 func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -405,7 +407,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	checkSameAnswers(l, "at the API of the killed node", restarted, all)
 }
 
-// dataFiles are all files that a cluster wrote, and what its processes printed.
+// dataFiles returns the paths of all files that the cluster wrote, including its processes' output.
 func (c *cluster) dataFiles() (files []string) {
 	c.Helper()
 	err := filepath.WalkDir(c.lab.dir, func(path string, d os.DirEntry, err error) error {

@@ -14,12 +14,10 @@ import (
 	"authd/internal/importfile"
 )
 
-// testdata/customers.csv has a thousand customers with the variety that real
-// ones have. It is made here, the same bytes each time:
+// update makes [TestCustomersFileMatchesGenerator] rewrite testdata/customers.csv, which holds a
+// thousand varied customers under .test and .example (RFC 2606). The output is deterministic.
 //
 //	go test ./internal/e2e -run TestCustomersFile -update
-//
-// Names are under .test and .example only (RFC 2606).
 var update = flag.Bool("update", false, "write generated files of testdata anew")
 
 const (
@@ -27,7 +25,7 @@ const (
 	numFixtureCustomers = 1000
 )
 
-// customer is one line of the file.
+// A customerRow is one row of testdata/customers.csv.
 type customerRow struct{ tenant, domain, mode, pool, labels string }
 
 func TestCustomersFileMatchesGenerator(t *testing.T) {
@@ -66,7 +64,7 @@ func TestGeneratedCustomersAreVaried(t *testing.T) {
 		if tld := labels[len(labels)-1]; tld != "test" && tld != "example" {
 			t.Errorf("%s is a name somebody may own", c.domain)
 		}
-		// With the longest name authd puts in front: a minted selector.
+		// A unique selector is the longest prefix that authd adds to a domain.
 		if len("2611-abcdef._domainkey."+c.domain) > 253 {
 			t.Errorf("%s leaves no room for a selector", c.domain)
 		}
@@ -116,7 +114,7 @@ func customersCSV(t *testing.T, customers []customerRow) []byte {
 	return b.Bytes()
 }
 
-// Words that customers' names are made of.
+// These words make up the generated domain names.
 var (
 	companyWords = []string{
 		"acorn", "amber", "arrow", "aspen", "basil", "beacon", "birch", "bloom", "bramble", "brook", "cedar", "clover",
@@ -131,12 +129,12 @@ var (
 		"games", "health", "homes", "hotel", "insurance", "lab", "law", "legal", "logistics", "media", "motors",
 		"music", "news", "optics", "press", "shop", "sports", "studio", "supply", "tickets", "tools", "toys", "travel", "yoga",
 	}
-	// A-labels of real words in several scripts (RFC 5890 section 2.3.2.1).
+	// idnLabels are A-labels of real words in several scripts (RFC 5890, section 2.3.2.1).
 	idnLabels = []string{
 		"xn--bcher-kva", "xn--mnchen-3ya", "xn--caf-dma", "xn--strae-oqa", "xn--fiqs8s", "xn--e1afmkfd", "xn--r8jz45g",
 		"xn--hxajbheg2az3al", "xn--zckzah", "xn--kgbechtv", "xn--hgbk6aj7f53bba", "xn--11b5bs3a9aj6g", "xn--9t4b11yi5a",
 	}
-	// Where customers let their mail come from.
+	// sendLabels are typical subdomains from which customers send mail.
 	sendLabels = []string{"send", "mail", "em", "e", "news", "mailer", "mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
 )
 
@@ -158,9 +156,9 @@ func TestImportParsesCustomersFile(t *testing.T) {
 	}
 }
 
-// generateCustomers makes the thousand, the same each time.
+// generateCustomers deterministically generates the rows of testdata/customers.csv.
 func generateCustomers() []customerRow {
-	r := rand.New(rand.NewPCG(20261121, 1000)) // any seed; this one is committed
+	r := rand.New(rand.NewPCG(20261121, 1000)) // arbitrary, but the committed file depends on it
 	used := map[string]bool{}
 	var rows []customerRow
 	for i := 0; len(rows) < numFixtureCustomers; i++ {
@@ -170,7 +168,8 @@ func generateCustomers() []customerRow {
 		}
 		used[base] = true
 		tenant := fmt.Sprintf("t%04d", i)
-		if i%3 == 0 { // ids that platforms derive from a name
+		if i%3 == 0 {
+			// Some platforms derive tenant IDs from a name.
 			tenant = strings.NewReplacer(".", "-", "xn--", "idn-").Replace(base[:min(len(base), 30)])
 			tenant = strings.Trim(tenant, "-") + fmt.Sprintf("-%d", i)
 		}
@@ -180,14 +179,14 @@ func generateCustomers() []customerRow {
 			}
 		}
 	}
-	// Files come in any order: a tenant's domains are not together.
+	// In real import files, a tenant's domains are not adjacent.
 	r.Shuffle(len(rows), func(i, j int) { rows[i], rows[j] = rows[j], rows[i] })
 	return rows
 }
 
 func pickRandom(r *rand.Rand, choices ...string) string { return choices[r.IntN(len(choices))] }
 
-// companyName is a customer's registrable domain.
+// randomCompanyDomain returns a registrable domain for customer i.
 func randomCompanyDomain(r *rand.Rand, i int) string {
 	tld := pickRandom(r, "test", "example")
 	name := pickRandom(r, companyWords...) + pickRandom(r, "", "-", "") + pickRandom(r, tradeWords...)
@@ -200,7 +199,7 @@ func randomCompanyDomain(r *rand.Rand, i int) string {
 		name = name + "-" + pickRandom(r, tradeWords...) + "-and-" + pickRandom(r, tradeWords...)
 	case 9:
 		name = pickRandom(r, "a", "b", "q", "x", "z") + fmt.Sprint(i)
-	case 11: // as long as a label may be (RFC 1035 section 2.3.4)
+	case 11: // maximum label length (RFC 1035, section 2.3.4)
 		name = maxLengthLabel(r, i)
 	}
 	return name + "." + tld
@@ -218,14 +217,15 @@ func maxLengthLabel(r *rand.Rand, i int) string {
 
 type sendingDomain struct{ name, mode string }
 
-// domainsOf is what a customer sends from: mostly one domain, some several.
+// randomSendingDomains returns the domains at or below base from which customer i sends mail. Most
+// customers have one.
 func randomSendingDomains(r *rand.Rand, base string, i int) []sendingDomain {
 	switch {
-	case i%13 == 3: // a brand in its own script
+	case i%13 == 3: // an internationalized brand
 		return []sendingDomain{{pickRandom(r, idnLabels...) + "." + base, pickRandom(r, "delegated", "cname")}}
-	case i%30 == 17: // deep
+	case i%30 == 17: // many labels
 		return []sendingDomain{{"a.b.eu-west.prod.mail." + pickRandom(r, sendLabels...) + "." + base, "delegated"}}
-	case i%90 == 23: // nearly as long as a name may be
+	case i%90 == 23: // close to the maximum name length
 		return []sendingDomain{{maxLengthLabel(r, i) + "." + maxLengthLabel(r, i+1) + "." + strings.TrimRight(maxLengthLabel(r, i+2)[:40], "-") + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%12 == 2: // several brands or regions
 		var domains []sendingDomain

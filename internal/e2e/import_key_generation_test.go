@@ -12,11 +12,12 @@ import (
 	"github.com/miekg/dns"
 )
 
-// fewCustomers is how many are imported if nobody asks for figures.
+// defaultImportSize is the number of customers to import unless AUTHD_LAB_IMPORT is set.
 const defaultImportSize = 2000
 
-// TestImportDoesNotWaitForKeys imports many customers, whose keys are made afterwards. All other records
-// are answered at once, and a customer who adds the records gets the next key.
+// TestImportDoesNotWaitForKeys imports many customers, whose keys are generated afterwards. All
+// other records must be served at once, and a domain that becomes verified must get the next
+// available key.
 //
 //	AUTHD_LAB_IMPORT=50000 go test ./internal/e2e -run ImportDoesNotWait -v
 func TestImportDoesNotWaitForKeys(t *testing.T) {
@@ -79,7 +80,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	l.Logf("%s for each key: %d take about %s", perKey, count, (perKey * time.Duration(count)).Round(time.Minute))
 }
 
-// answersBounce checks that each node answers a customer's bounce host.
+// checkBounceHost checks that every node serves an MX record for the bounce host of d.
 func (w *internetEnv) checkBounceHost(d domainResponse) {
 	w.Helper()
 	for _, r := range d.Records {
@@ -96,7 +97,7 @@ func (w *internetEnv) checkBounceHost(d domainResponse) {
 	w.Fatalf("%s has no bounce host: %+v", d.Domain, d.Records)
 }
 
-// keyless counts the domains that wait for their first key.
+// countDomainsWithoutKeys returns the number of domains that are waiting for their first key.
 func (w *internetEnv) countDomainsWithoutKeys() (n int) {
 	w.Helper()
 	for _, raw := range w.listItems(1, "/v1/domains") {

@@ -15,18 +15,18 @@ import (
 	"testing"
 )
 
-// A needle is a part of a private key in one of the forms it might be written in.
+// A secretFragment is a piece of a private key in one of the encodings in which it might leak.
 type secretFragment struct {
 	desc  string
 	bytes []byte
 }
 
-// needleSize is how many bytes of a secret are searched for: few enough that
-// a file that holds half of it is found, enough that none is there by chance.
+// secretFragmentSize is the length in bytes of a fragment before encoding. It is short enough to
+// detect a partial leak, and long enough never to match by chance.
 const secretFragmentSize = 24
 
-// needles are the forms of a secret: raw, hex, and base64 at each of the three
-// alignments that it may have inside something longer.
+// secretFragments splits secret into fragments, and returns each as raw bytes, in hex, and in
+// base64 at the three alignments that it can have within longer data.
 func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 	for offset := 0; offset+secretFragmentSize <= len(secret); offset += secretFragmentSize {
 		part := secret[offset : offset+secretFragmentSize]
@@ -36,7 +36,7 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 		for shift := range 3 {
 			for name, encoding := range map[string]*base64.Encoding{"base64": base64.StdEncoding, "base64url": base64.URLEncoding} {
 				text := encoding.EncodeToString(append(make([]byte, shift), part...))
-				// Characters that depend on the bytes before and after are left out.
+				// Omit the characters that depend on the surrounding bytes.
 				first, last := (shift*8+5)/6, (shift+secretFragmentSize)*8/6
 				fragments = append(fragments, secretFragment{fmt.Sprintf("%s in %s", desc, name), []byte(text[first:last])})
 			}
@@ -45,8 +45,8 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 	return fragments
 }
 
-// privateParts are the parts of a private key, as signers get it, that must stay
-// secret: of RSA from PEM, of Ed25519 the seed in base64.
+// privateKeyFragments returns fragments of the secret components of a private key. The key is in
+// the format that signers fetch: PEM, or an Ed25519 seed in base64.
 func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
 	l.Helper()
 	block, _ := pem.Decode([]byte(text))
@@ -77,7 +77,8 @@ func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
 	return fragments
 }
 
-// search gives the needles found in a file, also across line breaks.
+// findFragmentsInFile returns a description of each fragment that occurs in a file, even if line
+// breaks interrupt it.
 func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found []string) {
 	l.Helper()
 	content, err := os.ReadFile(path)
@@ -93,8 +94,8 @@ func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found
 	return found
 }
 
-// TestPrivateKeyNeverInClear searches every file of a cluster that added,
-// rotated and saved for every private key that it handed out.
+// TestNoPlaintextPrivateKeysOnDisk adds domains, rotates keys and saves a backup. It then searches
+// every file that the cluster wrote for every private key that it delivered.
 func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -128,7 +129,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		}
 		collect(domain)
 	}
-	const wantKeys = 2 + 2 + 2 + 2 // two keys for each: by rotation or by algorithm
+	const wantKeys = 2 + 2 + 2 + 2 // two keys per domain, from a rotation or from two algorithms
 	if len(keys) != wantKeys {
 		l.Fatalf("%d different private keys were handed out, not %d", len(keys), wantKeys)
 	}
@@ -137,7 +138,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		l.Fatalf("saving a snapshot: %v\n%s", err, out)
 	}
 
-	// The search finds what is there: the test is worth nothing otherwise.
+	// As a positive control, check that the search finds a key that is present.
 	for key := range keys {
 		controlFile := filepath.Join(l.dir, "decoy")
 		if err := os.WriteFile(controlFile, []byte("x"+key), 0o600); err != nil {
@@ -151,7 +152,8 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		}
 	}
 
-	c.restartAll() // so that logs are compacted, marks written and children gone
+	// Restart, so that logs are compacted, markers are written and child processes have exited.
+	c.restartAll()
 	files := c.dataFiles()
 	var found []string
 	logs := 0

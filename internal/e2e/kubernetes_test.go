@@ -16,8 +16,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// manifest is what the test does of Kubernetes: it starts pods of a stateful set. Unknown fields of deploy/kubernetes.yml have no part
-// in that.
+// A kubeManifest holds the fields of deploy/kubernetes.yml that are needed to start the pods of a
+// StatefulSet. Other fields are ignored.
 type kubeManifest struct {
 	Kind string
 	Spec struct {
@@ -53,15 +53,15 @@ type kubeManifest struct {
 	}
 }
 
-// pods are the nodes as kubelet starts them: with files that belong to root, a volume for the data, and an address that
-// changes with each start.
+// A fakeKubelet runs nodes as the kubelet runs pods: with configuration files that belong to root,
+// a persistent data volume, and a new IP address at each start.
 type fakeKubelet struct {
 	*lab
 	statefulSet  kubeManifest
-	filesDir     string // of "authd start --files"
+	filesDir     string // output of "authd start --files"
 	addresses    map[string]string
 	running      map[string]*zonetest.Process
-	lastHostByte int // the end of the next address
+	lastHostByte int // last byte of the most recently assigned address
 }
 
 func TestKubernetesManifestRunsCluster(t *testing.T) {
@@ -93,7 +93,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	if _, err := k.execInPod("authd-1", "tenant", "set", "acme"); err != nil {
 		t.Fatal(err)
 	}
-	// A pod that is made anew has another address, and the old volume.
+	// A recreated pod gets a new address and keeps its volume.
 	for i := range k.statefulSet.Spec.Replicas {
 		name := fmt.Sprintf("authd-%d", i)
 		k.stopPod(name)
@@ -127,7 +127,7 @@ func (k *fakeKubelet) loadManifest(path string) {
 	}
 }
 
-// begin starts a pod.
+// startPod starts a pod in new network and mount namespaces, and connects it to the bridge.
 func (k *fakeKubelet) startPod(name string) {
 	k.Helper()
 	spec := k.statefulSet.Spec.Template.Spec
@@ -141,7 +141,7 @@ func (k *fakeKubelet) startPod(name string) {
 			if v.Name != mount.Name {
 				continue
 			}
-			// The files are root's, and fsGroup may read them.
+			// Secret files belong to root and are readable by fsGroup.
 			k.runProgram("cp", "-rT", filepath.Join(k.filesDir, v.Secret.SecretName), mountDir)
 			k.runProgram("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
 			k.runProgram("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
@@ -184,7 +184,8 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 		if err != nil || len(pid) == 0 {
 			return fmt.Errorf("no process yet: %v", err)
 		}
-		// The lab is the first process of its namespace.
+		// PID 1 is the test process, so the peer end of the veth pair joins the lab's network
+		// namespace.
 		out, err := exec.Command("nsenter", "--net=/proc/"+strings.TrimSpace(string(pid))+"/ns/net", "ip", "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", "1").CombinedOutput()
 		if err != nil {
 			err = fmt.Errorf("%w: %s", err, out)
@@ -194,7 +195,7 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 	k.runProgram("ip", "link", "set", port, "master", "lan", "up")
 }
 
-// names does what the cluster's DNS does for the headless service.
+// writeHostsFile publishes the pods' addresses, as the cluster DNS does for a headless service.
 func (k *fakeKubelet) writeHostsFile() {
 	text := "127.0.0.1 localhost\n"
 	for name, address := range k.addresses {
@@ -205,7 +206,7 @@ func (k *fakeKubelet) writeHostsFile() {
 	}
 }
 
-// end deletes a pod. Its volume stays.
+// stopPod stops a pod and keeps its volume.
 func (k *fakeKubelet) stopPod(name string) {
 	k.Helper()
 	if err := k.running[name].Cmd.Process.Signal(os.Interrupt); err != nil {
@@ -214,7 +215,7 @@ func (k *fakeKubelet) stopPod(name string) {
 	<-k.running[name].Done
 }
 
-// try runs a command in a pod, as "kubectl exec" does.
+// execInPod runs authd in a pod, like "kubectl exec".
 func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) {
 	pid, err := os.ReadFile(filepath.Join(k.dir, "pod-"+name))
 	if err != nil {
@@ -229,7 +230,7 @@ func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) 
 	return string(out), err
 }
 
-// healthy waits until all nodes are, and answer DNS.
+// waitPodsReady waits until every pod passes its readiness probe and answers DNS queries.
 func (k *fakeKubelet) waitPodsReady() {
 	k.Helper()
 	for name, address := range k.addresses {

@@ -18,16 +18,16 @@ import (
 
 const (
 	defaultLeakedDomains     = 1000
-	productionKeyStock       = 64 // the keys that each node keeps ready: as many as a real node, and more than in authd dev
+	productionKeyStock       = 64 // spare keys per node; authd dev keeps fewer
 	leakRotationPollInterval = 5 * time.Second
 	leakRotationTimeout      = 30 * time.Minute
 )
 
-// TestStoreLeakedOfAFleet replaces all keys of a fleet by keys of the real key generators, and measures how long that takes. The fleet's first keys are lab
-// keys, so that only the emergency takes its time: about 45 ms a domain by the
-// processors that there are, and six minutes of caches.
+// TestLeakedKeyStoreRotation measures how long an emergency bulk rotation takes with the real key
+// generators. The initial keys are cheap lab keys, so only the rotation is slow: about 45 ms per
+// domain, divided by the number of CPUs, plus six minutes for caches to expire.
 //
-//	AUTHD_FLEET=10000 go test -tags lab ./internal/e2e -run StoreLeaked -v -timeout 60m
+//	AUTHD_FLEET=10000 go test -tags lab ./internal/e2e -run LeakedKeyStore -v -timeout 60m
 func TestLeakedKeyStoreRotation(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -46,7 +46,7 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 	for node := 1; node <= numLabNodes; node++ {
 		useProductionKeyStock(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
 	}
-	// The same cluster with a binary that has no lab keys.
+	// Restart the cluster with a binary that generates real keys.
 	c.binary = l.buildAuthd("")
 	c.restartDev()
 
@@ -69,7 +69,8 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 	}
 }
 
-// stockUp gives a node of authd dev the stock of a real one.
+// useProductionKeyStock edits the configuration file of an authd dev node, so that it keeps as many
+// spare keys as a production node.
 func useProductionKeyStock(t *testing.T, path string) {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -92,7 +93,7 @@ func useProductionKeyStock(t *testing.T, path string) {
 	}
 }
 
-// restartDev starts authd dev again on its directory.
+// restartDev starts authd dev again on its existing data directory.
 func (c *cluster) restartDev() {
 	c.Helper()
 	c.dev = c.startProcess("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))

@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// What may happen to a platform while its mail servers work. TestMailIsAlwaysSigned runs it.
+// This file holds the fault scenarios of TestMailIsAlwaysSigned.
 
-// strangers are names that no customer has. The agent passes their mail on, because the mail server itself may have such a name. All other
-// mail servers refuse it for good.
+// checkUnknownSenders sends mail from domains that belong to no customer. The agent's milter passes
+// it unsigned, because the domain may be the mail server's own. The other signers reject it
+// permanently.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
 	for _, from := range []string{"stranger.test", "bücher.test", "xn--bcher-kva.test"} {
@@ -25,7 +26,7 @@ func (m *mailLab) checkUnknownSenders() {
 	}
 }
 
-// passes sends a message that arrives unsigned.
+// sendExpectUnsigned sends a message and returns an error unless it arrives unsigned.
 func (s *mailSender) sendExpectUnsigned(from string) error {
 	if err := s.sendUntilReply(from, func(err error) bool { return err == nil }); err != nil {
 		return err
@@ -42,7 +43,8 @@ func (s *mailSender) sendExpectUnsigned(from string) error {
 	return nil
 }
 
-// addTeam adds a domain of another tenant, below the name of a customer.
+// addNestedDomain adds a subdomain of parent for a different tenant. It returns the records that
+// the customer must publish.
 func (m *mailLab) addNestedDomain(parent string) (records string) {
 	m.Helper()
 	m.mustRunCLI("tenant", "set", "other")
@@ -53,8 +55,8 @@ func (m *mailLab) addNestedDomain(parent string) (records string) {
 	return d.customerRecords()
 }
 
-// suspends suspends the tenant whose domain is below another customer's name. Its mail does not go on with that customer's
-// signature.
+// checkTenantSuspension suspends the tenant whose domain is below another customer's domain. Its
+// mail must stop, rather than be signed with the parent domain's key.
 func (m *mailLab) checkTenantSuspension() {
 	m.Helper()
 	m.verifyDomain(m.nestedDomainID, "verified")
@@ -64,7 +66,9 @@ func (m *mailLab) checkTenantSuspension() {
 	m.forEachSender(func(s *mailSender) error {
 		before := len(s.sent)
 		_, err := s.sendUntilReceived(m.nestedDomain, signedByOwnDomain)
-		for i := before; err == nil && i < len(s.sent); i++ { // what still waits at the mail server would not be signed any more
+		for i := before; err == nil && i < len(s.sent); i++ {
+			// Drain the mail server's queue, because queued messages would not be signed after the
+			// suspension.
 			err = m.inbox.waitForMessage(s.sent[i])
 		}
 		return err
@@ -77,12 +81,14 @@ func (m *mailLab) checkTenantSuspension() {
 	m.forEachSender(func(s *mailSender) error {
 		wantReply := isPermanentSMTPError
 		if s.name == "opendkim" {
-			wantReply = isTemporarySMTPError // it cannot refuse one name alone
+			wantReply = isTemporarySMTPError // OpenDKIM cannot reject a single domain
 		}
 		if err := s.sendUntilReply(m.nestedDomain, wantReply); err != nil {
 			return err
 		}
-		if s.name == "exim" { // it signs when it delivers. If it heard of the suspension since it took a message, that waits for ever
+		if s.name == "exim" {
+			// Exim signs at delivery. A message that it accepted just before it learned of the
+			// suspension stays queued forever.
 			time.Sleep(2 * time.Second)
 			s.sent = slices.DeleteFunc(s.sent, func(id string) bool {
 				_, arrived := m.inbox.lookupMessage(id)
@@ -92,7 +98,8 @@ func (m *mailLab) checkTenantSuspension() {
 				return !arrived
 			})
 		}
-		for _, id := range s.sent[firstUnchecked[s]:] { // sent before the mail server had heard of it
+		for _, id := range s.sent[firstUnchecked[s]:] {
+			// These messages were accepted before the mail server learned of the suspension.
 			if err := m.inbox.waitForMessage(id); err != nil {
 				return err
 			}
@@ -108,7 +115,7 @@ func (m *mailLab) checkTenantSuspension() {
 	})
 }
 
-// replacesTokens gives each agent a new token, and revokes the old one.
+// replaceAgentTokens gives each agent a new token, revokes the old one, and sends more mail.
 func (m *mailLab) replaceAgentTokens() {
 	m.Helper()
 	for _, s := range m.senders {
@@ -119,7 +126,8 @@ func (m *mailLab) replaceAgentTokens() {
 	m.sendFromAllCustomers()
 }
 
-// holdEnds lets no node answer for longer than agents may hold keys. All mail waits until the nodes are back.
+// checkKeyHoldExpiry keeps all nodes down for longer than agents may cache keys. All mail must be
+// deferred until the nodes are back.
 func (m *mailLab) checkKeyHoldExpiry() {
 	m.Helper()
 	for _, s := range m.senders {
@@ -132,7 +140,7 @@ func (m *mailLab) checkKeyHoldExpiry() {
 		if err := s.sendUntilReply(from, isTemporarySMTPError); err != nil {
 			return err
 		}
-		return s.sendViaSendmail(from) // it waits on the mail server
+		return s.sendViaSendmail(from) // the message waits in the mail server's queue
 	})
 	for i := 1; i <= numLabNodes; i++ {
 		m.serveNode(i)
@@ -140,24 +148,27 @@ func (m *mailLab) checkKeyHoldExpiry() {
 	m.sendFromAllCustomers()
 }
 
-// damagesKeys damages all files of keys. The agents write them again, and no message leaves unsigned meanwhile.
+// corruptKeyFiles truncates the agents' key files. The agents must rewrite them, and no message may
+// leave unsigned meanwhile.
 func (m *mailLab) corruptKeyFiles() {
 	m.Helper()
 	for _, s := range m.senders {
-		if s.name == "opendkim" || s.name == "exim" { // the others have no files
+		if s.name == "opendkim" || s.name == "exim" { // the other signers use no key files
 			s.runShell("find /var/lib/authd-dns-agent-files/keys -name '*.pem' | xargs truncate --size 100")
 		}
 	}
 	m.sendFromAllCustomers()
 }
 
-// loseTokens revokes the tokens of two mail servers, and replaces a stolen key a moment later. These mail servers hear of
-// neither, and sign with the stolen key. So authd has to name them to the operator.
+// checkStaleSignersReported revokes the tokens of two mail servers, and then rotates a stolen key.
+// Those servers learn of neither event and keep signing with the stolen key, so "authd signer list"
+// must report them.
 func (m *mailLab) checkStaleSignersReported() {
 	m.Helper()
 	stale, c := m.senders[:2], m.customers[1]
 	m.makeStandbysReady(6 * time.Hour)
-	// The nodes were killed, and may have forgotten who has this key. For mail from a new subdomain, the agents ask for it again.
+	// The nodes were killed and may have forgotten which signers hold this key. Mail from a new
+	// subdomain makes the agents fetch it again.
 	m.forEachSender(func(s *mailSender) error {
 		_, err := s.sendUntilReceived("lost."+c.from, func(r receivedMessage) bool { return r.err == nil })
 		return err
@@ -191,7 +202,8 @@ func (m *mailLab) checkStaleSignersReported() {
 	m.sendFromAllCustomers()
 }
 
-// checks lets the agents' own check judge the configuration, also after somebody has opened the directory of the keys to all.
+// runAgentChecks runs "authd agent check" on each mail server. For OpenDKIM, it also checks that a
+// world-writable key directory is detected.
 func (m *mailLab) runAgentChecks() {
 	m.Helper()
 	const files = "/var/lib/authd-dns-agent-files"
@@ -214,7 +226,8 @@ func (m *mailLab) runAgentChecks() {
 	}
 }
 
-// arrives waits for a message.
+// waitForMessage waits until the message with the given ID has arrived, or returns an error after a
+// timeout.
 func (in *smtpInbox) waitForMessage(id string) error {
 	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(100 * time.Millisecond) {
 		if _, ok := in.lookupMessage(id); ok {

@@ -19,10 +19,11 @@ import (
 	"authd/zone/zonetest"
 )
 
-// debianPython is Debian's own Python, which python3-dkim is installed for.
+// debianPython is the interpreter for which Debian's python3-dkim is installed.
 const debianPython = "/usr/bin/python3"
 
-// verifyScript verifies the message of a file with dkimpy, asking one resolver.
+// dkimpyFileScript verifies a message with dkimpy. Its arguments are the message file and the
+// resolver's IP address.
 const dkimpyFileScript = `
 import sys, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
@@ -35,21 +36,21 @@ with open(sys.argv[1], "rb") as f:
     print("verified" if dkim.verify(f.read(), dnsfunc=txt, timeout=30) else "refused")
 `
 
-// signingKey is an element of GET /v1/dkim/{domain}.
+// A signingKey is one key in the response to GET /v1/dkim/{domain}.
 type signingKey struct {
 	Domain   string `json:"domain"`
 	Selector string `json:"selector"`
 	Key      string `json:"key"`
 }
 
-// signingKeys is the reply to GET /v1/dkim/{domain}.
+// A signingKeysReply is the response to GET /v1/dkim/{domain}.
 type signingKeysReply struct {
 	Data struct {
 		Selectors []signingKey `json:"selectors"`
 	} `json:"data"`
 }
 
-// sign adds a signature to a message.
+// sign returns message with a DKIM signature added.
 func (k *signingKey) sign(message []byte) ([]byte, error) {
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
@@ -67,7 +68,7 @@ func (k *signingKey) sign(message []byte) ([]byte, error) {
 	return signed.Bytes(), err
 }
 
-// signingKeys are the keys that a mail server would sign with now.
+// fetchSigningKeys returns the keys that a node currently delivers to signers of domain.
 func (c *cluster) fetchSigningKeys(node int, domain string) []signingKey {
 	c.Helper()
 	var doc signingKeysReply
@@ -75,7 +76,8 @@ func (c *cluster) fetchSigningKeys(node int, domain string) []signingKey {
 	return doc.Data.Selectors
 }
 
-// sign signs a message as a mail server does, with the key that a node gives.
+// signTestMessage fetches the signing key of domain from a node, and returns a signed message and
+// the key's selector.
 func (c *cluster) signTestMessage(node int, domain string) (message []byte, selector string) {
 	c.Helper()
 	keys := c.fetchSigningKeys(node, domain)
@@ -90,8 +92,8 @@ func (c *cluster) signTestMessage(node int, domain string) (message []byte, sele
 	return message, keys[0].Selector
 }
 
-// verify verifies a message with two independent verifiers through the lab's
-// resolver.
+// verifyDKIM verifies the signature of message with both go-msgauth and dkimpy, through the lab's
+// resolver. Errors begin with desc.
 func (l *lab) verifyDKIM(desc string, message []byte) error {
 	l.Helper()
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{LookupTXT: lookupTXT})
@@ -110,10 +112,11 @@ func (l *lab) verifyDKIM(desc string, message []byte) error {
 	return nil
 }
 
-// requirePython ends the test where the second verifier is missing.
+// requireDKIMPy fails the test if python3-dkim is not installed, and skips it with -short. It
+// reports whether the test can continue.
 func requireDKIMPy(t *testing.T) bool {
 	t.Helper()
-	zonetest.RequirePrograms(t, debianPython) // skips with -short, before Python starts
+	zonetest.RequirePrograms(t, debianPython) // skips with -short, without starting Python
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
 		zonetest.FailUnlessShort(t, "no python3-dkim here (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
 		return false
@@ -121,9 +124,9 @@ func requireDKIMPy(t *testing.T) bool {
 	return true
 }
 
-// TestRotationBothKeysVerifyWhileOneIsRetired signs with the key of before and of
-// after a rotation, in both modes; both messages verify at every node, with two
-// verifiers, through a resolver that follows the customers' own DNS.
+// TestOldAndNewKeysVerifyAfterRotation signs one message before and one after a rotation, in both
+// modes. Two verifiers must accept both messages against every node, through a resolver that
+// follows the customers' own DNS.
 func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	if !requireDKIMPy(t) {
 		return
@@ -155,7 +158,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 		for _, f := range w.platformBackends {
 			f.set(w.dnsAddr(node))
 		}
-		resolver := w.startResolver() // cold, so that this node is what answers
+		resolver := w.startResolver() // its cache is empty, so this node is queried
 		for _, m := range sent {
 			if err := l.verifyDKIM(fmt.Sprintf("%s, at node %d", m.desc, node), m.message); err != nil {
 				l.Fatal(err)
@@ -167,7 +170,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 		resolver.SignalAndWait(syscall.SIGKILL)
 	}
 
-	// Signers read, and receivers verify, from one node that nobody answers.
+	// A single node without a quorum still serves signers and verifiers.
 	w.killAll(1, 2, 3)
 	w.serveNode(2)
 	for _, f := range w.platformBackends {
@@ -183,17 +186,17 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	t.Logf("%d messages verified at each of %d nodes with go-msgauth and dkimpy", len(sent), numLabNodes)
 }
 
-// twoKeysReady matches the metrics of a node that has keys for a new domain.
+// twoKeysReadyPattern matches the metrics of a node that has enough spare keys for a new domain.
 var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_keys_ready ([2-9]|[1-9]\d+)$`)
 
-// addReady claims a domain whose standby came with the domain: such a one may
-// sign as soon as every node is seen to answer it, any later one after the TTL of
-// its absence. A domain added before the first keys were made is ended again.
+// addDomainWithStandby adds a domain that can be rotated immediately. A standby key that is created
+// with its domain may sign as soon as every node serves it, whereas a later one must wait for the
+// negative TTL. If the domain gets no standby key at once, it is deleted and added again.
 func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainResponse) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a domain of "+domain+" with its standby", func() error {
 		if text := string(c.mustRequest(1, "GET", "/metrics", nil, nil).body); !twoKeysReadyPattern.MatchString(text) {
-			return errors.New("the node is still making its first keys") // a standby that comes later must wait for caches
+			return errors.New("the node is still making its first keys") // a later standby key would have to wait for caches
 		}
 		d = domainResponse{}
 		c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
@@ -214,7 +217,8 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 	return d
 }
 
-// rotate rotates a domain's key and waits until every node answers with it.
+// rotateKey rotates a domain's key and waits until every node serves the change. If fromSelector is
+// not empty, it must name the active key.
 func (c *cluster) rotateKey(domain, fromSelector string) {
 	c.Helper()
 	c.mustRequest(2, "POST", "/v1/domains/"+domain+"/rotate?wait=served", map[string]any{"from": fromSelector, "reason": "lab"}, nil)

@@ -13,14 +13,16 @@ import (
 	"time"
 )
 
-// mailCustomer sends mail from a name, and has a domain here that signs it.
+// A mailCustomer sends mail from the domain from, which is signed with the keys of the authd domain
+// named domain.
 type mailCustomer struct {
 	from, domain, mode string
-	rotateFlags        []string // how its key is replaced: options of "authd rotate"
+	rotateFlags        []string // flags for "authd rotate"
 	id                 string
 }
 
-// waysToRotate are those of "authd rotate".
+// rotationVariants holds the flags of "authd rotate" for a planned rotation and for each kind of
+// emergency.
 var rotationVariants = [][]string{
 	{"--reason", "planned"},
 	{"--emergency", "--reason", "lab", "--old", "retire"},
@@ -28,7 +30,8 @@ var rotationVariants = [][]string{
 	{"--emergency", "--reason", "lab", "--old", "revoke_when_switched"},
 }
 
-// mailCustomers are some for each way to rotate, in both modes.
+// newMailCustomers returns the given number of customers for each of the [rotationVariants],
+// alternating between delegated and CNAME mode.
 func newMailCustomers(rounds int) (customers []*mailCustomer) {
 	for i := range rounds * len(rotationVariants) {
 		c := &mailCustomer{from: fmt.Sprintf("shop%d.test", i), mode: "cname", rotateFlags: rotationVariants[i%len(rotationVariants)]}
@@ -41,20 +44,22 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 	return customers
 }
 
-// mailLab is a platform with four mail servers, each configured as docs/signing.md says.
+// A mailLab is a cluster with up to four mail servers, each configured as docs/signing.md
+// describes.
 type mailLab struct {
 	*internetEnv
 	inbox         *smtpInbox
 	customers     []*mailCustomer
 	senders       []*mailSender
-	switchDelays  map[string][]time.Duration // from "authd rotate" to the first message with the next key
-	revokedAtOnce map[string]bool            // keys whose end did not wait for the mail servers: "selector.domain"
+	switchDelays  map[string][]time.Duration // by mail server: time from "authd rotate" to the first message with the new key
+	revokedAtOnce map[string]bool            // by "selector.domain": the key was revoked without waiting for signers
 
-	nestedDomain, nestedDomainID string // a domain of another tenant, below a customer's name
+	nestedDomain, nestedDomainID string // another tenant's domain, below a customer's domain
 }
 
-// TestMailIsAlwaysSigned sends mail through the agent's milter and Debian's rspamd, OpenDKIM and Exim while customers come, keys change,
-// and nodes are away. No message arrives without a signature that another implementation verifies.
+// TestMailIsAlwaysSigned sends mail through the agent's milter and Debian's rspamd, OpenDKIM and
+// Exim while customers are added, keys rotate and nodes are down. Every delivered message must have
+// a signature that an independent implementation verifies.
 //
 //	AUTHD_LAB_MAIL=5000 go test ./internal/e2e -run MailIsAlwaysSigned -v -timeout 1h
 func TestMailIsAlwaysSigned(t *testing.T) {
@@ -65,7 +70,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	if l == nil {
 		return
 	}
-	messages, _ := strconv.Atoi(os.Getenv("AUTHD_LAB_MAIL")) // otherwise few
+	messages, _ := strconv.Atoi(os.Getenv("AUTHD_LAB_MAIL")) // if unset, send only what the scenarios need
 	m := startMailLab(l, newMailCustomers(1+messages/500), (*mailLab).startAllMailServers)
 	m.checkUnverifiedMailDeferred(m.customers[0])
 	m.checkUnknownSenders()
@@ -75,7 +80,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	m.runAgentChecks()
 	m.checkTenantSuspension()
-	m.replaceAgentTokens() // the old tokens hold up no emergency
+	m.replaceAgentTokens() // the old tokens must not delay an emergency rotation
 	m.makeStandbysReady(3 * time.Hour)
 	for _, c := range m.customers {
 		m.rotateWhileSending(c)
@@ -92,8 +97,8 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkDeliveredMail()
 }
 
-// startMailLab starts the platform and some mail servers. The customers exist, and their records are in their DNS, but nobody has checked
-// them yet.
+// startMailLab starts a cluster, and calls startServers to start the mail servers. It adds the
+// customers and publishes their records, but does not verify them.
 func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab) []*mailHost) *mailLab {
 	l.Helper()
 	var names []string
@@ -124,7 +129,7 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	return m
 }
 
-// allMailServers starts those of docs/signing.md.
+// startAllMailServers starts each of the mail server setups in docs/signing.md.
 func (m *mailLab) startAllMailServers() []*mailHost {
 	m.Helper()
 	exim := m.newMailHost("exim", "127.0.0.53", "Debian-exim")
@@ -132,7 +137,7 @@ func (m *mailLab) startAllMailServers() []*mailHost {
 	return append(m.startAllMilters(), exim)
 }
 
-// allMilters starts Postfix with each of its milters.
+// startAllMilters starts three Postfix servers, which sign with rspamd, OpenDKIM and the agent.
 func (m *mailLab) startAllMilters() []*mailHost {
 	m.Helper()
 	rspamd := m.newMailHost("rspamd", "127.0.0.51", "authd-dns-agent", "_rspamd", "postfix", "postdrop")
@@ -142,7 +147,7 @@ func (m *mailLab) startAllMilters() []*mailHost {
 	return append([]*mailHost{rspamd, opendkim}, m.startPostfixWithAgent()...)
 }
 
-// postfixAlone starts Postfix, whose mail the agent signs itself.
+// startPostfixWithAgent starts one Postfix server that uses the agent as its milter.
 func (m *mailLab) startPostfixWithAgent() []*mailHost {
 	m.Helper()
 	milter := m.newMailHost("milter", "127.0.0.54", "authd-dns-agent", "postfix", "postdrop")
@@ -150,7 +155,8 @@ func (m *mailLab) startPostfixWithAgent() []*mailHost {
 	return []*mailHost{milter}
 }
 
-// all does something with each mail server at the same time.
+// forEachSender calls fn concurrently for the sender of each mail server, and stops the test if a
+// call fails.
 func (m *mailLab) forEachSender(fn func(s *mailSender) error) {
 	m.Helper()
 	errs := make([]error, len(m.senders))
@@ -169,7 +175,7 @@ func (m *mailLab) forEachSender(fn func(s *mailSender) error) {
 	}
 }
 
-// everybodySends sends one message of each customer through each mail server.
+// sendFromAllCustomers sends one message from each customer through each mail server.
 func (m *mailLab) sendFromAllCustomers() {
 	m.Helper()
 	for _, c := range m.customers {
@@ -177,7 +183,7 @@ func (m *mailLab) sendFromAllCustomers() {
 	}
 }
 
-// sent counts the messages.
+// numSent returns the number of messages sent through all mail servers.
 func (m *mailLab) numSent() (n int) {
 	for _, s := range m.senders {
 		n += len(s.sent)
@@ -185,7 +191,8 @@ func (m *mailLab) numSent() (n int) {
 	return n
 }
 
-// waitsForDNS sends mail of a customer whose records nobody has seen. All mail servers delay it.
+// checkUnverifiedMailDeferred checks that every mail server defers mail from c, whose domain is not
+// verified yet.
 func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	m.Helper()
 	m.eventually(labStartTimeout, "mail servers that answer", func() error {
@@ -198,8 +205,8 @@ func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	})
 }
 
-// nextKeysReady lets the time pass after which all receivers can see the next keys. passed is how long that is since the
-// lab began.
+// makeStandbysReady waits until every customer has a confirmed standby key, and then sets the
+// nodes' clock offset so that cached answers count as expired.
 func (m *mailLab) makeStandbysReady(offset time.Duration) {
 	m.Helper()
 	for _, c := range m.customers {
@@ -215,13 +222,14 @@ func (m *mailLab) makeStandbysReady(offset time.Duration) {
 	m.setClockOffset(offset)
 }
 
-// passes sets how much time has passed since the lab began, for all nodes.
+// setClockOffset sets how far the clocks of all nodes are ahead of real time.
 func (m *mailLab) setClockOffset(offset time.Duration) {
 	m.Helper()
 	m.writeFile("clock", fmt.Sprint(int(offset.Seconds())))
 }
 
-// rotates replaces a customer's key while mail is sent, and notes when each mail server signs with the next one.
+// rotateWhileSending rotates the key of c while mail is being sent, and records how soon each mail
+// server signs with the new key.
 func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	m.Helper()
 	oldKeys := m.inbox.keysUsedBy(c.from)
@@ -231,14 +239,14 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	var start time.Time
 	var rotating sync.WaitGroup
 	rotating.Go(func() {
-		time.Sleep(100 * time.Millisecond) // mail flows
+		time.Sleep(100 * time.Millisecond) // let the senders start
 		for deadline := time.Now().Add(labSettleTimeout); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 			start = time.Now()
 			out, err := m.runCLI(2, append([]string{"rotate", c.domain}, c.rotateFlags...)...)
 			m.Logf("%s %v: %v\n%s", c.domain, c.rotateFlags, err, out)
 			if err == nil {
 				return
-			} // otherwise the nodes have not noticed yet that time has passed
+			} // retry until the nodes notice the new clock offset
 		}
 	})
 	switchedAt := make([]time.Time, len(m.senders))
@@ -265,22 +273,24 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	})
 }
 
-// allAway kills all nodes. Mail is signed with the keys that the agents have, also from a name that nobody used before.
+// checkSigningWithNodesDown kills the remaining nodes and checks that the agents sign with their
+// cached keys, even for a new subdomain. It then restarts all nodes.
 func (m *mailLab) checkSigningWithNodesDown() {
 	m.Helper()
 	m.killAll(2, 3)
 	m.sendFromAllCustomers()
 	m.forEachSender(func(s *mailSender) error { return s.sendOnceViaSMTP("new." + m.customers[1].from) })
-	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply("stranger.test", isTemporarySMTPError) }) // this customer may be new
+	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply("stranger.test", isTemporarySMTPError) }) // an unknown domain may be a new customer
 	for i := 1; i <= numLabNodes; i++ {
 		m.serveNode(i)
 	}
 }
 
-// signatures is how many each mail server adds: OpenDKIM signs with RSA alone, the others with Ed25519 too.
+// signaturesPerMessage is the number of signatures that each mail server adds. OpenDKIM signs only
+// with RSA, and the others also with Ed25519.
 var signaturesPerMessage = map[string]int{"rspamd": 2, "opendkim": 1, "exim": 2, "milter": 2}
 
-// judge waits for all messages, and says what was wrong with them.
+// checkDeliveredMail waits for all sent messages, checks their signatures, and logs statistics.
 func (m *mailLab) checkDeliveredMail() {
 	m.Helper()
 	for _, s := range m.senders {
@@ -319,7 +329,7 @@ func (m *mailLab) checkDeliveredMail() {
 				m.Errorf("%s, signed with %v: %v", id, r.keys, r.err)
 			}
 		}
-		if last, _ := m.inbox.lookupMessage(s.sent[len(s.sent)-1]); len(last.keys) == 1 { // the second verifier knows RSA alone
+		if last, _ := m.inbox.lookupMessage(s.sent[len(s.sent)-1]); len(last.keys) == 1 { // the dkimpy check handles only a single RSA signature
 			if err := m.verifyDKIM(s.name, last.text); err != nil {
 				m.Error(err)
 			}
@@ -331,8 +341,9 @@ func (m *mailLab) checkDeliveredMail() {
 	m.Logf("%d messages, %d rotations\n%s", m.numSent(), len(m.customers), table.String())
 }
 
-// justRevoked says whether a message was signed with a key in the moment after an operator had revoked it, without waiting
-// for the mail servers. Receivers that had the key in their caches accept it. The inbox has no cache.
+// signedWithJustRevokedKey reports whether r failed verification only because an operator had
+// revoked its key without waiting for the mail servers. Receivers that have the key cached would
+// accept the message, but the inbox has no cache.
 func (m *mailLab) signedWithJustRevokedKey(r receivedMessage) bool {
 	return len(r.keys) > 0 && m.revokedAtOnce[r.keys[0]] && strings.HasSuffix(r.err.Error(), "key revoked")
 }

@@ -142,7 +142,8 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	})
 }
 
-// spfScript prints pyspf's result for a client address and a MAIL FROM address.
+// pyspfScript prints pyspf's result. Its arguments are the resolver, the client address and the
+// MAIL FROM address.
 const pyspfScript = `
 import sys, dns.resolver, spf
 dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
@@ -150,7 +151,8 @@ dns.resolver.default_resolver.nameservers = [sys.argv[1]]
 print(spf.check2(i=sys.argv[2], s=sys.argv[3], h="mx.platform.example")[0])
 `
 
-// poolAddress is in the SPF record of the lab's pool. The receiver acts as if mail came from there.
+// poolSPFAddress is authorized by the SPF record of the lab's pool. SPF is evaluated as if all mail
+// came from it.
 const poolSPFAddress = "198.51.100.0"
 
 // passesAlignedSPF reports whether r passes DMARC through SPF, with relaxed alignment.
@@ -158,7 +160,7 @@ func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
 	m.Helper()
 	organization := func(address string) string {
 		domain := strings.ToLower(address[strings.LastIndex(address, "@")+1:])
-		org, _ := publicsuffix.EffectiveTLDPlusOne(strings.TrimRight(domain, ".>;")) // "" aligns with nothing
+		org, _ := publicsuffix.EffectiveTLDPlusOne(strings.TrimRight(domain, ".>;")) // "" aligns with no domain
 		return org
 	}
 	org := organization(r.mailFrom)
@@ -173,7 +175,8 @@ func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
 	return strings.TrimSpace(string(out)) == "pass"
 }
 
-// startDovecot plays a Dovecot that Postfix asks for each log-in, in version 1.1 of its protocol. Every password is right.
+// startFakeDovecot starts a SASL server for Postfix that speaks version 1.1 of Dovecot's
+// authentication protocol and accepts every password. It returns the server's address.
 func (m *mailLab) startFakeDovecot() (address string) {
 	m.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -202,12 +205,13 @@ func serveDovecotAuth(c net.Conn) {
 			continue
 		}
 		_, text, _ := strings.Cut(lines.Text(), "resp=")
-		login, _ := base64.StdEncoding.DecodeString(text) // Postfix has checked it
+		login, _ := base64.StdEncoding.DecodeString(text) // Postfix has validated the encoding
 		fmt.Fprintf(c, "OK\t%s\tuser=%s\n", fields[1], strings.Split(string(login), "\x00")[1])
 	}
 }
 
-// plainLogin logs a user in. That of the standard library wants TLS.
+// An insecurePlainAuth is an [smtp.Auth] that logs in as the named user. Unlike [smtp.PlainAuth],
+// it does not require TLS.
 type insecurePlainAuth string
 
 func (a insecurePlainAuth) Start(*smtp.ServerInfo) (string, []byte, error) {

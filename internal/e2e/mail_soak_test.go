@@ -18,11 +18,12 @@ import (
 	"time"
 )
 
-// TestMailWhileEverythingChanges sends mail of two tenants through Postfix, whose mail the agent signs itself. First they log in. Meanwhile keys rotate, nodes
-// die, the agent and Postfix end at any moment, the agent gets new tokens, and receivers are away. Another implementation verifies each
-// message, and the signatures must be by the sender's own domain.
+// TestMailSigningSoak sends mail from two tenants through Postfix and the agent's milter. Meanwhile
+// keys rotate, nodes are killed, the agent and Postfix restart, the agent's token is replaced, and
+// the receiver is unreachable. dkimpy must verify every message, and every signature must be from
+// the sender's own domain.
 //
-//	AUTHD_MAIL=1h go test ./internal/e2e -run MailWhileEverythingChanges -v -timeout 2h
+//	AUTHD_MAIL=1h go test ./internal/e2e -run MailSigningSoak -v -timeout 2h
 func TestMailSigningSoak(t *testing.T) {
 	if !requireDKIMPy(t) || !requireMailServers(t) {
 		return
@@ -39,7 +40,9 @@ func TestMailSigningSoak(t *testing.T) {
 	m.customers = append(m.customers, &mailCustomer{from: m.nestedDomain, domain: m.nestedDomain, id: m.nestedDomainID})
 	for i, c := range m.customers {
 		c.rotateFlags = rotationVariants[0]
-		if c.mode == "delegated" { // with CNAMEs, each further emergency revokes the key that retired first, although mail may be on its way
+		if c.mode == "delegated" {
+			// In CNAME mode, repeated emergencies revoke the oldest retired key even though mail
+			// signed with it may be in transit.
 			c.rotateFlags = rotationVariants[i%2]
 		}
 		m.verifyDomain(c.id, "verified")
@@ -59,14 +62,16 @@ func TestMailSigningSoak(t *testing.T) {
 	m.Logf("meanwhile: %s", summary)
 }
 
-// roundTime passes in each round of changes, so that next keys are ready. After maxRounds, nodes would need new certificates, which are not
-// valid yet for a receiver's clock.
+// The nodes' clocks advance by soakRoundDuration in each round of faults, so that standby keys
+// become ready. After maxSoakRounds, the nodes would need new certificates, which would not be
+// valid yet by the real clock.
 const (
 	soakRoundDuration = 8 * time.Hour
 	maxSoakRounds     = 140
 )
 
-// changes does to the platform and its mail server what may happen to them, over and over.
+// injectFaultsUntil runs rounds of key rotations and failures until the deadline, and returns a
+// summary of them.
 func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	m.Helper()
 	m.makeStandbysReady(soakRoundDuration)
@@ -75,7 +80,7 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		time.Sleep(time.Until(start.Add(deadline.Sub(start) * time.Duration(rounds) / maxSoakRounds)))
 		m.setClockOffset(time.Duration(rounds+1) * soakRoundDuration)
 		killed, other := 1+rounds%numLabNodes, 1+(rounds+1)%numLabNodes
-		m.inbox.unavailable.Store(true) // signed mail waits on the mail server while its key is replaced
+		m.inbox.unavailable.Store(true) // signed mail stays queued while its key is rotated
 		for i, c := range m.customers {
 			if i == len(m.customers)/2 {
 				m.killNode(killed)
@@ -89,7 +94,7 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		s := m.senders[0]
 		s.agent.SignalAndWait(syscall.SIGKILL)
 		old := s.tokenID
-		s.signsOnNodes = !s.signsOnNodes // nodes sign in every other round
+		s.signsOnNodes = !s.signsOnNodes // the nodes sign for the agent in every other round
 		s.replaceAgentToken()
 		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
 		s.restartPostfix()
@@ -101,7 +106,8 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	return fmt.Sprintf("%d rotations, and %d times each: a killed node, a killed agent, a new token, a restart of Postfix", rotated, rounds)
 }
 
-// rotatesIfReady replaces a customer's key. Customers with CNAMEs have no next key for some weeks after two rotations.
+// rotateIfReady rotates the key of c if it has a standby key, and reports whether it did. In CNAME
+// mode, a domain has no standby key for some weeks after two rotations.
 func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	m.Helper()
 	ready := func(k keyResponse) bool { return k.Stage == "standby" && k.ReadyAt != "" }
@@ -111,32 +117,32 @@ func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		if _, err := m.runCLI(node, append([]string{"rotate", c.domain}, c.rotateFlags...)...); err == nil {
 			return true
-		} // otherwise there is no leader, or the nodes have not noticed that time has passed
+		} // retry: there is no leader, or the nodes have not noticed the new clock offset
 	}
 	return false
 }
 
-// mailStream is a program that sends mail in its own way, one message after the other.
+// A mailStream is a client that submits one message after another, over SMTP or through sendmail.
 type mailStream struct {
 	*mailLab
 	name          string
 	deliver       func(s *mailStream, mailFrom string, text []byte) error
-	localIP       string // its address
+	localIP       string // source address for SMTP
 	client        *smtp.Client
 	numAttempts   int
 	sent          []sentMail
-	numDeferred   int           // messages that the mail server did not take then
-	deferredSince time.Time     // the first of them after one that it took
-	longestOutage time.Duration // the longest time in which it took none
+	numDeferred   int           // messages that failed temporarily
+	deferredSince time.Time     // start of the current run of temporary failures, or zero
+	longestOutage time.Duration // longest run of temporary failures
 	err           error
 }
 
-// sentMail is a message that the mail server took, or perhaps took.
+// A sentMail records one attempt to submit a message.
 type sentMail struct {
 	id       string
 	customer *mailCustomer
 	accepted bool
-	forged   bool // nobody may get it
+	forged   bool // the message must not be delivered
 }
 
 func (m *mailLab) newMailStreams() []*mailStream {
@@ -148,40 +154,43 @@ func (m *mailLab) newMailStreams() []*mailStream {
 }
 
 const (
-	// mailPause is between two messages of a program.
+	// mailSendInterval is the delay between two messages of a [mailStream].
 	mailSendInterval = 250 * time.Millisecond
-	// mailsPerConnection come from different customers.
+	// mailsPerConnection is the number of messages, from different customers, that share an SMTP
+	// connection.
 	mailsPerConnection = 7
 )
 
-// careless are messages as careless programs write them.
+// sloppyMessages are templates of unusual or malformed messages that must still be signed.
 var sloppyMessages = []string{
 	"From: Shop <news@FROM>\r\nTo: someone@receiver.example\r\nSubject: Your order\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
-	// Text in two character sets, without a word about it
+	// Two character sets, both undeclared.
 	"From: Gesch\xe4ft <news@FROM>\r\nTo: M\xfcller <someone@receiver.example>\r\nSubject: Für Sie, f\xfcr Sie\r\nMessage-ID: <ID>\r\n\r\nDanke schön. Danke sch\xf6n.\r\n",
-	// Folded fields, white space that nobody sees, and names in any form
+	// Folded fields, trailing white space, and field names in mixed case.
 	"from:news@FROM\r\nTO:  \"Some, one\"\r\n\t <someone@receiver.example>  \r\nSubject :\tYour  order \t\r\n \t\r\n is here\r\nmessage-id: <ID>\r\nX-Shop:\r\n\r\n\r\n Thank \t you. \t\r\n\r\n \r\n\t\r\n",
-	// Dots, which SMTP doubles, and a long line
+	// Leading dots, which SMTP escapes, and a long line.
 	"Message-ID: <ID>\r\nFrom: \"news@other.test\" <news@FROM>\r\nSubject: =?utf-8?q?F=C3=BCr_Sie?=\r\nMIME-Version: 1.0\r\nContent-Type: text/html\r\n\r\n.\r\n..\r\n. .\r\n" + strings.Repeat("<b>", 1500) + "\r\n.",
-	// Nothing but a header
+	// No body.
 	"From: Shop <news@FROM>\r\nSender: other@receiver.example\r\nReply-To: a@FROM,\r\n b@FROM\r\nMessage-ID: <ID>\r\n",
-	// Comments, several authors, and a long header
+	// Comments, several authors, and a long header.
 	"From: (the) news@FROM (shop), \"Second, author\"\r\n <other@FROM>\r\nReferences:" + strings.Repeat("\r\n <1234567890@receiver.example>", 200) + "\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
-	// Much text
+	// A large body.
 	"From: Shop <news@FROM>\r\nMessage-ID: <ID>\r\n\r\n" + strings.Repeat("Thank you.  \t Thank you.\r\n\r\n", 10_000),
-	// Names that lack quotes
+	// Display names that lack the required quotes.
 	"From: news@FROM <news@FROM>\r\nReply-To: Shop, Inc. <news@FROM>\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
-	// Fields in the body, and a name that seems to be another's
+	// Header fields in the body, and a display name that decodes to another From field.
 	"From: =?utf-8?q?=0D=0AFrom=3A_x=40other.test?= <news@FROM>\r\nMessage-ID: <ID>\r\n\r\nFrom: <x@other.test>\r\nFrom x@other.test\r\n\r\nFrom: <x@other.test>\r\n",
 }
 
-// forged are messages that nobody may sign: another customer is in From: too.
+// forgedMessages are templates of messages that must not be signed, because their From fields also
+// name another customer.
 var forgedMessages = []string{
 	"From: news@FROM\r\nMessage-ID: <ID>\r\nFrom: news@shop0.test\r\n\r\nThank you.\r\n",
 	"From: news@FROM, news@shop0.test\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
 }
 
-// lineEnds are ways to end a line. The last two change within a message.
+// lineEndingVariants convert the line endings of a message. The last two mix different endings
+// within one message.
 var lineEndingVariants = []func(text string) string{
 	func(text string) string { return text },
 	func(text string) string { return strings.ReplaceAll(text, "\r\n", "\n") },
@@ -189,7 +198,7 @@ var lineEndingVariants = []func(text string) string{
 	func(text string) string { return strings.ReplaceAll(text, "you", "y\rou") },
 }
 
-// next is a message that the program has not sent yet.
+// nextMessage returns the record and the text of the stream's next message.
 func (s *mailStream) nextMessage() (sent sentMail, text string) {
 	n := s.numAttempts
 	s.numAttempts++
@@ -208,11 +217,12 @@ func (s *mailStream) sendUntil(deadline time.Time) {
 		sent, text := s.nextMessage()
 		err := s.deliver(s, "bounces@"+sent.customer.from, []byte(text))
 		switch {
-		case err == nil && sent.forged && s.name != "sendmail": // which always takes a message
+		case err == nil && sent.forged && s.name != "sendmail": // sendmail accepts every message
 			s.err = fmt.Errorf("the mail server took %q", text)
 		case isPermanentSMTPError(err) && !sent.forged:
 			s.err = fmt.Errorf("%.300q: %w", text, err)
-		case err != nil && !isPermanentSMTPError(err): // also if the connection ended: then nobody knows
+		case err != nil && !isPermanentSMTPError(err):
+			// This includes a closed connection, after which the outcome is unknown.
 			s.numDeferred++
 			if s.deferredSince.IsZero() {
 				s.deferredSince = time.Now()
@@ -238,7 +248,8 @@ func (s *mailStream) sendViaSendmail(mailFrom string, text []byte) error {
 	return nil
 }
 
-// speak sends a message over SMTP as it is, with its line ends. Some connections change their mind before a message.
+// sendViaSMTP submits a message over SMTP without normalizing its line endings. Some messages are
+// preceded by an aborted transaction.
 func (s *mailStream) sendViaSMTP(mailFrom string, text []byte) error {
 	if s.client == nil {
 		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.localIP)}, Timeout: labSettleTimeout}).Dial("tcp", s.senders[0].address+":25")
@@ -288,7 +299,7 @@ func (s *mailStream) closeSMTPClient() {
 	}
 }
 
-// judgeStreams waits for all messages, and says what was wrong with them.
+// checkMailStreams waits for all accepted messages, checks their signatures, and logs statistics.
 func (m *mailLab) checkMailStreams(streams []*mailStream) {
 	m.Helper()
 	for _, s := range streams {
@@ -297,8 +308,10 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 		}
 	}
 	m.eventually(2*labSettleTimeout, "all messages", func() error {
-		// Postfix leaves a message for minutes if it was to send it again while it still did.
-		if out, err := m.senders[0].hostCommand("postqueue", "-f").CombinedOutput(); err != nil { // after a start, port 25 is open first
+		// Flush the queue on every attempt. Postfix defers a message for minutes if a flush arrives
+		// during its delivery.
+		if out, err := m.senders[0].hostCommand("postqueue", "-f").CombinedOutput(); err != nil {
+			// This can fail after a restart, because port 25 opens first.
 			return fmt.Errorf("postqueue -f: %w: %s", err, out)
 		}
 		for _, s := range streams {
@@ -342,8 +355,9 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 	m.Logf("\n%s", table.String())
 }
 
-// verifierScript verifies all signatures of messages with dkimpy, asking one resolver. A receiver that reaches no name server tries again
-// later (RFC 6376 section 6.1.2).
+// dkimpyStreamScript reads length-prefixed messages, verifies all their signatures with dkimpy, and
+// prints one result per line. Like a real receiver, it retries if no name server is reachable (RFC
+// 6376, section 6.1.2).
 const dkimpyStreamScript = `
 import sys, time, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
@@ -374,14 +388,14 @@ while size := sys.stdin.buffer.readline():
     print(said.replace("\n", " "), flush=True)
 `
 
-// verifier is a process that verifies messages.
+// A dkimpyVerifier is a running [dkimpyStreamScript]. It is safe for concurrent use.
 type dkimpyVerifier struct {
 	mu  sync.Mutex
 	in  io.Writer
 	out *bufio.Reader
 }
 
-// startVerifier starts one, and checks that it refuses what a receiver must refuse.
+// startDKIMPyVerifier starts a verifier that uses the lab's resolver and exits when the test ends.
 func (l *lab) startDKIMPyVerifier() *dkimpyVerifier {
 	l.Helper()
 	host, _, _ := strings.Cut(resolverAddress, ":")

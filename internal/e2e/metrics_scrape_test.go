@@ -17,9 +17,9 @@ import (
 	"authd/zone/zonetest"
 )
 
-// TestEveryStartAnswersPrometheusAndHTTP2 starts nodes again and again, each with its
-// local socket and its API over TLS. Every start must answer the clients that people have:
-// HTTP/1.1, HTTP/2, and Debian's Prometheus as it comes. In the end no alert is left.
+// TestScrapeAndHTTP2AfterEveryRestart repeatedly restarts nodes that listen on both their local
+// socket and TLS. After each start, the API must serve HTTP/1.1, HTTP/2 and Debian's Prometheus. At
+// the end, no alert may be firing.
 func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -34,7 +34,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	const starts = 20
 	for start := range starts {
 		node := 1 + start%numLabNodes
-		if start >= numLabNodes { // authd dev has started each once
+		if start >= numLabNodes { // authd dev did the first start of each node
 			c.killNode(node)
 			c.serveNode(node)
 		}
@@ -56,7 +56,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	l.eventually(labSettleTimeout, "data for each panel of the Grafana dashboard", p.checkDashboardHasData)
 }
 
-// fillsDashboard wants data for each expression of the dashboard that we ship.
+// checkDashboardHasData returns an error unless every query in deploy/grafana.json yields data.
 func (p prometheusAPI) checkDashboardHasData() error {
 	text, err := os.ReadFile("../../deploy/grafana.json")
 	if err != nil {
@@ -86,7 +86,8 @@ func (p prometheusAPI) checkDashboardHasData() error {
 	return errors.Join(errs...)
 }
 
-// speaks asks a node over TLS with a client of one version of HTTP, on a new connection.
+// checkHTTPVersion requests /health from a node over a new TLS connection with the given major HTTP
+// version. It returns an error unless the node replies 200 OK in that version.
 func (c *cluster) checkHTTPVersion(node, major int) error {
 	transport := &http.Transport{TLSClientConfig: c.clientTLSConfig(), DisableKeepAlives: true, Protocols: new(http.Protocols)}
 	transport.Protocols.SetHTTP1(major == 1)
@@ -102,11 +103,11 @@ func (c *cluster) checkHTTPVersion(node, major int) error {
 	return nil
 }
 
-// prometheus is a running Prometheus, by the address of its API.
+// A prometheusAPI is the base URL of a running Prometheus server's HTTP API.
 type prometheusAPI string
 
-// prometheus starts Debian's Prometheus. It scrapes every node as it does by default, but
-// for the CA and a pace that a test can wait for, and has the alerts that we ship.
+// startPrometheus starts Debian's Prometheus with the rules in deploy/alerts.yml. It scrapes every
+// node with default settings, except for the CA, the token and one-second intervals.
 func (c *cluster) startPrometheus() prometheusAPI {
 	c.Helper()
 	alerts, err := filepath.Abs("../../deploy/alerts.yml")
@@ -133,7 +134,7 @@ scrape_configs:
 	return prometheusAPI("http://" + addr + "/api/v1/")
 }
 
-// get reads the data of a reply of Prometheus.
+// getData requests path from Prometheus and decodes the data field of the response into v.
 func (p prometheusAPI) getData(path string, v any) error {
 	reply, err := http.Get(string(p) + path)
 	if err != nil {
@@ -148,7 +149,8 @@ func (p prometheusAPI) getData(path string, v any) error {
 	return json.Unmarshal(text, &envelope)
 }
 
-// scraped wants the last scrape of a node to be newer than since, and good.
+// checkScrapedSince returns an error unless the last scrape of the target at url succeeded and
+// happened after since.
 func (p prometheusAPI) checkScrapedSince(url string, since time.Time) error {
 	var reply struct {
 		ActiveTargets []struct {
@@ -170,7 +172,8 @@ func (p prometheusAPI) checkScrapedSince(url string, since time.Time) error {
 	return fmt.Errorf("%s is no target", url)
 }
 
-// quiet wants every alert to have been looked at since, and none to fire.
+// checkNoAlertsSince returns an error unless every alerting rule was evaluated after since and none
+// is firing.
 func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 	var reply struct {
 		Groups []struct {
@@ -188,8 +191,8 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 	for _, group := range reply.Groups {
 		for _, rule := range group.Rules {
 			rules++
-			// The lab's zones have no parent, and its disk is shared with everything else
-			// that the machine does: a day is not told from its first minute.
+			// Two alerts are tolerated. The lab's zones have no parent. The disk is shared with the
+			// rest of the machine, so its first minute of usage does not predict a day.
 			idle := rule.State == "inactive" || rule.Name == "AuthdSoon" && rule.State == "pending" || rule.Name == "AuthdDiskFills"
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
 				errs = append(errs, fmt.Errorf("%s is %s (%s %s)", rule.Name, rule.State, rule.Health, rule.LastError))

@@ -14,15 +14,16 @@ import (
 	"time"
 )
 
-// oldCNAMEs are what a customer of the old platform added years ago.
+// legacyCNAMEs are the records that a customer added before the platform moved to authd.
 const legacyCNAMEs = `s1._domainkey CNAME s1.u42.p-dns.example.
 s2._domainkey CNAME s2.u42.dkim.p-dns.example.
 em42 CNAME u42.p-dns.example.
 url42 CNAME c.u42.p-dns.example.
 `
 
-// TestMoveIn moves a platform to authd. Its zone is answered by an old name server first. The customer
-// changes nothing, and mail verifies before, during and after the move, and after a rotation.
+// TestMigrationFromLegacyNameServer moves a platform zone from another name server to authd. The
+// customer changes no record, and mail must verify before and after the move, and after a key
+// rotation.
 func TestMigrationFromLegacyNameServer(t *testing.T) {
 	if !requireDKIMPy(t) {
 		return
@@ -40,7 +41,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	checkVerifies := func(phase string, message []byte) {
 		l.Helper()
 		resolver.SignalAndWait(syscall.SIGKILL)
-		resolver = w.startResolver() // remembers nothing
+		resolver = w.startResolver() // starts with an empty cache
 		if err := l.verifyDKIM(phase, message); err != nil {
 			l.Fatal(err)
 		}
@@ -81,7 +82,8 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	w.verifyDomain(w.getDomain(1, cnameDomain).ID, "verified")
 	w.waitStandbyConfirmed("s2")
 	w.restartWithClockOffset(3 * time.Hour)
-	w.eventually(labSettleTimeout, "the rotation", func() error { // time stands still until the new leader has compared its clock
+	w.eventually(labSettleTimeout, "the rotation", func() error {
+		// The cluster's time does not advance until the new leader has checked its clock.
 		out, err := w.runCLI(2, "rotate", cnameDomain, "--from", "s1", "--wait")
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, out)
@@ -96,7 +98,8 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	checkVerifies("signed before the rotation", message)
 }
 
-// primes are some of which the lab's keys are made.
+// generatePrimes returns n primes in hex, one per line. A lab build combines them into RSA keys if
+// AUTHD_LAB_PRIMES names a file that holds them.
 func generatePrimes(l *lab, n int) string {
 	l.Helper()
 	var list []string
@@ -110,7 +113,8 @@ func generatePrimes(l *lab, n int) string {
 	return strings.Join(list, "\n")
 }
 
-// keyFile writes a new private key, and gives its TXT record as a zone file has it.
+// writeLegacyKey writes a new RSA private key to the named file, and returns the data of its TXT
+// record in zone file format.
 func (w *internetEnv) writeLegacyKey(name string) string {
 	w.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -126,11 +130,12 @@ func (w *internetEnv) writeLegacyKey(name string) string {
 		w.Fatal(err)
 	}
 	w.writeFile(name, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})))
-	text := "k=rsa; p=" + base64.StdEncoding.EncodeToString(public) // as others write it
+	text := "k=rsa; p=" + base64.StdEncoding.EncodeToString(public) // without v=DKIM1, as other providers publish it
 	return fmt.Sprintf("%q %q", text[:200], text[200:])
 }
 
-// must runs a command of the binary that has to succeed.
+// mustRunCLI runs an authd command against node 1 and logs its output. It stops the test if the
+// command fails.
 func (c *cluster) mustRunCLI(args ...string) {
 	c.Helper()
 	out, err := c.runCLI(1, args...)
@@ -140,7 +145,8 @@ func (c *cluster) mustRunCLI(args ...string) {
 	c.Logf("authd %s:\n%s", strings.Join(args, " "), out)
 }
 
-// standbyConfirmed waits until all nodes are known to answer the next key.
+// waitStandbyConfirmed waits until [cnameDomain] has a standby key with the given selector that all
+// nodes are confirmed to serve.
 func (w *internetEnv) waitStandbyConfirmed(selector string) {
 	w.Helper()
 	w.eventually(labSettleTimeout, "the standby at "+selector, func() error {

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// aroundEnd is how long before and after the end of a restore commits are looked at: it
-// frees a state, and others follow it.
+// restoreEndWindow is how long before and after the end of a restore commit gaps are attributed to
+// that end, at which the leader frees the old state and the followers load the new one.
 const restoreEndWindow = 5 * time.Second
 
-// restoreBesideWrites saves a backup and restores it, writing all the while.
+// measureRestoreUnderWrites saves a backup, and measures restoring it while clients write.
 func (m *scaleBench) measureRestoreUnderWrites() {
 	m.Helper()
 	leader := m.waitForLeader(1, 2, 3)
@@ -67,7 +67,7 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 	m.addRow("longest gap between commits at its end", "1 s", maxEndGap.Round(time.Millisecond).String())
 }
 
-// replacedAt is when a node's state was replaced by a restore, by its log.
+// stateReplacedAt returns the time at which node i logged that a restore replaced its state.
 func (m *scaleBench) stateReplacedAt(i int) time.Time {
 	m.Helper()
 	text, err := os.ReadFile(m.procs[i].LogFile)

@@ -19,14 +19,15 @@ import (
 	"authd/zone/zonetest"
 )
 
-// Three in ten domains are delegated. AUTHD_LAB_DOMAINS makes the fleet another.
+// millionDomains is the number of domains in [TestMillionDomainCluster] unless AUTHD_LAB_DOMAINS is
+// set. Three in ten are delegated.
 const millionDomains = 1_000_000
 
-// TestMillionCluster measures the shipping binary with a million domains: start,
-// memory, install to an empty follower, snapshot beside writes, start behind a long
-// tail of the log, backup and restore. It prints the table of bench/RESULTS.md:
+// TestMillionDomainCluster measures the production binary with a million domains: startup, memory,
+// installing a snapshot on an empty follower, snapshots during writes, startup with a long log
+// tail, backup and restore. It prints the table for bench/RESULTS.md.
 //
-//	go test -tags lab -run MillionCluster -timeout 40m -v ./internal/e2e
+//	go test -tags lab -run MillionDomainCluster -timeout 40m -v ./internal/e2e
 func TestMillionDomainCluster(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -41,7 +42,7 @@ func TestMillionDomainCluster(t *testing.T) {
 	b.procs[1].SignalAndWait(syscall.SIGKILL)
 	b.addRow("first right answer, warm", "10 s", b.startNodeAndReport(1))
 	b.startNode(2)
-	time.Sleep(30 * time.Second) // a steady state is what is asked for
+	time.Sleep(30 * time.Second) // reach a steady state
 	steady := b.memoryKiB(1, "VmRSS")
 	b.addRow("VmRSS, steady", "3 GiB", formatGiB(steady))
 	before := b.cpuTime(1)
@@ -57,16 +58,17 @@ func TestMillionDomainCluster(t *testing.T) {
 	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", b.numDomains, b.table.String())
 }
 
+// A scaleBench measures a cluster with many domains and collects the results in a Markdown table.
 type scaleBench struct {
 	*cluster
-	labBinary  string // a binary that makes keys at no cost
-	pool       string // of the domains
-	workDir    string // for what bench/data makes
+	labBinary  string // generates keys at almost no cost
+	pool       string // pool of the generated domains
+	workDir    string // output directory of bench/data
 	numDomains int
-	queryNames []string // with a DKIM record
-	domainIDs  []string // of their domains
+	queryNames []string // names that have a DKIM record
+	domainIDs  []string // domains to which the generated names belong
 	procs      map[int]*zonetest.Process
-	procDirs   map[*zonetest.Process]string // in /proc
+	procDirs   map[*zonetest.Process]string // cached directory of each process in /proc
 	table      strings.Builder
 }
 
@@ -77,7 +79,7 @@ func (b *scaleBench) addRow(metric, target, got string) {
 
 func formatGiB(kib int) string { return fmt.Sprintf("%.2f GiB", float64(kib)/(1<<20)) }
 
-// populate gives nodes 1 and 2 the fleet as a snapshot, node 3 a state without it.
+// populate writes a snapshot with all domains for nodes 1 and 2. Node 3 keeps a state without them.
 func (b *scaleBench) populate() {
 	b.Helper()
 	b.numDomains, b.procs, b.procDirs = millionDomains, map[int]*zonetest.Process{}, map[*zonetest.Process]string{}
@@ -107,12 +109,12 @@ func (b *scaleBench) populate() {
 	}
 }
 
-// start starts a node and gives the time from exec to its first right answer. No
-// answer before may be wrong.
+// startNode starts node i and returns the time from exec to its first answer, which must be
+// correct.
 func (b *scaleBench) startNode(i int) time.Duration { return b.startNodeWithBinary(b.binary, i) }
 
-// starts is start for the table: what it and its peers took of the processors tells a
-// slow node from a busy machine.
+// startNodeAndReport starts node i and formats its startup time for the table. It adds the CPU time
+// of the node and its peers, which distinguishes a slow node from a busy machine.
 func (b *scaleBench) startNodeAndReport(i int) string {
 	b.Helper()
 	before := b.peersCPUTime(i)
@@ -120,7 +122,7 @@ func (b *scaleBench) startNodeAndReport(i int) string {
 	return fmt.Sprintf("%s, %s of processors; peers %s", took, b.cpuTime(i), b.peersCPUTime(i)-before)
 }
 
-// peersCPU is the processor time of the other nodes that run.
+// peersCPUTime returns the total CPU time of the running nodes other than i.
 func (b *scaleBench) peersCPUTime(i int) (sum time.Duration) {
 	b.Helper()
 	for peer, p := range b.procs {
@@ -157,7 +159,8 @@ func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
 	return 0
 }
 
-// forget drops a node's snapshots from the page cache.
+// dropSnapshotCache evicts the snapshots of node i from the page cache, if the node has not been
+// started yet.
 func (b *scaleBench) dropSnapshotCache(i int) {
 	b.Helper()
 	files, err := filepath.Glob(filepath.Join(b.dir, fmt.Sprintf("node-%d", i), "snapshots", "*", "state.bin"))
@@ -169,7 +172,7 @@ func (b *scaleBench) dropSnapshotCache(i int) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if b.procs[i] == nil { // the first start; later ones find it warm
+		if b.procs[i] == nil { // later starts use a warm cache
 			err = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 		}
 		if f.Close(); err != nil {
@@ -178,9 +181,9 @@ func (b *scaleBench) dropSnapshotCache(i int) {
 	}
 }
 
-// proc reads a file of a node's process. The namespace has process ids of its own,
-// but /proc has those outside. To look through all of it costs milliseconds, which
-// would be felt in what is measured, so it is done once a process.
+// readProcFile reads a file from the /proc directory of node i. The lab has its own PID namespace
+// but sees the host's /proc, so the directory has to be searched for. The search takes milliseconds
+// and would distort measurements, so its result is cached.
 func (b *scaleBench) readProcFile(i int, file string) string {
 	b.Helper()
 	if b.procDirs[b.procs[i]] == "" {
@@ -193,7 +196,7 @@ func (b *scaleBench) readProcFile(i int, file string) string {
 	return string(text)
 }
 
-// find is the directory in /proc of the process with these arguments.
+// findProcDir returns the /proc directory of the process with the given arguments.
 func (b *scaleBench) findProcDir(args ...string) string {
 	b.Helper()
 	cmdlines, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -210,7 +213,7 @@ func (b *scaleBench) findProcDir(args ...string) string {
 	return ""
 }
 
-// memory reads a field of a node's status, in KiB.
+// memoryKiB returns a field of /proc/PID/status for node i, such as VmRSS.
 func (b *scaleBench) memoryKiB(i int, field string) int {
 	b.Helper()
 	text := b.readProcFile(i, "status")
@@ -227,7 +230,7 @@ func (b *scaleBench) memoryKiB(i int, field string) int {
 	return 0
 }
 
-// cpu is what a node has used.
+// cpuTime returns the user and system CPU time that node i has used.
 func (b *scaleBench) cpuTime(i int) time.Duration {
 	b.Helper()
 	_, rest, _ := strings.Cut(b.readProcFile(i, "stat"), ") ")

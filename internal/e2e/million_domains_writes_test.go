@@ -16,17 +16,17 @@ import (
 	"time"
 )
 
-// commit is one acknowledged write.
+// A commitSample records the timing of one acknowledged write.
 type commitSample struct {
-	at      time.Time // of the reply
+	at      time.Time // when the response arrived
 	latency time.Duration
 }
 
-// window is when a node wrote a snapshot.
+// A snapshotWindow is the period during which a node wrote a snapshot.
 type snapshotWindow struct{ from, to time.Time }
 
-// snapshotBesideWrites writes until the leader has made a snapshot by itself, and
-// compares the commits while any node wrote one with those before and between.
+// measureSnapshotUnderWrites writes until the leader has taken an automatic snapshot. It compares
+// commits during any node's snapshot with the other commits.
 func (m *scaleBench) measureSnapshotUnderWrites() {
 	m.Helper()
 	leader := m.waitForLeader(1, 2, 3)
@@ -69,8 +69,8 @@ func (m *scaleBench) measureSnapshotUnderWrites() {
 	}
 }
 
-// writeUntil makes small writes with eight clients, and gives them in order and
-// the most memory that the node had.
+// writeUntil makes small writes from eight clients until done returns true. It returns the commits
+// in order of time, and the node's peak resident memory in KiB.
 func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSample, peak int) {
 	m.Helper()
 	var stop atomic.Bool
@@ -106,7 +106,7 @@ func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSam
 	return commits, peak
 }
 
-// windows are when a node wrote snapshots, by its log.
+// snapshotWindows returns the periods in which node i wrote snapshots, according to its log.
 func (m *scaleBench) snapshotWindows(i int) (list []snapshotWindow) {
 	text, err := os.ReadFile(m.procs[i].LogFile)
 	if err != nil {
@@ -135,12 +135,12 @@ func logField(line, name string) string {
 const (
 	numImportClients  = 4
 	importBatchSize   = 500
-	bulkImportDomains = 20_000 // domains of a bulk import
+	bulkImportDomains = 20_000 // total for the bulk import measurement
 )
 
-// startsBehindTails kills node 1 when a bulk import has just ended, and when it has
-// nearly written a snapshot in the midst of one, which is when the log is longest.
-// Node 2 makes the keys, so it runs a binary that makes them at no cost.
+// measureLogReplay kills node 1 and measures its restart twice: right after a bulk import, and when
+// it has almost finished a snapshot during an import, which is when the log tail is longest. Node 2
+// generates the keys, so it runs the lab binary.
 func (m *scaleBench) measureLogReplay() {
 	m.Helper()
 	m.procs[2].SignalAndWait(syscall.SIGTERM)
@@ -170,8 +170,8 @@ func (m *scaleBench) measureLogReplay() {
 	m.addRow("the tail it replayed", "", m.describeLogTail(1))
 }
 
-// importUntil imports domains through node 2; their names are what is asked from
-// then on.
+// importUntil imports domains through node 2 until done returns true. Later startup measurements
+// query the names of these domains.
 func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 	m.Helper()
 	var wg sync.WaitGroup
@@ -214,7 +214,8 @@ func formatReply(r *apiResponse) string {
 	return fmt.Sprint(r.status, " ", string(r.body))
 }
 
-// written is how much of a snapshot a node has written; 0: it writes none.
+// partialSnapshotSize returns the size in bytes of the snapshot that node i is writing, or 0 if it
+// is not writing one.
 func (m *scaleBench) partialSnapshotSize(i int) (size int64) {
 	files, _ := filepath.Glob(filepath.Join(m.dir, fmt.Sprintf("node-%d", i), "snapshots", "*.tmp", "state.bin"))
 	for _, path := range files {
@@ -225,7 +226,7 @@ func (m *scaleBench) partialSnapshotSize(i int) (size int64) {
 	return size
 }
 
-// size is that of the largest snapshot that a node has.
+// largestSnapshotSize returns the size in bytes of the largest complete snapshot of node i.
 func (m *scaleBench) largestSnapshotSize(i int) (total int64) {
 	files, _ := filepath.Glob(filepath.Join(m.dir, fmt.Sprintf("node-%d", i), "snapshots", "*[0-9]", "state.bin"))
 	for _, path := range files {
@@ -236,7 +237,8 @@ func (m *scaleBench) largestSnapshotSize(i int) (total int64) {
 	return total
 }
 
-// tail is how much of the log a node replayed at its start, or would at the next.
+// describeLogTail formats the size of the log tail that node i replayed at startup, or would replay
+// at its next start.
 func (m *scaleBench) describeLogTail(i int) string {
 	m.Helper()
 	r := m.mustRequest(i, "GET", "/metrics", nil, nil)
@@ -256,7 +258,7 @@ func (m *scaleBench) describeLogTail(i int) string {
 	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_log_tail_entries"), value("authd_log_tail_bytes")/(1<<20), m.describeStartupPhases(i))
 }
 
-// built is what a node's start took, by its log.
+// describeStartupPhases formats the duration of each startup phase of node i, according to its log.
 func (m *scaleBench) describeStartupPhases(i int) string {
 	m.Helper()
 	text, err := os.ReadFile(m.procs[i].LogFile)

@@ -10,8 +10,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// checkMilterScript fails unless the milter of this machine is kept apart from its node. It finds
-// the running milter, and then acts with the same user and groups.
+// checkMilterScript fails unless the machine's milter is isolated from its node. It finds the
+// running milter, and then probes access with the same user and groups.
 const checkMilterScript = `set -x
 for attempt in $(seq 300); do
     for p in /proc/[0-9]*; do
@@ -83,13 +83,13 @@ func TestMilterDropsPrivileges(t *testing.T) {
 		h.runShell(checkMilterScript + checkForegroundScript + "/root/authd agent check --config milter.toml")
 		return p
 	}
-	// noMilter waits until the milter's port is closed.
+	// waitMilterGone waits until the milter's port is closed.
 	waitMilterGone := func() {
 		h.eventually(labStartTimeout, "the end of the milter", func() error {
 			return h.hostCommand("bash", "-c", "! : </dev/tcp/127.0.0.1/8891").Run()
 		})
 	}
-	// logged waits until p has printed text n times.
+	// waitLogged waits until p has printed text n times.
 	waitLogged := func(p *zonetest.Process, text string, n int) {
 		h.eventually(labStartTimeout, text, func() error {
 			if got := strings.Count(zonetest.TailFile(p.LogFile, 1000), text); got < n {

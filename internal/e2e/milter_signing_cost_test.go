@@ -16,11 +16,11 @@ import (
 	"time"
 )
 
-// TestProcessorTimeOfASignature sends the same messages of 1 kB through Postfix with the agent, with OpenDKIM and with rspamd. It counts the
-// processor time of the programs that take part in a signature, without Postfix. Beside them, Go makes as many signatures with RSA-2048
-// and nothing else.
+// TestMilterSigningCPUCost sends the same 1 kB messages through Postfix with the agent, with
+// OpenDKIM and with rspamd, and measures the CPU time of the signing programs, excluding Postfix.
+// The baseline is the same number of bare RSA-2048 signatures in Go.
 //
-//	AUTHD_SIGNATURES=5000 go test ./internal/e2e -run ProcessorTimeOfASignature -v -timeout 1h
+//	AUTHD_SIGNATURES=5000 go test ./internal/e2e -run MilterSigningCPUCost -v -timeout 1h
 func TestMilterSigningCPUCost(t *testing.T) {
 	if !requireMailServers(t) {
 		return
@@ -69,7 +69,7 @@ func TestMilterSigningCPUCost(t *testing.T) {
 	}
 }
 
-// kilobyte sends a usual message.
+// sendTypicalMessage sends a plain text message of about 1 kB.
 func (s *mailSender) sendTypicalMessage(from string) error {
 	id := fmt.Sprintf("<%d.%s@%s>", len(s.sent), s.name, from)
 	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order\r\nDate: Thu, 1 Jan 2026 00:00:00 +0000\r\nMessage-ID: %s\r\n"+
@@ -78,7 +78,7 @@ func (s *mailSender) sendTypicalMessage(from string) error {
 	return submitSMTP("127.0.0.1", s.address+":25", "", "bounces@"+from, []byte(text))
 }
 
-// bareSignatures is the processor time of signatures without anything else.
+// bareRSASigningTime returns the CPU time that crypto/rsa needs for n RSA-2048 signatures.
 func bareRSASigningTime(l *lab, n int) time.Duration {
 	l.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -105,10 +105,11 @@ func bareRSASigningTime(l *lab, n int) time.Duration {
 	return threadTime() - before
 }
 
-// processorTime is what the agent and the milter used so far, with all their processes.
+// signerCPUTime returns the CPU time used so far by the agent and the signing milter, including
+// their running descendants.
 func (h *mailHost) signerCPUTime() (used time.Duration) {
 	h.Helper()
-	const tick = time.Second / 100 // of all Linux systems
+	const tick = time.Second / 100 // USER_HZ is 100 on Linux
 	files, err := filepath.Glob(h.hostPath("/proc/[0-9]*/stat"))
 	if err != nil {
 		h.Fatal(err)
@@ -117,10 +118,10 @@ func (h *mailHost) signerCPUTime() (used time.Duration) {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
-			continue // it ended
+			continue // the process has exited
 		}
 		_, rest, _ := strings.Cut(string(text), ") ")
-		values := strings.Fields(rest) // from the third on
+		values := strings.Fields(rest) // starts at field 3 of proc(5)
 		number := func(i int) int { n, _ := strconv.Atoi(values[i-3]); return n }
 		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
 		parents[pid], times[pid] = number(4), time.Duration(number(14)+number(15))*tick

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// A node that was removed while it runs is told nothing any more: it must not go on with
-// the records of that day.
+// TestRemovedNodeStopsServingDNS removes a running node. The node receives no more updates, so it
+// must stop serving its stale records and report why.
 func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
@@ -22,7 +22,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		removed = 2
 	}
 	checkListening := func() error {
-		l, err := net.ListenPacket("udp", c.dnsAddr(removed)) // free: nobody answers there
+		l, err := net.ListenPacket("udp", c.dnsAddr(removed)) // binding succeeds only if the node has closed its socket
 		if err != nil {
 			return nil
 		}
@@ -57,7 +57,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		}
 	}
 
-	// Added again it is another process's turn, which its supervisor starts.
+	// When the node is added again, it exits so that its supervisor starts a fresh process.
 	pid := c.nodePID(removed)
 	body := fmt.Sprintf(`{"id":%q,"address":%q}`, nodeName(removed), loopbackAddr(c.dnsPort+removed-1+peerPortOffset))
 	if _, err := c.adminRequest(1, http.MethodPost, "/v1/cluster/nodes", body); err != nil {

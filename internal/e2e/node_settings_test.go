@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// TestSettingsOfANodeWork starts a node with settings that deploy/authd.toml has, and that no other test gives to the program.
+// TestNodeSettingsTakeEffect starts a node with the settings from deploy/authd.toml that no other
+// end-to-end test uses, and checks the effect of each.
 func TestNodeSettingsTakeEffect(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
@@ -27,8 +28,8 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 			o.Fatal(err)
 		}
 		provider := startFakeOIDCProvider(t, o.consoleURL()+"/login/return", "a-secret", "roles-of-staff", map[string]map[string]any{
-			"ada": {"roles": []string{"/staff", "/dns-admins"}}, // as Keycloak writes groups
-			// As Microsoft Entra leaves out those of people who are in too many.
+			"ada": {"roles": []string{"/staff", "/dns-admins"}}, // Keycloak's format for groups
+			// Microsoft Entra omits the claim like this for users who are in too many groups.
 			"eve": {"_claim_names": map[string]any{"roles": "src1"}, "_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}}},
 		})
 		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
@@ -76,7 +77,8 @@ format = "json"
 	}
 }
 
-// hasOldAudit gives the node audit files of earlier years, before it starts for the first time. The newest two always stay.
+// createOldAuditFiles creates audit log files of various ages and sizes before the node's first
+// start. A node always keeps the newest two.
 func (o *singleNode) createOldAuditFiles() {
 	o.Helper()
 	dir := filepath.Join(o.dir, "data", "audit")
@@ -94,14 +96,14 @@ func (o *singleNode) createOldAuditFiles() {
 		if err != nil {
 			o.Fatal(err)
 		}
-		_, err = file.WriteAt(fmt.Appendf(nil, "\n{\"hash\":\"%064d\"}\n", 0), f.size) // before the first change
+		_, err = file.WriteAt(fmt.Appendf(nil, "\n{\"hash\":\"%064d\"}\n", 0), f.size) // an entry that precedes the node's first change
 		if err := errors.Join(err, file.Close(), os.Chtimes(name, modTime, modTime)); err != nil {
 			o.Fatal(err)
 		}
 	}
 }
 
-// removedOldAudit sees that audit.keep ended the first file, and audit.max_size the second.
+// checkAuditRetention checks that audit.keep removed the first file, and audit.max_size the second.
 func (o *singleNode) checkAuditRetention() {
 	o.Helper()
 	remaining, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))
@@ -113,7 +115,8 @@ func (o *singleNode) checkAuditRetention() {
 	}
 }
 
-// readsRoles logs people in at a provider that tells groups in the claim roles, and only if it is asked for a scope of its own.
+// checkOIDCRolesClaim logs users in through a provider that reports groups in the "roles" claim,
+// and only if a custom scope is requested.
 func (o *singleNode) checkOIDCRolesClaim() {
 	o.Helper()
 	ada := o.newConsoleUser()
@@ -129,7 +132,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 	}
 }
 
-// saysInDutch reads a sentence of the platform's own on the set-up page.
+// checkCustomTranslation checks that the setup page shows the platform's own Dutch text.
 func (o *singleNode) checkCustomTranslation(domain string) {
 	o.Helper()
 	var link struct{ Secret string }
@@ -139,7 +142,8 @@ func (o *singleNode) checkCustomTranslation(domain string) {
 	o.newConsoleUser().mustGetPage("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
 }
 
-// knowsClientsOfAProxy signs in with a token that is limited to one client of a proxy.
+// checkTrustedProxy logs in through a proxy with a token that is limited to one client address, and
+// checks that the node honors X-Forwarded-For.
 func (o *singleNode) checkTrustedProxy() {
 	o.Helper()
 	tokenFile := filepath.Join(o.dir, "limited.token")
@@ -167,7 +171,7 @@ func (o *singleNode) checkTrustedProxy() {
 	}
 }
 
-// saysItsName asks which server answers (RFC 5001).
+// checkNSID checks that the node returns name as its name server identifier (RFC 5001).
 func (o *singleNode) checkNSID(name string) {
 	o.Helper()
 	conn, err := net.Dial("udp", loopbackAddr(o.dnsPort))
@@ -177,7 +181,7 @@ func (o *singleNode) checkNSID(name string) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(scriptTimeout))
 	query := append(newSOAQuery(7), "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x04\x00\x03\x00\x00"...)
-	query[11] = 1 // additional record
+	query[11] = 1 // ARCOUNT, for the OPT record
 	reply := make([]byte, 1500)
 	n := 0
 	if _, err = conn.Write(query); err == nil {
@@ -188,7 +192,8 @@ func (o *singleNode) checkNSID(name string) {
 	}
 }
 
-// limitsAnswers asks the same question over and over. Soon, the node says that it has to come over TCP.
+// checkResponseRateLimit repeats one query over UDP until the node sends a truncated reply, and
+// then checks that the node answers over TCP.
 func (o *singleNode) checkResponseRateLimit() {
 	o.Helper()
 	conn, err := net.Dial("udp", loopbackAddr(o.dnsPort))
@@ -203,7 +208,7 @@ func (o *singleNode) checkResponseRateLimit() {
 		if _, err := conn.Write(newSOAQuery(id)); err != nil {
 			o.Fatal(err)
 		}
-		if id < 50 { // some questions get no answer at all
+		if id < 50 { // rate limiting drops some replies entirely
 			continue
 		}
 		if n, err := conn.Read(reply); err != nil {

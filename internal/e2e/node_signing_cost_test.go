@@ -17,11 +17,12 @@ import (
 	"time"
 )
 
-// TestWhatSignaturesOfANodeCost has a node sign for mail servers without keys. The node has the first processor, and all others have the second. It
-// compares how many signatures a second it makes with what Go's bare signature allows. At half of that, it says how long they take. And it
-// compares how many questions the node answers beside as many signatures as possible, and without them.
+// TestNodeSigningCost measures a node that signs for mail servers that hold no keys. The node runs
+// on the first CPU, and everything else on the second. The test reports the signature rate relative
+// to bare RSA in Go, the latency at half that rate, and the DNS query rate with and without a full
+// signing load.
 //
-//	AUTHD_SIGNING=10s taskset -c 1 go test ./internal/e2e -run WhatSignaturesOfANodeCost -v
+//	AUTHD_SIGNING=10s taskset -c 1 go test ./internal/e2e -run NodeSigningCost -v
 func TestNodeSigningCost(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -35,7 +36,8 @@ func TestNodeSigningCost(t *testing.T) {
 	dnsload := filepath.Join(l.dir, "dnsload")
 	l.runProgram("gcc", "-O2", "-o", dnsload, "../../bench/dnsload.c", "-lpthread")
 	queryFile := l.writeFile("questions", s.Selector+"._domainkey."+s.Domain+" TXT\n")
-	measureQPS := func() (rate float64) { // before those who want signatures, as if they were elsewhere
+	measureQPS := func() (rate float64) {
+		// dnsload gets priority over the signing clients, as if it ran on another machine.
 		out := l.runProgram("nice", "-n", "-19", dnsload, "-p", fmt.Sprint(labDNSPort+1), "-d", queryFile, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(duration.Seconds()))
 		if _, err := fmt.Sscanf(out, "qps=%f", &rate); err != nil {
 			l.Fatal(out, err)
@@ -64,14 +66,16 @@ func TestNodeSigningCost(t *testing.T) {
 		slices.Sort(samples)
 	}
 	l.Logf("medians: %.2f of Go's signatures; p50 %.2f ms, p99 %.2f ms; %.3f of the answers", signRatio[rounds/2], p50[rounds/2], p99[rounds/2], qpsRatio[rounds/2])
-	if qpsRatio[rounds-1] < 0.5 { // the best round: other tests may have the processor in any. The aim is 0.95, on a quiet machine
+	if qpsRatio[rounds-1] < 0.5 {
+		// Use the best round, because other tests may compete for the CPU in any of them. The
+		// target on an idle machine is 0.95.
 		l.Error("signatures take the time of answers")
 	}
 }
 
 func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-// nodeSigner asks the first node for signatures.
+// A signatureClient requests DKIM signatures from node 1.
 type signatureClient struct {
 	*cluster
 	token            string
@@ -104,11 +108,12 @@ func newSignatureClient(l *lab) *signatureClient {
 	return s
 }
 
-// asks asks at a rate, in signatures a second, and says how long each took. At rate 0, eight are always on their way.
+// runSigningLoad requests rate signatures per second for the given duration, and returns the
+// latency of each. If rate is 0, it keeps eight requests in flight.
 func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (took []time.Duration) {
 	s.Helper()
 	const clients = 8
-	var mu sync.Mutex // guards took and failed
+	var mu sync.Mutex // guards took and firstErr
 	var wg sync.WaitGroup
 	var firstErr error
 	start := time.Now()
@@ -136,7 +141,7 @@ func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (
 	return took
 }
 
-// ask has one message signed.
+// requestSignature has node 1 sign one digest.
 func (s *signatureClient) requestSignature() error {
 	digest := sha256.Sum256([]byte(time.Now().String()))
 	text, err := json.Marshal(map[string]any{"from": s.Domain, "domain": s.Domain, "selector": s.Selector, "digest": digest[:]})

@@ -19,19 +19,22 @@ import (
 	"authd/zone/zonetest"
 )
 
-// trouble is something that is missing or wrong when a node with data starts.
+// A startupFault is something that is missing or broken when a node with existing data starts.
 type startupFault struct {
 	name string
-	// shell makes it, in the node's directory. $IP is the node's address. mount says that the commands change what is mounted.
+	// shell causes the fault. It runs in the node's directory, with $IP set to the node's address.
+	// If needsMount is set, it runs in the node's own mount namespace.
 	shell      string
 	needsMount bool
-	busyPort   int // a port on the node's address that another program has; 0: none
-	// check is the check that fails, and says what its text has.
+	busyPort   int // port on the node's address that another program holds, or 0
+	// wantCode is the code of the issue that the node must report, or "" for none. wantMessage is a
+	// substring of that issue's message.
 	wantCode, wantMessage string
 }
 
-// All that a start needs beside the data. Whatever of it is missing or wrong, a node that has data answers DNS, and a check says what
-// is wrong. If other nodes are missing, see cluster/virtual_test.go.
+// startupFaults breaks, one at a time, everything that a node needs at startup besides its data. In
+// each case the node must answer DNS queries and report an issue. For missing peers, see
+// cluster/virtual_test.go.
 var startupFaults = []startupFault{
 	{name: "nothing", wantCode: ""},
 	{name: "mistake in the configuration", shell: `echo 'nonsense = 1' >>node/authd.toml`, wantCode: "configuration", wantMessage: "nonsense"},
@@ -59,7 +62,7 @@ var startupFaults = []startupFault{
 	{name: "full disk", shell: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantCode: "disk", wantMessage: "free"},
 }
 
-// startLab has a node with data, which each test copies.
+// A startupFixture is the directory of a bootstrapped single-node cluster, which subtests copy.
 type startupFixture struct {
 	*testing.T
 	binary, dir string
@@ -110,7 +113,8 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 			f.checkStartWithFault(fault, fmt.Sprintf("127.0.78.%d", i+1))
 		})
 	}
-	t.Run("read-only-disk", func(t *testing.T) { // the one thing that a node cannot do without
+	t.Run("read-only-disk", func(t *testing.T) {
+		// A writable disk is the one thing that a node cannot start without.
 		c := exec.Command("unshare", "--mount", "--propagation", "private", "bash", "-ec",
 			"mount --bind data data; mount -o remount,bind,ro data; exec "+f.binary+" serve --config node/authd.toml")
 		c.Dir = f.dir
@@ -120,7 +124,9 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 	})
 }
 
-// What a reload cannot apply is said at once, by the command that systemd runs and by the node, which goes on as before.
+// TestReloadReportsInvalidConfig checks that a configuration that cannot be applied is reported
+// immediately, both by the check that systemd runs before a reload and by the node, which keeps its
+// old configuration.
 func TestReloadReportsInvalidConfig(t *testing.T) {
 	markLongParallel(t)
 	const ip = "127.0.79.1"
@@ -159,7 +165,7 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 		f.runShell(f.dir, ip, "[ ! -e node/lost ] || mv node/lost node/kek")
 		f.writeConfig(f.dir, ip, "")
 	}
-	f.waitForHealth(f.dir, ip, firstUnexpectedIssue) // without a reload: the file is as it was
+	f.waitForHealth(f.dir, ip, firstUnexpectedIssue) // the file is restored, so no reload is needed
 	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
 	f.waitForHealth(f.dir, ip, func(h api.Health) string {
 		if text := joinIssueMessages(h); !strings.Contains(text, "has changed since it started: reload") {
@@ -171,7 +177,7 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 	if err := syscall.Kill(f.pid, syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	f.waitForHealth(f.dir, ip, func(h api.Health) string { // of the same process: no other has started
+	f.waitForHealth(f.dir, ip, func(h api.Health) string { // the same process must reply; no successor has started
 		if text := joinIssueMessages(h); !strings.Contains(text, "nonsense") {
 			return "after a reload: " + text
 		}
@@ -179,7 +185,8 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 	})
 }
 
-// newStartLab founds a cluster of one node, and stops it. Tests run at once, so each has an address of its own.
+// newStartupFixture bootstraps a single-node cluster at ip and stops it. Tests run in parallel, so
+// each needs its own IP address.
 func newStartupFixture(t *testing.T, ip string) *startupFixture {
 	t.Helper()
 	f := &startupFixture{T: t, binary: buildAuthd(t), dir: t.TempDir()}
@@ -197,7 +204,8 @@ sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 	return f
 }
 
-// healthy says what is wrong with a node, apart from its resolvers, which the machine decides.
+// firstUnexpectedIssue describes the first issue in h, or returns "" if there is none. It ignores
+// issues about resolvers, which depend on the machine.
 func firstUnexpectedIssue(h api.Health) string {
 	for _, issue := range h.Issues {
 		if issue.Code != "resolvers" {
@@ -230,7 +238,8 @@ func (f *startupFixture) runShell(dir, ip, text string) {
 	}
 }
 
-// start starts the node of a directory, after some commands in a mount namespace of its own; empty: in none.
+// startNode starts the node in dir. If mounts is not empty, the node gets its own mount namespace,
+// in which those shell commands run first.
 func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 	f.Helper()
 	log, err := os.Create(filepath.Join(dir, "log"))
@@ -272,12 +281,14 @@ func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 	return stop
 }
 
-// meets starts a node that is in trouble, and sees that it answers and says what is wrong.
+// checkStartWithFault starts a copy of the node with the fault, and checks that it answers DNS
+// queries and reports the expected issue.
 func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	dir := f.TempDir()
 	f.runShell(dir, ip, "cp -a "+f.dir+"/. .")
 	f.writeConfig(dir, ip, "")
-	// As the node itself keeps it: with the paths and addresses of this copy.
+	// Update the node's saved copy of its configuration, so that it has this subtest's paths and
+	// addresses.
 	f.runShell(dir, ip, "cp node/authd.toml data/authd.toml")
 	mounts := ""
 	if fault.needsMount {
@@ -309,7 +320,8 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	})
 }
 
-// await waits until the node answers DNS, and its health is as it should be.
+// waitForHealth waits until the node answers DNS queries and problem returns "" for its health
+// report.
 func (f *startupFixture) waitForHealth(dir, ip string, problem func(api.Health) string) {
 	f.Helper()
 	reason := ""
@@ -328,7 +340,7 @@ func (f *startupFixture) waitForHealth(dir, ip string, problem func(api.Health) 
 	f.Fatalf("%s\n%s", reason, text)
 }
 
-// silent says why the node does not answer DNS; empty: it does.
+// dnsProblem describes why the node at ip does not answer a DNS query, or returns "" if it does.
 func (f *startupFixture) dnsProblem(ip string) string {
 	conn, err := net.Dial("udp", ip+":20053")
 	if err != nil {
@@ -347,10 +359,10 @@ func (f *startupFixture) dnsProblem(ip string) string {
 	return ""
 }
 
-// health is that of the node's local socket.
+// fetchHealth requests /ready over the node's Unix socket.
 func (f *startupFixture) fetchHealth() (h api.Health, err error) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/%d/cwd/data/api.sock", f.pid)) // as the node sees it: it may have mounted something there
+		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/%d/cwd/data/api.sock", f.pid)) // through /proc, because the node may have its own mounts
 	}}}
 	reply, err := client.Get("http://node/ready")
 	if err != nil {

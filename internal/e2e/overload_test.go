@@ -16,17 +16,18 @@ import (
 	"time"
 )
 
-// floodTime is how long each flood lasts, floodWriters how many clients one has.
+// Parameters of the floods in [TestAPIAndDNSSurviveEachOthersFlood].
 const (
 	floodDuration        = 3 * time.Second
 	floodWriters         = 48
 	floodStalledConns    = 200
 	floodProbeInterval   = 50 * time.Millisecond
-	minAnswersAfterFlood = 20 // queries that must be answered after a flood
+	minAnswersAfterFlood = 20 // queries that must be answered once the flood has ended
 )
 
-// admin is a client of node 1 with the admin token. It tries again while there is no leader: the nodes of a busy machine may elect
-// another one at any time.
+// newAdminRequester returns a function that sends a request to node 1 with the admin token and
+// returns the status code. The function retries on status 503, because on a busy machine an
+// election can happen at any time.
 func (c *devCluster) newAdminRequester() func(method, path, body string) (int, error) {
 	c.Helper()
 	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
@@ -58,15 +59,15 @@ func (c *devCluster) newAdminRequester() func(method, path, body string) (int, e
 	}
 }
 
-// DNS answers every query while the API is flooded, and the API everything while
-// DNS is.
+// TestAPIAndDNSSurviveEachOthersFlood checks that a node answers every DNS query while its API is
+// flooded, and every API request while its DNS port is flooded.
 func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	request := c.newAdminRequester()
 	t.Run("the API is flooded", func(t *testing.T) {
 		deadline := time.Now().Add(floodDuration)
-		for range floodStalledConns { // requests that never end
+		for range floodStalledConns { // requests whose headers never end
 			conn, err := net.Dial("tcp", loopbackAddr(c.apiPort))
 			if err != nil {
 				t.Fatal(err)
@@ -107,9 +108,9 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 	t.Run("DNS is flooded", func(t *testing.T) { c.checkAPIDuringDNSFlood(t, request) })
 }
 
-// floodDNS floods node 1 with datagrams, at the end with as many as can be sent. Its
-// socket's buffer overflows then, so that the kernel drops queries unseen, and the
-// first one after the flood may be of them. Whatever was not dropped is answered.
+// checkAPIDuringDNSFlood floods node 1 with UDP queries, finally at full speed, and checks that the
+// API and DNS over TCP keep working. The socket buffer overflows, so the kernel drops queries,
+// possibly including the first ones after the flood. The node must answer all others.
 func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, path, body string) (int, error)) {
 	queries := &udpProber{t: t, addr: c.dnsAddr(1), start: time.Now()}
 	defer queries.close()
@@ -137,8 +138,8 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 	probing.Store(false)
 	clients.Wait()
 	before, droppedBefore := queries.totals(), c.droppedDatagrams(1)
-	// From here on nobody else asks: a query is answered, or the kernel says that it
-	// dropped it.
+	// No other client sends queries from here on, so each one must be either answered or counted as
+	// dropped by the kernel.
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(floodProbeInterval) {
 		after, dropped := queries.totals().minus(before), c.droppedDatagrams(1)-droppedBefore
 		if after.answered >= minAnswersAfterFlood && after.answered+dropped >= after.sent {
@@ -160,8 +161,8 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 	t.Logf("%d writes beside %d datagrams, of which the kernel dropped %d\n%s", numWrites, sent, droppedBefore, queries)
 }
 
-// flood sends node 1 datagrams, as fast as it can from a time on, until it is ended; it
-// gives their number.
+// startDNSFlood sends UDP queries to node 1, throttled until fullSpeedAt and then as fast as
+// possible. The returned function stops the flood and returns the number of datagrams sent.
 func (c *devCluster) startDNSFlood(t *testing.T, fullSpeedAt time.Time) (stopFlood func() int64) {
 	var stop atomic.Bool
 	var sent atomic.Int64
@@ -178,7 +179,7 @@ func (c *devCluster) startDNSFlood(t *testing.T, fullSpeedAt time.Time) (stopFlo
 				if _, err := conn.Write(query); err == nil {
 					sent.Add(1)
 				}
-				if n%32 == 0 && time.Now().Before(fullSpeedAt) { // other packages' tests share the processors
+				if n%32 == 0 && time.Now().Before(fullSpeedAt) { // leave CPU time for other packages' tests
 					time.Sleep(time.Millisecond)
 				}
 			}
@@ -191,7 +192,8 @@ func (c *devCluster) startDNSFlood(t *testing.T, fullSpeedAt time.Time) (stopFlo
 	}
 }
 
-// overflowed is how many datagrams the kernel dropped before the sockets of node i.
+// droppedDatagrams returns the number of datagrams that the kernel has dropped at the DNS sockets
+// of node i.
 func (c *devCluster) droppedDatagrams(i int) int {
 	c.Helper()
 	text, err := c.adminRequest(i, http.MethodGet, "/metrics", "")
@@ -208,15 +210,15 @@ func (c *devCluster) droppedDatagrams(i int) int {
 	return int(n)
 }
 
-// tried are queries over UDP, each sent once, from a socket of its own.
+// A udpProber sends UDP queries, each once and from its own socket, and counts the answers.
 type udpProber struct {
 	t     *testing.T
 	addr  string
 	start time.Time
 	wg    sync.WaitGroup
 
-	mu      sync.Mutex    // guards what follows
-	seconds []probeCounts // by the second in which they were asked
+	mu      sync.Mutex    // guards the fields below
+	seconds []probeCounts // indexed by the second in which the query was sent
 	conns   []net.Conn
 }
 
@@ -226,7 +228,7 @@ func (s probeCounts) minus(o probeCounts) probeCounts {
 	return probeCounts{s.sent - o.sent, s.answered - o.answered}
 }
 
-// ask sends a query; its answer is counted whenever it comes.
+// sendQuery sends one query. Its answer is counted whenever it arrives.
 func (q *udpProber) sendQuery() {
 	conn, err := net.Dial("udp", q.addr)
 	if err != nil {
@@ -249,7 +251,7 @@ func (q *udpProber) sendQuery() {
 		reply := make([]byte, 1500)
 		n, err := conn.Read(reply)
 		if err != nil {
-			return // closed by end
+			return // the prober has closed conn
 		}
 		if err := validateSOAReply(reply[:n]); err != nil {
 			q.t.Error(err)
@@ -271,7 +273,6 @@ func (q *udpProber) totals() (total probeCounts) {
 	return total
 }
 
-// String implements fmt.Stringer.
 func (q *udpProber) String() string {
 	q.mu.Lock()
 	defer q.mu.Unlock()

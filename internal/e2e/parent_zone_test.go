@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// parentReply is what the lab reads of GET /v1/zones/{zone}/parent.
+// A parentCheckReply holds the fields that tests use of the response to GET
+// /v1/zones/{zone}/parent.
 type parentCheckReply struct {
 	Status      string `json:"status"`
 	Detail      string `json:"detail"`
@@ -19,8 +20,9 @@ type parentCheckReply struct {
 	} `json:"differences"`
 }
 
-// TestParentZoneIsToldAsItIs has a real parent zone delegate the platform's zone well, with
-// an old address, without one of its name servers, with a DS record, and not answer at all.
+// TestParentDelegationCheck runs a real parent zone whose delegation of the platform zone is
+// correct, has stale glue, lacks a name server, has a DS record, is missing, or is unreachable. The
+// API and the CLI must report each case.
 func TestParentDelegationCheck(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -32,7 +34,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	parents := []struct {
 		name, delegation string
 		status, faults   string
-		wantOutput       string // in the output of authd zone show
+		wantOutput       string // substring of the output of "authd zone show"
 	}{
 		{"right", correct, "same", "", "p-dns.test: its parent test has the same"},
 		{"stale glue", both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",

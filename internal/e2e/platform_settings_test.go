@@ -12,9 +12,11 @@ import (
 	"time"
 )
 
-// What an operator sets for the whole platform with commands, and what others see of it then.
+// This file checks the effect of platform-wide settings that an operator makes with "authd
+// settings".
 
-// showsAppearance gives the platform and one tenant an appearance, as docs/setup-page.md says. Their customers see it.
+// checkBranding sets the appearance for the platform and then for one tenant, as docs/setup-page.md
+// describes, and checks that the setup page shows each.
 func (o *singleNode) checkBranding(domain, tenant string) {
 	o.Helper()
 	logo := filepath.Join(o.dir, "logo.svg")
@@ -57,7 +59,8 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	}
 }
 
-// offersAName has a tenant send before its customer's records are in DNS, as docs/signing.md says.
+// checkFallbackDomain checks that a signer is offered a domain below the platform's fallback domain
+// while a customer's records are missing, as docs/signing.md describes.
 func (o *singleNode) checkFallbackDomain(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "set", "platform")
@@ -69,7 +72,8 @@ func (o *singleNode) checkFallbackDomain(tenant string) {
 	}
 	request.Header.Set("Authorization", "Bearer "+o.token)
 	client := o.newConsoleUser().browser
-	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(time.Second) { // the name needs a key, and a busy machine makes it late
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(time.Second) {
+		// The fallback domain needs a key, which a busy machine generates late.
 		text, err := readPageText(client.Do(request))
 		if err == nil && strings.Contains(text, `"domain":"`+tenant+`.notify-platform.example"`) {
 			return

@@ -12,8 +12,9 @@ import (
 	"authd/internal/connector/vendortest"
 )
 
-// worksForPostmark sets up a connector as docs/vendors.md says. Postmark is slow, has one domain already, and closes the account for a while.
-// At each moment, authd check, authd signer list and /ready say the same.
+// checkPostmarkConnector sets up a Postmark connector as docs/vendors.md describes. The fake
+// Postmark is slow, already has one domain, and closes the account for a while. At each step,
+// "authd check", "authd signer list" and the issue list must agree.
 func (h *connectorEnv) checkPostmarkConnector() {
 	const existing, added = "mail.there.example", "mail.late.example"
 	txt, cname := h.vendorLookupFuncs()
@@ -53,7 +54,8 @@ func (h *connectorEnv) checkPostmarkConnector() {
 	}
 }
 
-// lookups are how a vendor asks DNS. It has no cache.
+// vendorLookupFuncs returns the DNS lookups for a fake vendor. They query the node directly,
+// without a cache.
 func (h *connectorEnv) vendorLookupFuncs() (txt, cname vendortest.LookupFunc) {
 	resolver := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", loopbackAddr(h.dnsPort))
@@ -66,7 +68,8 @@ func (h *connectorEnv) vendorLookupFuncs() (txt, cname vendortest.LookupFunc) {
 	return txt, cname
 }
 
-// agree waits until all views say whether Postmark refuses the access key, so that a domain is not ready.
+// waitPostmarkStatus waits until all views agree with wantIssue on whether Postmark rejects the
+// access key, which keeps domain from being ready.
 func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 	h.Helper()
 	const issueText = "refuses the access key"

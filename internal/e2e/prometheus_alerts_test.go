@@ -8,8 +8,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// Prometheus's own program reads the alerts, and they fire where they must on series as
-// nodes give them: testdata/alerts/alerts.yml.
+// TestAlertsFireInPrometheus has promtool validate deploy/alerts.yml, and run the rules against the
+// time series in testdata/alerts/alerts.yml.
 func TestAlertsFireInPrometheus(t *testing.T) {
 	promtool := zonetest.RequirePrograms(t, "promtool")[0]
 	for _, args := range [][]string{{"check", "rules", "../../deploy/alerts.yml"}, {"test", "rules", "../../testdata/alerts/alerts.yml"}} {

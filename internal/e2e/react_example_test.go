@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// schema is a part of an OpenAPI document.
+// An openAPISchema holds the parts of a schema object that the test needs.
 type openAPISchema struct {
 	Ref        string `json:"$ref"`
 	Properties map[string]openAPISchema
@@ -18,7 +18,7 @@ type openAPISchema struct {
 	Enum       []any
 }
 
-// contract is the API's own document.
+// An openAPIDocument holds the paths and schemas of api/openapi.json.
 type openAPIDocument struct {
 	Paths      map[string]map[string]any
 	Components struct{ Schemas map[string]openAPISchema }
@@ -31,7 +31,7 @@ func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 	return s
 }
 
-// variables of docs/react.md, with the schemas of what they hold.
+// reactVariableSchemas maps the variables in docs/react.md to the names of their schemas.
 var reactVariableSchemas = map[string]string{"setup": "Setup", "record": "Record", "data": "Link", "error": "Problem"}
 
 var (
@@ -41,7 +41,8 @@ var (
 	schemaTypePattern      = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
 )
 
-// misuses are the places where the code of a document uses what the API does not have. used counts all that was checked.
+// findInvalidUses returns the operations, schemas, fields and enum values that the TypeScript in a
+// Markdown document uses but the API lacks. It also returns the number of uses that it checked.
 func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, numChecked int) {
 	for _, block := range typeScriptBlockPattern.FindAllStringSubmatch(document, -1) {
 		for _, m := range apiCallPattern.FindAllStringSubmatch(block[1], -1) {
@@ -58,7 +59,7 @@ func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, nu
 			numChecked++
 			current := d.Components.Schemas[reactVariableSchemas[m[1]]]
 			for field := range strings.SplitSeq(strings.ReplaceAll(m[2], "?", "")[1:], ".") {
-				if current.Properties == nil { // a method of a text or a list
+				if current.Properties == nil { // the rest is a string or array method
 					break
 				}
 				next, ok := current.Properties[field]
@@ -75,7 +76,8 @@ func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, nu
 	return invalid, numChecked
 }
 
-// People copy this code. Nothing here compiles TypeScript, so its calls, fields and values are compared with the API's document.
+// TestReactExampleMatchesOpenAPI compares the calls, fields and values in docs/react.md with the
+// OpenAPI document, because that code is not compiled.
 func TestReactExampleMatchesOpenAPI(t *testing.T) {
 	text, err := os.ReadFile("../../docs/react.md")
 	if err != nil {

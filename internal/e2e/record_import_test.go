@@ -97,7 +97,7 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 		for _, name := range names {
 			for _, qtype := range types {
 				if name == apex+"." && qtype == dns.TypeNS {
-					continue // authd has its own
+					continue // authd serves its own apex NS records
 				}
 				got := comparableReply(t, c.dnsAddr(1), name, qtype)
 				want := comparableReply(t, named.Address+":53", name, qtype)

@@ -14,8 +14,8 @@ import (
 
 const releasesDir = "../../testdata/releases"
 
-// A running cluster of each release is upgraded to today's program, goes back, and is upgraded for good. No query
-// and no change is lost.
+// TestUpgradeFromEachRelease upgrades a running cluster of each past release to the current source,
+// rolls it back, and upgrades it for good. No query or write may be lost.
 func TestUpgradeFromEachRelease(t *testing.T) {
 	markLongParallel(t)
 	commits, err := filepath.Glob(releasesDir + "/*/commit")
@@ -64,7 +64,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 	}
 }
 
-// buildCommit builds the program of a commit from the history.
+// buildCommit builds authd from a Git commit, and writes the binary to path.
 func buildCommit(t *testing.T, path, commit string) {
 	t.Helper()
 	source := t.TempDir()

@@ -13,9 +13,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// coldRounds is how often each case is measured with a new resolver: unbound
-// chooses among servers at random, so that counts differ. With none given, authd alone is
-// asked, once: nobody's questions may become many more than was measured.
+// coldCacheRounds returns how often each case is measured with a new resolver, and whether to
+// measure all candidate layouts. Counts vary because unbound chooses servers at random. Unless
+// AUTHD_COLD_ROUNDS is set, only authd is measured, once, as a regression test.
 func coldCacheRounds() (n int, allLayouts bool) {
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_COLD_ROUNDS")); err == nil && n > 0 {
 		return n, true
@@ -23,22 +23,23 @@ func coldCacheRounds() (n int, allLayouts bool) {
 	return 1, false
 }
 
-// coldMost is how many questions a resolver may send for one customer: twice the highest median of authd
-// in bench/RESULTS.md.
+// maxColdCacheQueries limits the queries that a resolver may send to resolve one customer's key. It
+// is twice the highest median for authd in bench/RESULTS.md.
 const maxColdCacheQueries = 42
 
-// layout is one way of naming servers, in the measurement.
+// A delegationLayout is one way to name the platform's name servers.
 type delegationLayout struct {
 	title string
-	// ns are the targets of the customers' NS records ("%s" is the domain's
-	// ID); none means CNAME mode.
+	// ns holds the targets of the customers' NS records, with "%s" for the domain's ID. It is nil
+	// for CNAME mode.
 	ns []string
-	// crossed: each platform zone's own NS set names a server of the other,
-	// for which its parent has no in-domain glue (RFC 9471 section 2).
+	// crossedNS is set if each platform zone lists a name server in the other one, for which its
+	// parent has no in-domain glue (RFC 9471, section 2).
 	crossedNS bool
 }
 
-// coldLayouts are the candidates; P1 is p-dns.test, P2 is p-dns.example.
+// candidateLayouts are the layouts that authd is compared with. In the titles, P1 is p-dns.test and
+// P2 is p-dns.example.
 var candidateLayouts = []delegationLayout{
 	{"delegated, ID names in P1 and P2", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.example."}, false},
 	{"delegated, ID names in P1 alone", []string{"%s.ns1.p-dns.test.", "%s.ns2.p-dns.test."}, false},
@@ -50,13 +51,13 @@ var candidateLayouts = []delegationLayout{
 	{"CNAME, target in P1", nil, true},
 }
 
-// coldTokens are the domains of the two customers, customer.test and customer2.test.
+// coldCacheDomainIDs are the domain IDs of [coldCacheCustomers].
 var coldCacheDomainIDs = []string{"aaaaaaaaaaaaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbbbbbbbbbbbb"}
 
 var coldCacheCustomers = []string{"customer.test.", "customer2.test."}
 
-// TestColdResolverUpstreamQueries counts what a cold unbound asks to reach a
-// DKIM TXT in each mode and prints the table of bench/RESULTS.md.
+// TestColdResolverUpstreamQueries counts the queries that unbound sends, with an empty cache, to
+// resolve a DKIM TXT record in each mode. It prints the table for bench/RESULTS.md.
 func TestColdResolverUpstreamQueries(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
@@ -81,8 +82,8 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 	t.Logf("upstream queries of a cold unbound for one DKIM TXT; median (min–max) of %d rounds\n%s", rounds, table.String())
 }
 
-// measureAuthd measures what the candidates became: authd itself behind the
-// platform's addresses, with the names that it gave the customers.
+// measureAuthdColdCache measures authd itself in both modes, with the records that it asks
+// customers to publish.
 func measureAuthdColdCache(l *lab, table *strings.Builder) {
 	binary := l.buildAuthd("lab")
 	for _, mode := range []string{"delegated", "cname"} {
@@ -114,7 +115,8 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 	}
 }
 
-// keyName is the name at which receivers look for a domain's active key. A busy machine may need some time to make the key.
+// activeKeyName waits until domain has an active key, which can take a while on a busy machine, and
+// returns the DNS name of its TXT record.
 func (c *cluster) activeKeyName(domain string) (name string) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a key of "+domain, func() error {
@@ -129,11 +131,12 @@ func (c *cluster) activeKeyName(domain string) (name string) {
 	return name
 }
 
-// coldWorld is the servers of one layout.
+// A coldCacheBench is the set of name servers for one layout, with a log of the queries that they
+// receive.
 type coldCacheBench struct {
 	*lab
 	log      *queryLog
-	keyNames []string // of the customers' keys
+	keyNames []string // one per customer
 }
 
 func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
@@ -194,7 +197,7 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 	return w
 }
 
-// rootZone is the root of the lab's DNS, less its SOA: two top-level domains.
+// rootZone is the lab's root zone without its SOA record. It delegates two top-level domains.
 const rootZone = `@ NS a.root.example.
 a.root.example. A 192.0.2.10
 a.root.example. AAAA 2001:db8::10
@@ -206,13 +209,13 @@ a.nic.example. A 192.0.2.12
 a.nic.example. AAAA 2001:db8::12
 `
 
-// rootHints are what the lab's resolvers know at the start.
+// rootHints is the root hints file for the lab's resolvers.
 const rootHints = `. 3600 NS a.root.example.
 a.root.example. 3600 A 192.0.2.10
 a.root.example. 3600 AAAA 2001:db8::10
 `
 
-// nsRecords is an NS RRset with a day's TTL, in master file text.
+// nsRecords returns an NS RRset with a TTL of one day, in zone file format.
 func nsRecords(owner string, targets []string) (text string) {
 	for _, t := range targets {
 		text += fmt.Sprintf("%s 86400 NS %s\n", owner, t)
@@ -220,20 +223,22 @@ func nsRecords(owner string, targets []string) (text string) {
 	return text
 }
 
-// serverRecords are the addresses of a server in the lab's networks.
+// serverRecords returns A and AAAA records for host number n in the lab's networks, in zone file
+// format.
 func serverRecords(owner string, n int) string {
 	return fmt.Sprintf("%s A 192.0.2.%d\n%s AAAA 2001:db8::%d\n", owner, n, owner, n)
 }
 
-// count is one measurement: questions until the answer, and with those that the
-// resolver asked in the background after it.
+// A queryCount is the number of upstream queries for one lookup. The total includes those that the
+// resolver sends in the background after it has answered.
 type queryCount struct {
 	untilAnswer, total int
-	byServer           map[string]int // of all
+	byServer           map[string]int // breakdown of total
 }
 
-// measure adds a row: the first customer with a cold cache, then the second with
-// the cache that the first left. It returns the most questions that one of them took.
+// measureLayout adds a row to table. It resolves the first customer's key with an empty cache, and
+// then the second customer's with the same resolver. It returns the highest number of queries that
+// preceded an answer.
 func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegationLayout, strict string) (maxQueries int) {
 	w.Helper()
 	var first, second []queryCount
@@ -256,7 +261,8 @@ func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegation
 	return maxQueries
 }
 
-// count asks for one customer's DKIM TXT.
+// countUpstreamQueries resolves one customer's DKIM record and counts the queries that the resolver
+// sends.
 func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer int) queryCount {
 	w.Helper()
 	w.log.reset()
@@ -281,7 +287,7 @@ func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer 
 	return c
 }
 
-// cells are the three cells of a row for one customer.
+// formatCountCells returns the three table cells for one customer.
 func formatCountCells(counts []queryCount) string {
 	slices.SortFunc(counts, func(a, b queryCount) int { return a.total - b.total })
 	medianCount := counts[len(counts)/2]
@@ -296,7 +302,7 @@ func formatCountCells(counts []queryCount) string {
 		formatMedianRange(counts, func(c queryCount) int { return c.total }), strings.Join(perServer, ", "))
 }
 
-// spread is the median with the smallest and largest value.
+// formatMedianRange formats the selected values of counts as "median (min–max)".
 func formatMedianRange(counts []queryCount, value func(queryCount) int) string {
 	var values []int
 	for _, c := range counts {

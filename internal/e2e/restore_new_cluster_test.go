@@ -12,25 +12,27 @@ import (
 	"authd/zone/zonetest"
 )
 
-// s3Path is where "make programs" puts versitygw, a store that speaks S3 and checks each signature and right.
+// s3ServerPath is where "make programs" installs versitygw, an S3 server that checks request
+// signatures and permissions.
 const s3ServerPath = "../../.tools/versitygw-v1.8.0"
 
-// The operator's store, and the key that writes backups there.
+// These are the address of the S3 server and the credentials with which backups are uploaded.
 const (
 	s3Name, s3Address = "s3.example.net", "192.0.2.30"
 	s3URL             = "https://" + s3Name + ":7070"
 	s3Key, s3Secret   = "authd", "9f2c7d1e8b"
 )
 
-// s3Policy lets the key write and read backups, and delete none.
+// s3Policy allows those credentials to write, read and list backups, but not to delete them.
 const s3Policy = `{"Statement": [
   {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:PutObject", "s3:GetObject"], "Resource": ["arn:aws:s3:::authd-backups/*"]},
   {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::authd-backups"]}]}`
 
-// storesBackups starts the store. The operator's machine knows its name, and trusts its certificate.
+// startBackupStore starts the S3 server, and makes the operator's machine resolve its name and
+// trust its certificate.
 func (i *installEnv) startBackupStore() {
 	i.Helper()
-	i.Setenv("AWS_CA_BUNDLE", "") // of this machine; rclone does not work with it
+	i.Setenv("AWS_CA_BUNDLE", "") // rclone fails if it inherits the host's value
 	dir := filepath.Join(i.dir, "store")
 	for _, d := range []string{"buckets/authd-backups", "users"} {
 		if err := os.MkdirAll(filepath.Join(dir, d), 0o700); err != nil {
@@ -59,7 +61,8 @@ curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-
 	}
 }
 
-// runbookBlocks are the commands of a section of the runbook.
+// runbookCommandBlocks returns the indented code blocks between title and the next heading in
+// docs/runbook.md.
 func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/runbook.md")
@@ -74,8 +77,9 @@ func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 	return blocks
 }
 
-// TestBackupIsRestoredElsewhere loses a whole cluster, and the operator's machine. What is left is the folder in the safe
-// place and the store with the backups. A node with another address then answers all customers, and opens their keys.
+// TestRestoreOnNewMachine loses a whole cluster and the operator's machine. Only the offline copy
+// of the keys and the S3 bucket remain. Following the runbook, a node with a new address must serve
+// all customers' records and decrypt their keys.
 func TestRestoreOnNewMachine(t *testing.T) {
 	l := enterLab(t)
 	if l == nil || !requireInstallPrograms(t) {
@@ -87,7 +91,8 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	if out, err := i.runOperatorShell("authd check --records " + secondDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, domain := range []string{"send.customer.test", secondDomain} { // the backup has the next keys too
+	for _, domain := range []string{"send.customer.test", secondDomain} {
+		// Wait, so that the backup includes the standby keys.
 		i.eventually(labSettleTimeout, "the next key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd show " + domain)
 			if !regexp.MustCompile(`(?m)^\S+ +\S+ +standby +\S+ +20`).MatchString(out) {
@@ -97,7 +102,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		})
 	}
 	i.runBackupSteps()
-	// What receivers and mail servers get.
+	// Record the keys that signers fetch and the answers that receivers get.
 	const fetchKeys = "authd key fetch send.customer.test; authd key fetch " + secondDomain
 	answers := func(address string) string {
 		t.Helper()
@@ -137,7 +142,8 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	}
 }
 
-// needsPrograms says whether the installation page can be typed here.
+// requireInstallPrograms fails the test if a program that docs/install.md uses is missing, and
+// skips it with -short. It reports whether the test can continue.
 func requireInstallPrograms(t *testing.T) bool {
 	t.Helper()
 	for program, pkg := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3ServerPath: ""} {

@@ -23,18 +23,20 @@ import (
 	"authd/api"
 )
 
-// operated is a cluster of one node that an operator prepared.
+// A singleNode is a cluster of one node that was set up with "authd start --files", as an operator
+// would.
 type singleNode struct {
 	*testing.T
 	binary, dir      string
 	dnsPort, apiPort int
 	token            string
-	logFile          string   // the file with what the node says
-	env              []string // for its commands, beside what all need
+	logFile          string   // holds the node's output
+	env              []string // additional environment variables for CLI commands
 }
 
-// operate prepares and starts one; kek is the key-encryption key that it begins
-// with, empty: one of its own. The operator adds further sections to the node's configuration, or lines to those that it has.
+// startSingleNode sets up and starts a single-node cluster. If kekFile is not empty, the node uses
+// that key-encryption key instead of a new one. Each extraConfig function returns TOML sections,
+// which are merged into the node's configuration.
 func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ...func(*singleNode) string) *singleNode {
 	t.Helper()
 	node := &singleNode{T: t, binary: binary, dir: filepath.Join(t.TempDir(), "c")}
@@ -65,7 +67,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	if text, err = os.ReadFile(config); err != nil {
 		t.Fatal(err)
 	}
-	// There is no customers' DNS here.
+	// These tests have no customer DNS to verify against.
 	text = bytes.Replace(text, []byte("[bootstrap]\n"), []byte("[bootstrap]\nverification_off = true\n"), 1)
 	for _, configFunc := range extraConfig {
 		for section := range strings.SplitSeq("\n"+configFunc(node), "\n[") {
@@ -102,7 +104,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	return node
 }
 
-// said is what the node has logged.
+// readLog returns everything that the node has logged so far.
 func (node *singleNode) readLog() string {
 	text, err := os.ReadFile(node.logFile)
 	if err != nil {
@@ -111,7 +113,8 @@ func (node *singleNode) readLog() string {
 	return string(text)
 }
 
-// run is a command as the operator types it.
+// runCLI runs an authd command against the node with the admin token, and returns its combined
+// output.
 func (node *singleNode) runCLI(args ...string) (string, error) {
 	c := exec.Command(node.binary, args...)
 	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA="+filepath.Join(node.dir, "ca.pem")), node.env...)
@@ -128,7 +131,7 @@ func (node *singleNode) mustRunCLI(args ...string) string {
 	return out
 }
 
-// client is a program's way to the node. It tries nothing twice.
+// newAPIClient returns an admin client for the node that does not retry requests.
 func (node *singleNode) newAPIClient() *api.Client {
 	node.Helper()
 	ca, err := os.ReadFile(filepath.Join(node.dir, "ca.pem"))
@@ -162,7 +165,8 @@ func (node *singleNode) showDomain(name string) (d api.Domain) {
 	return d
 }
 
-// serial asks DNS for the serial of a zone, given as it is in a message.
+// querySerial queries the node for the SOA serial of a zone. The apex is in wire format, without
+// the root label.
 func (node *singleNode) querySerial(apex string) uint32 {
 	node.Helper()
 	query := append([]byte("\x00\x07\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00"), apex+"\x00\x00\x06\x00\x01"...)
@@ -177,16 +181,17 @@ func (node *singleNode) querySerial(apex string) uint32 {
 	if _, err = conn.Write(query); err == nil {
 		n, err = conn.Read(reply)
 	}
-	// One answer and nothing behind it: the serial is 20 bytes before the end
-	// (RFC 1035 section 3.3.13).
+	// The reply must have one answer and no further records, so that the serial starts 20 bytes
+	// before its end (RFC 1035, section 3.3.13).
 	if err != nil || n < 40 || binary.BigEndian.Uint64(reply[4:]) != 1<<48|1<<32 {
 		node.Fatalf("%v, reply %x", err, reply[:n])
 	}
 	return binary.BigEndian.Uint32(reply[n-20:])
 }
 
-// post sends a snapshot past the client's own checks. length is what it says it
-// sends; where that is more, the connection ends before it.
+// postSnapshot uploads a snapshot directly, bypassing the client's validation. It declares length
+// as the Content-Length; if that exceeds the data, the upload is cut short. The status is 0 if the
+// request fails.
 func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, text string) {
 	node.Helper()
 	ca, err := os.ReadFile(filepath.Join(node.dir, "ca.pem"))
@@ -214,11 +219,12 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	return reply.StatusCode, string(body)
 }
 
-// TestFirstBackupHasASeal saves a backup as soon as the first token works. Without a seal, nobody could restore it.
+// TestFirstBackupIsSealed saves a backup as soon as the admin token works. A backup without a seal
+// could not be restored.
 func TestFirstBackupIsSealed(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
-	for range 5 { // how fast the parts of a node start differs
+	for range 5 { // the components of a node start in varying order
 		node := startSingleNode(t, binary, "")
 		client := node.newAPIClient()
 		backup, err := client.SaveSnapshot(t.Context())
@@ -240,14 +246,15 @@ func TestFirstBackupIsSealed(t *testing.T) {
 
 const customerApexWire, platformApexWire = "\x04send\x04acme\x07example", "\x05p-dns\x04test"
 
-// A backup goes into a new, a younger and an older cluster, as real processes; what
-// cannot be restored changes nothing and says why.
+// TestRestoreIntoEmptyAheadAndBehindClusters restores backups into real processes: an empty
+// cluster, one whose state is newer than the backup, and one whose state is older. An invalid
+// backup must be rejected with a reason and change nothing.
 func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
 	files := t.TempDir()
 	first := startSingleNode(t, binary, "")
-	foreign := startSingleNode(t, binary, "") // has another key-encryption key
+	foreign := startSingleNode(t, binary, "") // has a different key-encryption key
 	restored := startSingleNode(t, binary, filepath.Join(first.dir, "kek"))
 	first.waitReady()
 	first.mustRunCLI("server", "set", "ns1", "192.0.2.53", "--force")
@@ -321,12 +328,14 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		first.mustRunCLI("domain", "set", "send.acme.example", "--label", "a=b")
 		serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		backup = saveEncryptedBackup(t, first, foreign)
-		restore(restored) // it has its state of before, and a lower index
+		restore(restored) // this node still has the earlier state and a lower index
 		check(restored, serials, false)
 	})
 }
 
-// encryptedBackup saves one with what "authd start --files" made for backups, and gives the folder with the copy.
+// saveEncryptedBackup saves a backup that is encrypted to the key from "authd start --files", and
+// returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
+// check".
 func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(node.dir, "backup.env"))
@@ -352,7 +361,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	if out := node.mustRunCLI("backup", "check", folder, "--identity", identity, "--kek", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
 		t.Error(out)
 	}
-	time.Sleep(time.Second) // a backup has the second in which it was saved
+	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
 	for _, tt := range []struct {
 		wantErr string
 		args    []string
@@ -369,6 +378,9 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 	return folder
 }
 
+// checkInvalidBackupsRejected checks that node rejects corrupted copies of snapshot and keeps its
+// state. The intact snapshot has a different key-encryption key, so it can be restored only with
+// --without-keys.
 func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte, files string) {
 	node.waitReady()
 	node.T = t

@@ -23,7 +23,7 @@ import (
 	"time"
 )
 
-// liveCluster is a cluster that "authd dev" runs for a test.
+// A devCluster is a three-node cluster that "authd dev" runs on loopback ports for one test.
 type devCluster struct {
 	*testing.T
 	binary, dir      string
@@ -41,7 +41,7 @@ func startDevClusterIn(t *testing.T, dir string, flags ...string) *devCluster {
 	return startDevClusterWithBinary(t, binary, dir, flags...)
 }
 
-// startProgram is startLiveIn with a program that the test has built.
+// startDevClusterWithBinary is like [startDevClusterIn], but runs the given binary.
 func startDevClusterWithBinary(t *testing.T, binary, dir string, flags ...string) *devCluster {
 	t.Helper()
 	c := &devCluster{T: t, binary: binary, dir: dir}
@@ -69,13 +69,13 @@ func (c *devCluster) nodePID(i int) int {
 	return pid
 }
 
-// until waits for something to become true.
+// waitFor polls check until it returns nil, and fails the test after [scriptTimeout].
 func (c *devCluster) waitFor(desc string, check func() error) {
 	c.Helper()
 	c.waitForWithin(scriptTimeout, desc, check)
 }
 
-// within is until with a patience of its own.
+// waitForWithin is like waitFor with the given timeout.
 func (c *devCluster) waitForWithin(timeout time.Duration, desc string, check func() error) {
 	c.Helper()
 	var err error
@@ -92,8 +92,9 @@ func (c *devCluster) checkReady(i int) error {
 	return err
 }
 
-// api makes a request to node i as admin; a status that is no success is an error. On a busy machine, the nodes may elect another
-// leader at any time, or have no key ready. Then a node says that it changed nothing, and api tries again as all clients do.
+// adminRequest sends a request to node i with the admin token, and returns an error for any status
+// but 2xx. On a busy machine, the cluster may briefly have no leader or no spare key. The node then
+// reports that nothing changed, and adminRequest retries, as real clients do.
 func (c *devCluster) adminRequest(i int, method, path, body string) (text string, err error) {
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		text, err = c.idempotentRequest(i, "", method, path, body)
@@ -103,10 +104,12 @@ func (c *devCluster) adminRequest(i int, method, path, body string) (text string
 	}
 }
 
-// unchanged is in a reply that says that a change was not made, and can be later.
+// retryableErrorPattern matches API errors which guarantee that nothing changed and that a retry
+// may succeed.
 var retryableErrorPattern = regexp.MustCompile(`"code":"(no_leader|not_committed|no_keys)"`)
 
-// keyed is api with an Idempotency-Key; empty: without one.
+// idempotentRequest sends one request to node i with the admin token. It sets the Idempotency-Key
+// header unless key is empty.
 func (c *devCluster) idempotentRequest(i int, key, method, path, body string) (string, error) {
 	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
 	if err != nil {
@@ -115,7 +118,7 @@ func (c *devCluster) idempotentRequest(i int, key, method, path, body string) (s
 	return c.requestWithToken(i, strings.TrimSpace(string(token)), key, method, path, body)
 }
 
-// as is keyed with another token.
+// requestWithToken is like idempotentRequest with the given token.
 func (c *devCluster) requestWithToken(i int, token, key, method, path, body string) (string, error) {
 	req, err := http.NewRequest(method, fmt.Sprintf("http://%s%s", loopbackAddr(c.apiPort+i-1), path), strings.NewReader(body))
 	if err != nil {
@@ -140,7 +143,8 @@ func (c *devCluster) requestWithToken(i int, token, key, method, path, body stri
 	return string(text), err
 }
 
-// succeeded waits until another process than that one runs node i, and answers.
+// waitForSuccessor waits until the process pid has exited, and a new process runs node i and is
+// ready.
 func (c *devCluster) waitForSuccessor(i, pid int) {
 	c.Helper()
 	c.waitFor("successor of "+nodeName(i), func() error {
@@ -154,8 +158,8 @@ func (c *devCluster) waitForSuccessor(i, pid int) {
 	})
 }
 
-// load asks nodes over UDP and TCP until it is stopped. Every question is
-// sent once; one that is not answered fails the test.
+// A queryLoad queries nodes over UDP and TCP until it is stopped. It never retries, so a single
+// unanswered query fails the test.
 type queryLoad struct {
 	t        *testing.T
 	stopped  atomic.Bool
@@ -163,7 +167,7 @@ type queryLoad struct {
 	wg       sync.WaitGroup
 }
 
-// load asks some nodes; none named: all.
+// startQueryLoad starts querying the given nodes, or all nodes if none is given.
 func (c *devCluster) startQueryLoad(nodes ...int) *queryLoad {
 	if len(nodes) == 0 {
 		nodes = []int{1, 2, 3}
@@ -194,7 +198,7 @@ func (l *queryLoad) stopAndCount() int64 {
 	return l.answered.Load()
 }
 
-// askSOA asks for the SOA of p-dns.test once, over a socket of its own.
+// querySOA sends one SOA query for p-dns.test from a new socket, and validates the reply.
 func querySOA(network, addr string, id uint16) error {
 	query, skip := newSOAQuery(id), 0
 	if network == "tcp" {
@@ -223,7 +227,7 @@ func newSOAQuery(id uint16) []byte {
 	return append(query, "\x05p-dns\x04test\x00\x00\x06\x00\x01"...)
 }
 
-// soaReply says what is wrong with a reply to soaQuery.
+// validateSOAReply returns an error unless reply has RCODE NOERROR and exactly one answer.
 func validateSOAReply(reply []byte) error {
 	const noError, oneAnswer = 0, 1
 	if len(reply) < 12 || reply[3]&0xf != noError || binary.BigEndian.Uint16(reply[6:]) != oneAnswer {
@@ -232,7 +236,8 @@ func validateSOAReply(reply []byte) error {
 	return nil
 }
 
-// At the node itself, that is: nobody asks another one instead.
+// TestRollingRestartLosesNoQuery reloads each node in turn. Every query must be answered by the
+// node that it was sent to, without a retry or a fallback.
 func TestRollingRestartLosesNoQuery(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
@@ -247,7 +252,8 @@ func TestRollingRestartLosesNoQuery(t *testing.T) {
 	t.Logf("%d queries", l.stopAndCount())
 }
 
-// Who asks it gets an answer, or hears from the kernel that nobody listens.
+// TestLeaderShutdownTransfersAndDrains sends SIGTERM to the leader, which must transfer leadership
+// before it exits. Every query must get either an answer or ECONNREFUSED.
 func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
@@ -318,11 +324,13 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 	t.Logf("%d answers", answered.Load())
 }
 
-// fullDiskEnv is the directory of a cluster whose second node has a disk of its own.
+// fullDiskEnv names the environment variable that marks the re-executed test process. Its value is
+// the cluster directory, in which node 2 gets a small file system of its own.
 const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
 
-// A node that a full disk fenced off answers on, also where it is killed and comes
-// back while the disk is full still, and it takes part again once there is room.
+// TestNodeSurvivesFullDisk fills a node's disk. The node must fence itself, keep answering DNS
+// queries, and rejoin once there is space. It must also answer if it is killed and restarted on a
+// full disk. The test re-executes itself in a mount namespace.
 func TestNodeSurvivesFullDisk(t *testing.T) {
 	markLongParallel(t)
 	if dir := os.Getenv(fullDiskEnv); dir != "" {
@@ -337,7 +345,7 @@ func TestNodeSurvivesFullDisk(t *testing.T) {
 		child.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
 		child.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	}
-	runtime.LockOSThread() // Pdeathsig fires when this thread ends
+	runtime.LockOSThread() // Pdeathsig fires when this thread exits
 	defer runtime.UnlockOSThread()
 	out, err := child.CombinedOutput()
 	t.Logf("in a mount namespace of its own:\n%s", out)
@@ -397,7 +405,8 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	})
 	t.Logf("%d tenants on a full disk, %d queries", written, l.stopAndCount())
 
-	// A start on a full disk, in the dark of one node.
+	// Restart the node on a full disk. It cannot answer while it is down, so the query load has
+	// been stopped.
 	fill()
 	pid = c.nodePID(2)
 	must(syscall.Kill(pid, syscall.SIGKILL))
@@ -421,7 +430,7 @@ func TestNodeRecoversFromFailedTakeover(t *testing.T) {
 	c := startDevCluster(t)
 	l := c.startQueryLoad()
 	pid := c.nodePID(2)
-	// A successor of ours, which gets as far as one can without serving.
+	// Act as a successor that receives the node's sockets and then dies without serving.
 	var conn net.Conn
 	c.waitFor("taking over", func() (err error) {
 		conn, err = net.Dial("unixpacket", c.nodePath(2, "successor"))
@@ -470,7 +479,7 @@ func TestDuplicateNodeProcessIsRejected(t *testing.T) {
 	if c.nodePID(3) != pid {
 		t.Error("it took the pid file away")
 	}
-	// A program that is to take over and cannot leaves everything as it is.
+	// A takeover with an invalid configuration must leave the running node alone.
 	broken := filepath.Join(c.dir, "broken.toml")
 	text, err := os.ReadFile(filepath.Join(c.dir, "node-3.toml"))
 	if err != nil {

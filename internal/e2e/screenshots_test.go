@@ -23,10 +23,11 @@ import (
 
 var screenshotsFlag = flag.Bool("screenshots", false, "take the pictures in docs/pictures anew")
 
-// pictures is where they are, for the README and docs.
+// screenshotDir holds the screenshots for the README and the documentation.
 const screenshotDir = "../../docs/pictures"
 
-// fonts are those of the pictures, whatever the machine has for itself.
+// screenshotFontConfig is a fontconfig file that makes screenshots independent of the machine's
+// default fonts.
 const screenshotFontConfig = `<?xml version="1.0"?>
 <fontconfig>
   <include>/etc/fonts/fonts.conf</include>
@@ -35,8 +36,8 @@ const screenshotFontConfig = `<?xml version="1.0"?>
 </fontconfig>
 `
 
-// TestScreenshots takes the pictures of a cluster that is half a year old. All nodes read how far their
-// clocks are ahead from one file.
+// TestScreenshots captures the pages of a cluster that has aged half a year. All nodes read their
+// clock offset from one file.
 func TestScreenshots(t *testing.T) {
 	if !*screenshotsFlag {
 		t.Skip("it writes files: make screenshots")
@@ -56,10 +57,10 @@ func TestScreenshots(t *testing.T) {
 	s.importDemoCustomers(t)
 	s.setDemoBrand(t)
 	s.captureSetupPages(t)
-	// The nodes' certificates last for 90 days. A process that begins renews its own.
+	// Node certificates are valid for 90 days, and a node renews its own when it starts.
 	for _, days := range []int{70, 84, 96, 130, 168, 174, 176} {
 		if days == 176 {
-			s.waitForStandbyKeys(t) // a planned rotation uses only standbys that are a day old
+			s.waitForStandbyKeys(t) // a planned rotation uses only standby keys that are a day old
 		}
 		clock.advance(t, s, time.Duration(days)*24*time.Hour-clock.offset)
 		if days == 70 || days == 130 {
@@ -69,7 +70,7 @@ func TestScreenshots(t *testing.T) {
 	s.captureConsolePages(t, clock)
 }
 
-// brand gives the platform the name that it has in the documentation.
+// setDemoBrand gives the platform the name that the documentation uses.
 func (s *browserEnv) setDemoBrand(t *testing.T) {
 	a := api.AppearanceChange{Name: new("Acme"), Help: new("help@acme.example")}
 	if _, err := s.admin.ChangeAppearance(t.Context(), a); err != nil {
@@ -77,7 +78,7 @@ func (s *browserEnv) setDemoBrand(t *testing.T) {
 	}
 }
 
-// restart hands each node over to a new process.
+// reloadAllNodes replaces the process of each node with a new one.
 func (s *browserEnv) reloadAllNodes() {
 	for i := 1; i <= numDevNodes; i++ {
 		pid := s.nodePID(i)
@@ -88,7 +89,8 @@ func (s *browserEnv) reloadAllNodes() {
 	}
 }
 
-// customerPictures are of the set-up page: what to add, a mistake, and all set.
+// captureSetupPages captures the setup page while it waits for records, with a misplaced record,
+// and when setup is complete.
 func (s *browserEnv) captureSetupPages(t *testing.T) {
 	d, err := s.admin.Domain(t.Context(), demoDomain)
 	if err != nil {
@@ -111,7 +113,8 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 	p.saveScreenshot("setup-done", 1280)
 }
 
-// staffPictures are of the console: a domain, a rotation that is under way, and what needs attention.
+// captureConsolePages captures the console's pages for a domain, a running bulk rotation, and the
+// overview with open issues.
 func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p := s.signIn(t, 1, s.adminToken())
 	for _, server := range []string{"mta-fra-1", "mta-fra-2"} {
@@ -134,8 +137,8 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		time.Sleep(2 * time.Second)                  // a stage takes a moment
-		clock.advance(t, s, time.Hour+5*time.Minute) // past the end of the stage: until then, nothing happens
+		time.Sleep(2 * time.Second)                  // let the stage finish
+		clock.advance(t, s, time.Hour+5*time.Minute) // skip the pause between stages
 	}
 	time.Sleep(2 * time.Second)
 	p.navigate("/rotations/" + r.ID)
@@ -165,13 +168,13 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	p.saveScreenshot("console-overview", 1280)
 }
 
-// later is how far the clocks of the nodes are ahead.
+// A labClock controls how far the clocks of lab-built nodes are ahead of real time.
 type labClock struct {
 	file   string
 	offset time.Duration
 }
 
-// pass lets time pass, and waits until the cluster has noticed.
+// advance moves the clock forward by d. If s is not nil, it waits until the cluster has noticed.
 func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 	t.Helper()
 	clock.offset += d
@@ -182,7 +185,8 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 		return
 	}
 	s.waitFor("time passing", func() error {
-		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil { // the cluster's time is that of its last change
+		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil {
+			// Make a write, because the cluster's time is that of its last change.
 			return err
 		}
 		timeline, err := s.admin.DomainTimeline(t.Context(), demoDomain)
@@ -193,7 +197,8 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 	})
 }
 
-// standbys waits until each domain has its next key. After a leap of the clocks, many domains need one at once.
+// waitForStandbyKeys waits until every domain has a confirmed standby key. After a jump of the
+// clock, many domains need one at once.
 func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 	t.Helper()
 	s.waitFor("next keys", func() error {
@@ -209,7 +214,8 @@ func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 	})
 }
 
-// tidy removes the domains in every state that authd dev has for developers. The pictures are of a platform where all is well.
+// removeExampleProblems aborts the rotations and removes the domains with which authd dev
+// demonstrates each state, so that the screenshots show a healthy platform.
 func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	t.Helper()
 	for r, err := range s.admin.Rotations(t.Context()) {
@@ -233,7 +239,7 @@ func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	}
 }
 
-// fill adds customers.
+// importDemoCustomers imports 400 tenants with one delegated domain each.
 func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	t.Helper()
 	var req api.ImportRequest
@@ -245,11 +251,11 @@ func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	}
 }
 
-// picture takes a picture of the page from its top.
+// saveScreenshot saves the top of the page, at the given width, as name.webp in [screenshotDir].
 func (p *browserPage) saveScreenshot(name string, width int64) {
 	p.Helper()
 	p.setViewport(width, false)
-	const maxHeight = 1100 // the README is read, and not scrolled
+	const maxHeight = 1100 // keeps the README short
 	height := min(maxHeight, evalJS[float64](p, `document.documentElement.scrollHeight`))
 	beyondViewport, quality := true, int64(80)
 	shot := runAction(p, func(ctx context.Context, t *chromedp.Target) ([]byte, error) {

@@ -34,23 +34,24 @@ import (
 // so each uses its own tenants and domains. Besides testscript's commands and the file
 // add-domain.sh, they can use:
 //
-//	exits CODE PROGRAM ARGS…     run a program that must end with that code
-//	eventually PROGRAM ARGS…     run it again until it succeeds
+//	exits CODE PROGRAM ARGS…     run a program that must exit with that code
+//	eventually PROGRAM ARGS…     retry a program until it succeeds
 //	capture NAME PATTERN         set $NAME to the pattern's group in the last output
 //	ports N                      set $DNS_i, $API_i and $LINK_i to free ports for N nodes
-//	mode WANT FILE               a file's permissions, in octal
-//	rsakey FILE [BITS]           write a fresh RSA private key
-//	awaitline FILE LINE          wait until a file has a line
-//	signal NAME FILE             send a signal to the process that a file names
-//	receiver FILE                set $HOOK to where webhooks are taken, and write their types and domains to a file
+//	mode WANT FILE               check a file's permissions, given in octal
+//	rsakey FILE [BITS]           write a new RSA private key
+//	awaitline FILE LINE          wait until a file contains a line
+//	signal NAME FILE             send a signal to the process named in a PID file
+//	receiver FILE                start a webhook receiver at $HOOK that logs events to a file
 
-// Bounds of what scripts wait for.
+// These are the timeouts and the cluster size for scripts and other tests that use authd dev.
 const (
-	scriptTimeout      = 2 * time.Minute // a busy machine may need that long. Nobody waits for longer than it takes
+	scriptTimeout      = 2 * time.Minute // generous for busy machines; waits end as soon as they succeed
 	scriptPollInterval = 20 * time.Millisecond
 	numDevNodes        = 3
 
-	// maxScriptPoll limits the backoff of "eventually", which starts a process for each attempt.
+	// maxScriptPollInterval limits the backoff of "eventually", which starts a process for each
+	// attempt.
 	maxScriptPollInterval = 500 * time.Millisecond
 )
 
@@ -119,7 +120,7 @@ func runScripts(t *testing.T, files []string) {
 	})
 }
 
-// startShared starts the cluster that the scripts share, and ends it with the test.
+// startSharedCluster starts the cluster that the scripts share. It stops when the test ends.
 func startSharedCluster(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "shared")
@@ -127,7 +128,8 @@ func startSharedCluster(t *testing.T, binary string) (dir string, dnsPort, apiPo
 	return dir, dnsPort, apiPort
 }
 
-// startDev starts "authd dev" with the example customers, or with other flags, and ends it with the test.
+// startAuthdDev starts "authd dev" with the given flags, waits until it is ready, and stops it when
+// the test ends. The cluster has the example customers unless flags include --empty.
 func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
 	t.Helper()
 	dnsPort, apiPort, err := testPorts.allocate()
@@ -143,7 +145,7 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Should the test itself be killed, the cluster must not stay.
+	// Stop the cluster even if the test process is killed.
 	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	var stderr bytes.Buffer
 	dev.Stderr = &stderr
@@ -181,19 +183,20 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 	return dnsPort, apiPort
 }
 
-// portPool gives ports to the clusters of a test run. They lie below the range
-// from which the kernel takes ports for outgoing connections, so that none is
-// taken between its choice and its use.
+// A portPool allocates ports to the clusters of a test run. The ports are below the kernel's
+// ephemeral range, so an outgoing connection cannot take one between its allocation and its use.
 //
-// Other processes have pools too: a test that runs again in a mount namespace, or a second run of the tests. So a pool claims
-// each block of ports until its process ends. A claim is an abstract socket, which belongs to the network namespace, as ports do.
+// Other processes have pools too, such as a test that re-executes itself in a mount namespace, or a
+// concurrent test run. A pool therefore claims each block of ports until its process exits. A claim
+// is an abstract Unix socket, which belongs to the network namespace, as ports do.
 type portPool struct {
-	mu     sync.Mutex // guards what follows; scripts run at the same time
+	mu     sync.Mutex // guards the fields below; scripts run in parallel
 	next   int
 	claims [numPortBlocks]net.Listener
 }
 
-// Ports of the pool: DNS, with the links linkAbove them, and the API's.
+// These constants define the port ranges of a [portPool]. Peer ports lie at a fixed offset above
+// the DNS ports.
 const (
 	firstPoolDNSPort = 12_000
 	firstPoolAPIPort = 16_000
@@ -203,8 +206,8 @@ const (
 
 var testPorts portPool
 
-// take finds a block of ports for one cluster: for DNS, with room for the node links above,
-// and for the API, with room for the pages above.
+// allocate reserves a block of ports for one cluster, and returns its first DNS port and its first
+// API port. The peer ports and the page ports above them are free too.
 func (p *portPool) allocate() (dns, api int, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -228,7 +231,8 @@ func (p *portPool) allocate() (dns, api int, err error) {
 	return 0, 0, errors.New("no free ports found")
 }
 
-// freePort tries a port. Meanwhile no process starts: it would hold a copy of the socket until it has loaded its program.
+// isPortFree reports whether port can be bound for both TCP and UDP. It blocks forks meanwhile,
+// because a child process would hold a copy of the socket until it calls exec.
 func isPortFree(port int) bool {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
@@ -363,7 +367,7 @@ func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	file, err := os.Create(ts.MkAbs(args[0]))
 	ts.Check(err)
-	var mu sync.Mutex // messages of different domains come at once
+	var mu sync.Mutex // events of different domains arrive concurrently
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var m api.WebhookMessage
 		if json.NewDecoder(r.Body).Decode(&m) != nil || r.Header.Get("webhook-signature") == "" {
@@ -382,7 +386,8 @@ func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Setenv("HOOK", s.URL)
 }
 
-// Scripts run at once in one cluster, and each finds its domains by their names.
+// TestScriptsUseDistinctDomains checks that no two scripts add the same domain, because they run in
+// parallel on one cluster and look up domains by name.
 func TestScriptsUseDistinctDomains(t *testing.T) {
 	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
 	if err != nil || len(files) == 0 {
@@ -396,7 +401,7 @@ func TestScriptsUseDistinctDomains(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.Contains(string(text), "\nports ") {
-			continue // it has a cluster of its own
+			continue // the script starts its own cluster
 		}
 		for _, found := range addPattern.FindAllStringSubmatch(string(text), -1) {
 			if other := owner[found[1]]; other != "" && other != file {

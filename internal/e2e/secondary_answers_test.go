@@ -11,14 +11,16 @@ import (
 	"authd/zone/zonetest"
 )
 
-// reportHost gets the DMARC reports of the pool default.
+// dmarcReportHost receives the DMARC reports for the default pool.
 const dmarcReportHost = "reports.p-dns.test"
 
-// askedOwners is how many owners of records are asked for after each change, with the names around them.
+// maxSampledOwners limits the owner names that are queried each time a secondary is compared with a
+// node.
 const maxSampledOwners = 40
 
-// answersAlike asks a node and a secondary for names of a zone that they have alike: for names with records, for
-// those above them, and for made-up ones. Both must say which ones exist.
+// compareSampledNames queries a node and a secondary for a sample of the owner names in records,
+// their ancestors, and a nonexistent child of each. It returns an error if the replies differ, for
+// example on whether a name exists.
 func (f *secondaryLab) compareSampledNames(node int, s *labSecondary, apex string, records map[string]bool) error {
 	questions := map[dnsQuestion]bool{}
 	addWithAncestors := func(n string) {
@@ -45,7 +47,8 @@ type dnsQuestion struct {
 	qtype uint16
 }
 
-// answeredAlike asks a node and a secondary the same questions.
+// compareReplies sends the same queries to a node and a secondary. If a reply differs, it returns
+// an error that wraps [zonetest.ErrStopWaiting].
 func compareReplies(node, secondary string, questions map[dnsQuestion]bool) error {
 	want, err := collectReplies(node, questions)
 	if err != nil {
@@ -63,8 +66,9 @@ func compareReplies(node, secondary string, questions map[dnsQuestion]bool) erro
 	return nil
 }
 
-// sections asks a server some questions. Each reply is its RCODE, its answers, and the SOA record if there are none:
-// servers add other records as they like. They also end connections that ask for long, so each has 1,000 questions.
+// collectReplies queries a server and returns a summary of each reply: the RCODE, the AA flag, the
+// answers and any SOA record in the authority section. Other records vary between implementations.
+// Servers close long-lived connections, so it uses a new one for every 1,000 queries.
 func collectReplies(server string, questions map[dnsQuestion]bool) (map[dnsQuestion]string, error) {
 	replies := make(map[dnsQuestion]string, len(questions))
 	for batch := range slices.Chunk(slices.Collect(maps.Keys(questions)), 1000) {

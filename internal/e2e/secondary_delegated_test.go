@@ -13,13 +13,14 @@ import (
 	"authd/zone/zonetest"
 )
 
-// catalog is the zone that lists the delegated ones.
+// catalogZone is the catalog zone that lists the delegated zones.
 const catalogZone = "catalog.authd.invalid"
 
-// TestSecondariesAnswerForCustomersWhoDelegated has Knot, BIND and PowerDNS copy the zones of customers who delegated,
-// which come, change and go. Each answers as the nodes do, and goes on when all nodes are off. With 300 such customers:
+// TestSecondariesServeDelegatedZones has Knot, BIND and PowerDNS transfer customers' delegated
+// zones while those are added, changed and deleted. Each must answer as the nodes do, and keep
+// answering when all nodes are down. To run it with 300 delegated zones:
 //
-//	AUTHD_SECONDARY_STEPS=200 go test ./internal/e2e -run CustomersWhoDelegated -v
+//	AUTHD_SECONDARY_STEPS=200 go test ./internal/e2e -run SecondariesServeDelegatedZones -v
 func TestSecondariesServeDelegatedZones(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
@@ -28,7 +29,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	}
 	steps := numSecondarySteps(t, 60)
 	f := startSecondaryLab(l)
-	f.addCustomersInBothModes("early", steps) // who were there before the secondaries
+	f.addCustomersInBothModes("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {
 		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
 	}
@@ -74,7 +75,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.checkSecondariesWithoutNodes()
 }
 
-// customers adds as many customers who delegate as customers with CNAMEs.
+// addCustomersInBothModes adds count delegated domains and count domains in CNAME mode.
 func (f *secondaryLab) addCustomersInBothModes(prefix string, count int) {
 	f.Helper()
 	for i := range count {
@@ -85,7 +86,8 @@ func (f *secondaryLab) addCustomersInBothModes(prefix string, count int) {
 	}
 }
 
-// serving waits until resolvers get the secondaries' addresses for each name server that customers were given.
+// waitSecondariesServing waits until authd lists every secondary as serving every platform zone.
+// From then on, customers' name server names also resolve to the secondaries.
 func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
 	f.eventually(labSettleTimeout, "all secondaries serve", func() error {
@@ -97,7 +99,8 @@ func (f *secondaryLab) waitSecondariesServing() {
 	})
 }
 
-// delegatedEqual waits until all secondaries answer as the nodes do, in platform zones and in delegated zones.
+// waitDelegatedZonesInSync waits until all secondaries answer as the nodes do, in both platform
+// zones and delegated zones. The after argument names the preceding step in messages.
 func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	f.Helper()
 	f.waitPlatformZonesInSync(after)
@@ -108,7 +111,9 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 				return err
 			}
 			err = compareReplies(f.dnsAddr(f.runningNodes()[0]), s.Address+":53", questions)
-			if err != nil { // it may not have the last change yet
+			if err != nil {
+				// Drop the wrapped error and keep waiting, because the secondary may not have the
+				// last change yet.
 				err = errors.New(err.Error())
 			}
 			return err
@@ -116,7 +121,8 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	}
 }
 
-// delegatedQuestions are about all records in all delegated zones, and about names that don't exist.
+// delegatedQuestions returns a question for every RRset in every delegated zone, and for a
+// nonexistent name below each owner.
 func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool, error) {
 	node := f.dnsAddr(f.runningNodes()[0])
 	_, members, err := zonetest.TransferZone(node, catalogZone, s.key, s.secret)
@@ -149,7 +155,8 @@ func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool
 	return questions, nil
 }
 
-// withoutNodes ends all nodes. Each secondary answers as before, and says that resolvers can ask the secondaries.
+// checkSecondariesWithoutNodes kills all nodes. Each secondary must answer as before, and must
+// resolve a customer's name servers to the addresses of all secondaries.
 func (f *secondaryLab) checkSecondariesWithoutNodes() {
 	f.Helper()
 	f.waitSecondariesServing()
@@ -182,8 +189,10 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 	}
 }
 
-// endNodes ends all nodes when the secondaries have their last change, and returns what the nodes answered in delegated zones. Nodes also
-// make changes by themselves, such as the next key of a domain. If one comes just before the end, nobody tells the secondaries of it.
+// killNodesWhenInSync kills all nodes once the secondaries have the last change, and returns the
+// nodes' final answers for the delegated zones. Nodes also make changes on their own, such as
+// adding a standby key. The secondaries would miss one that came just before the kill, so it starts
+// over in that case.
 func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, answers map[dnsQuestion]string) {
 	f.Helper()
 	read := func(node int) map[dnsQuestion]string {
@@ -201,7 +210,7 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 		others := slices.DeleteFunc(f.runningNodes(), func(i int) bool { return i == last })
 		before := read(last)
 		f.waitDelegatedZonesInSync("the last change")
-		for _, i := range others { // one node alone changes nothing
+		for _, i := range others { // without a quorum, the last node cannot change anything
 			f.killNode(i)
 		}
 		if maps.Equal(read(last), before) {

@@ -14,9 +14,10 @@ import (
 	"authd/zone/zonetest"
 )
 
-// TestSecondariesInTrouble asks Knot, BIND, NSD and PowerDNS what goes wrong after months: names beside those of new customers after a
-// hundred changes, no way over IPv6 or over IPv4, signed zones, and a power failure while no node is there. Each has the configuration that
-// authd prints, and nothing else.
+// TestSecondariesSurviveFaults runs Knot, BIND, NSD and PowerDNS, with only the configuration that
+// authd prints, through problems that appear after months of operation: names next to those of new
+// customers after a hundred changes, loss of IPv6 or IPv4, signed zones, and a power failure while
+// all nodes are down.
 func TestSecondariesSurviveFaults(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
@@ -29,7 +30,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), fmt.Sprintf("2001:db8::%d", 61+i)))
 	}
 	f.waitSecondariesServing()
-	f.addCustomersAndCompare("first", 50) // two changes each: the domain, and its first key
+	f.addCustomersAndCompare("first", 50) // two changes each: the domain and its first key
 	f.checkWithFamilyBlocked("ip6", "2001:db8::/32", "2001:db8::6")
 	f.checkWithFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
@@ -47,7 +48,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f.checkPowerFailure()
 }
 
-// alsoIPv6 has the nodes answer DNS over IPv6 too.
+// enableIPv6 restarts the nodes so that they also serve DNS over IPv6.
 func (f *secondaryLab) enableIPv6() {
 	f.Helper()
 	f.dev.SignalAndWait(syscall.SIGTERM)
@@ -79,8 +80,9 @@ func (f *secondaryLab) enableIPv6() {
 	}
 }
 
-// newCustomers adds customers with CNAMEs. Their first keys sign, so the secondaries have them. Then each secondary says of the same names
-// beside theirs as a node that they exist, or don't.
+// addCustomersAndCompare adds domains in CNAME mode and waits for their first keys to be active,
+// which requires that the secondaries serve them. Each secondary must then return the same RCODE as
+// a node for the names around those domains' records.
 func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	f.Helper()
 	var ids []string
@@ -112,7 +114,8 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 				return err
 			}
 			for q := range questions {
-				want, _, _ := strings.Cut(nodeReplies[q], " ") // signers have SOA records of their own
+				// Compare only the RCODE, because a signing secondary has its own SOA record.
+				want, _, _ := strings.Cut(nodeReplies[q], " ")
 				if got, _, _ := strings.Cut(secondaryReplies[q], " "); want != got {
 					return fmt.Errorf("%s: a node says %s, and the secondary %s", q.name, want, got)
 				}
@@ -122,7 +125,8 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	}
 }
 
-// reaches is an address at which a secondary can be asked now.
+// reachableAddr returns the IPv4 address and port of s if it answers there, and otherwise its IPv6
+// address and port.
 func (f *secondaryLab) reachableAddr(s *labSecondary) string {
 	if _, err := queryDNS("tcp", s.Address+":53", "p-dns.test.", dns.TypeSOA); err != nil {
 		return "[" + s.Address6 + "]:53"
@@ -130,8 +134,9 @@ func (f *secondaryLab) reachableAddr(s *labSecondary) string {
 	return s.Address + ":53"
 }
 
-// without has every packet over one family of addresses refused, as if there was no way. New customers get their keys all the same, and authd names the addresses that it
-// can't reach.
+// checkWithFamilyBlocked rejects all packets to and from network, in the given nftables address
+// family. New domains must still get keys, and authd must list each secondary's address that starts
+// with addrPrefix as unreachable.
 func (f *secondaryLab) checkWithFamilyBlocked(family, network, addrPrefix string) {
 	f.Helper()
 	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
@@ -146,7 +151,7 @@ func (f *secondaryLab) checkWithFamilyBlocked(family, network, addrPrefix string
 	f.runProgram("nft", "delete table "+family+" off")
 }
 
-// signedAt says whether a server has a signature for the address of a name.
+// checkHasRRSIG returns an error unless server answers an A query for name with an RRSIG record.
 func checkHasRRSIG(server, name string) error {
 	m := new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(4096, true)
 	r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).Exchange(m, server)
@@ -161,7 +166,8 @@ func checkHasRRSIG(server, name string) error {
 	return fmt.Errorf("no signature in\n%s", r)
 }
 
-// losePower ends the nodes and all secondaries at once. The secondaries start again alone, and answer with signatures.
+// checkPowerFailure kills the nodes and all secondaries at once, and restarts only the secondaries.
+// They must serve the signed zone from their own disks.
 func (f *secondaryLab) checkPowerFailure() {
 	f.Helper()
 	nsd := f.secondaries[2]

@@ -15,10 +15,12 @@ import (
 	"authd/zone/zonetest"
 )
 
-// secondaryLag is how soon 99 of 100 changes, such as another key, are to be at each secondary.
+// maxSecondaryLatency limits the 99th percentile of the time that a change takes to reach a
+// secondary.
 const maxSecondaryLatency = 5 * time.Second
 
-// TestChangesReachSecondariesSoon measures the time from the request for a change until each secondary answers with it.
+// TestChangesReachSecondariesQuickly measures the time from an API write until each secondary
+// serves it.
 //
 //	AUTHD_SECONDARY_CHANGES=100 go test ./internal/e2e -run ChangesReachSecondaries -v -timeout 30m
 func TestChangesReachSecondariesQuickly(t *testing.T) {
@@ -35,7 +37,7 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 	f.waitPlatformZonesInSync("the first copy")
 	took := make([][]time.Duration, len(f.secondaries))
 	for n := range changes {
-		time.Sleep(time.Duration(f.random.IntN(1000)) * time.Millisecond) // no step with anybody's timer
+		time.Sleep(time.Duration(f.random.IntN(1000)) * time.Millisecond) // avoid synchronizing with any server's timer
 		text := fmt.Sprintf("key %d", n)
 		start := time.Now()
 		f.mustRequest(1, "PUT", "/v1/zones/p-dns.test/records/k1.selector/TXT", map[string]any{"ttl": 300, "values": []string{text}}, nil)

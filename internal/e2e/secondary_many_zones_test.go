@@ -13,11 +13,11 @@ import (
 	"authd/zone/zonetest"
 )
 
-// manyZones is how many customers delegated. AUTHD_LAB_DOMAINS makes it another number.
+// defaultDelegatedZones is the number of delegated zones unless AUTHD_LAB_DOMAINS is set.
 const defaultDelegatedZones = 100_000
 
-// TestManyDelegatedZonesAtOneSecondary has one Knot copy the zones of all customers who delegated, and prints how long that
-// takes, and what it costs:
+// TestManyDelegatedZonesAtOneSecondary has one Knot transfer all delegated zones, and prints the
+// time, CPU and memory that this takes.
 //
 //	go test -tags lab -run ManyDelegatedZones -timeout 60m -v ./internal/e2e
 func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
@@ -79,7 +79,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	t.Logf("%d zones\n\n| What | Aim | Measured |\n|---|---|---|\n%s", total, m.table.String())
 }
 
-// cpus is what the three nodes have used.
+// totalCPUTime returns the CPU time that the three nodes have used together.
 func (m *scaleBench) totalCPUTime() (sum time.Duration) {
 	m.Helper()
 	for i := 1; i <= numLabNodes; i++ {
@@ -88,7 +88,8 @@ func (m *scaleBench) totalCPUTime() (sum time.Duration) {
 	return sum
 }
 
-// copied waits until a secondary has the zones as a node has them, with other serials than the old ones.
+// waitZonesTransferred waits until s has the same serial as node 1 for each zone, and that serial
+// differs from the one in old.
 func (f *secondaryLab) waitZonesTransferred(s *labSecondary, zones []string, old map[string]uint32) {
 	f.Helper()
 	pending := zones

@@ -21,28 +21,30 @@ import (
 	"authd/zone/zonetest"
 )
 
-// followedZones are the platform zones that secondaries copy in the lab.
+// transferredZones are the platform zones that the lab's secondaries transfer.
 var transferredZones = []string{"p-dns.test", "p-dns.example"}
 
-// followed is a cluster whose platform zones secondaries of four makers copy.
+// A secondaryLab is a cluster with real secondaries (Knot, BIND, NSD or PowerDNS) that transfer its
+// zones.
 type secondaryLab struct {
 	*cluster
 	secondaries []*labSecondary
 	random      *rand.Rand
 	domains     []string
-	recordPaths []string // "ZONE NAME" of operator's records
+	recordPaths []string // API paths of the records that random changes have added
 	numChanges  int
-	clockFile   string // the file with how many seconds the cluster is ahead
+	clockFile   string // tells the nodes clockOffset, in seconds
 	clockOffset int
 }
 
-// follower is a secondary, with the key that it shares with the cluster.
+// A labSecondary is a running secondary and the TSIG key that it shares with the cluster.
 type labSecondary struct {
 	*zonetest.Secondary
 	name, software, key, secret string
 }
 
-// secondaryStepsOr is how many changes the lab makes at random.
+// numSecondarySteps returns the number of random changes to make: AUTHD_SECONDARY_STEPS if it is
+// set, and otherwise steps.
 func numSecondarySteps(t *testing.T, steps int) int {
 	t.Helper()
 	if text := os.Getenv("AUTHD_SECONDARY_STEPS"); text != "" {
@@ -54,11 +56,11 @@ func numSecondarySteps(t *testing.T, steps int) int {
 	return steps
 }
 
-// TestSecondariesHaveWhatAuthdAnswers has Knot, BIND, NSD and PowerDNS copy the platform zones, each with the
-// configuration that authd prints. After each kind of change and accident, the zones of all are equal, and all say of
-// the same names that they don't exist.
+// TestSecondariesMatchPrimary has Knot, BIND, NSD and PowerDNS transfer the platform zones, each
+// with the configuration that authd prints. After each kind of change and failure, every secondary
+// must have the same records as the nodes, and agree on which names do not exist.
 //
-//	AUTHD_SECONDARY_STEPS=5000 go test ./internal/e2e -run SecondariesHave -v -timeout 60m
+//	AUTHD_SECONDARY_STEPS=5000 go test ./internal/e2e -run SecondariesMatchPrimary -v -timeout 60m
 func TestSecondariesMatchPrimary(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
@@ -102,7 +104,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	f.waitPlatformZonesInSync(offline.software + "'s return")
 }
 
-// anotherPool changes the records of all customers.
+// changeDefaultPool edits the default pool, which changes the records of every domain.
 func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
 	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=served", map[string]any{
@@ -112,12 +114,15 @@ func (f *secondaryLab) changeDefaultPool() {
 	}, nil)
 }
 
-// leaderDies kills the leader, and makes changes without it.
+// killLeaderAndWrite makes node 3 the leader, kills it, and makes ten changes without it. It
+// returns the number of the killed node.
 func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	f.Helper()
-	// Every address is local here, so notifications always come from that of node 1, and PowerDNS then asks node 1 alone.
-	// On a machine of its own, each node has its own address.
-	f.eventually(labSettleTimeout, "node 3 leading", func() error { // the nodes of a busy machine may elect another one meanwhile
+	// Node 1 must stay up. All addresses are local in the lab, so every NOTIFY appears to come from
+	// node 1, and PowerDNS then queries only that node. In production, each node has its own
+	// address.
+	f.eventually(labSettleTimeout, "node 3 leading", func() error {
+		// On a busy machine, another node may win an election meanwhile.
 		if leader = f.waitForLeader(1, 2); leader == 3 {
 			return nil
 		}
@@ -131,7 +136,7 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	return leader
 }
 
-// follow starts a cluster and its secondaries.
+// startWithSecondaries starts a cluster and one secondary of each supported implementation.
 func startWithSecondaries(l *lab) *secondaryLab {
 	f := startSecondaryLab(l)
 	for i, software := range api.SecondarySoftware {
@@ -140,7 +145,7 @@ func startWithSecondaries(l *lab) *secondaryLab {
 	return f
 }
 
-// lead starts a cluster that has no secondaries yet.
+// startSecondaryLab starts a cluster that has no secondaries yet.
 func startSecondaryLab(l *lab) *secondaryLab {
 	l.Helper()
 	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockFile: l.writeFile("clock", "0")}
@@ -161,7 +166,8 @@ func startSecondaryLab(l *lab) *secondaryLab {
 
 var tsigSecretPattern = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
 
-// add adds a secondary as its operator would, and starts it. Options may be more addresses.
+// addSecondary registers a secondary with "authd server set", and starts it with the configuration
+// that authd prints. The options are further addresses or flags for that command.
 func (f *secondaryLab) addSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
 	if out, err := f.runCLI(1, append([]string{"server", "set", name, address}, options...)...); err != nil {
@@ -175,7 +181,7 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
 }
 
-// config is what authd prints for a secondary now.
+// secondaryConfig returns the configuration that authd currently prints for s.
 func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
 	config, err := f.runCLI(1, "server", "show", s.name, "--for", s.software)
@@ -185,7 +191,7 @@ func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	return config
 }
 
-// up are the nodes that run.
+// runningNodes returns the numbers of the nodes whose API responds.
 func (f *secondaryLab) runningNodes() (nodes []int) {
 	for i := 1; i <= numLabNodes; i++ {
 		if _, err := f.tryRequest(i, "GET", "/health", nil); err == nil {
@@ -198,7 +204,8 @@ func (f *secondaryLab) runningNodes() (nodes []int) {
 	return nodes
 }
 
-// change makes a change at random. What the API refuses, such as a second rotation of a domain, is none.
+// makeRandomChange tries random writes until one succeeds. The API rejects some, such as a second
+// rotation of a domain.
 func (f *secondaryLab) makeRandomChange() {
 	f.Helper()
 	apex := transferredZones[f.random.IntN(len(transferredZones))]
@@ -214,7 +221,7 @@ func (f *secondaryLab) makeRandomChange() {
 			f.tryChange("DELETE", "/v1/domains/"+f.popRandom(&f.domains)+"?reason=lab", nil)
 		case n < 5:
 			f.clockOffset += 3 * 3600
-			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys get ready, or end
+			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys become ready or expire
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{})
 		case n < 6:
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", map[string]any{"emergency": true, "compromised": "store", "old": "revoke", "reason": "lab"})
@@ -230,7 +237,7 @@ func (f *secondaryLab) makeRandomChange() {
 	}
 }
 
-// take removes a member of a list at random.
+// popRandom removes a random element from list and returns it.
 func (f *secondaryLab) popRandom(list *[]string) string {
 	i := f.random.IntN(len(*list))
 	taken := (*list)[i]
@@ -238,14 +245,14 @@ func (f *secondaryLab) popRandom(list *[]string) string {
 	return taken
 }
 
-// done makes a request, and says whether it changed something.
+// tryChange sends a write, retrying on server errors, and reports whether the API accepted it.
 func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	f.Helper()
 	var r *apiResponse
-	key := fmt.Sprintf("change %d", f.random.Uint64()) // it happens once, also if a node that ended got it first
+	key := fmt.Sprintf("change %d", f.random.Uint64()) // makes retries safe, even if a killed node received the request
 	f.eventually(labSettleTimeout, method+" "+path, func() (err error) {
 		if r, err = f.tryRequestWithKey(f.runningNodes()[0], key, method, path, body); err == nil && r.status >= 500 {
-			err = errors.New(string(r.body)) // no leader
+			err = errors.New(string(r.body)) // probably no leader
 		}
 		return err
 	})
@@ -255,7 +262,8 @@ func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	return r.status/100 == 2
 }
 
-// equal waits until all secondaries have the serials of the nodes, and compares the whole zones.
+// waitPlatformZonesInSync waits until every secondary has the nodes' serials, and compares the
+// complete zones. The after argument names the preceding step in messages.
 func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 	f.Helper()
 	start := time.Now()
@@ -268,7 +276,8 @@ func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 	f.Logf("%s equal after %s: %s", time.Now().Format("15:04:05"), after, time.Since(start).Round(time.Millisecond))
 }
 
-// same compares a zone at a node with the copy of a secondary.
+// compareZone returns an error if the copy of a zone at s differs from the zone at a node. The
+// error wraps [zonetest.ErrStopWaiting] if retrying cannot help.
 func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error {
 	if !s.IsRunning() {
 		return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
@@ -310,7 +319,8 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
 }
 
-// hearsElsewhere has a secondary hear of changes at an address that resolvers don't ask, as those of DNS companies do.
+// checkSeparateNotifyAddress checks that NOTIFY messages go to a secondary's --notify address.
+// Commercial DNS providers use one that differs from the address that resolvers query.
 func (f *secondaryLab) checkSeparateNotifyAddress() {
 	f.Helper()
 	s := f.secondaries[0]
@@ -325,7 +335,8 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 	}
 }
 
-// strangersAreToldOnce asks for a zone without a signature. The log has one line of it.
+// checkUnsignedAXFRLoggedOnce sends several AXFR requests without TSIG. The node must refuse them
+// all and log only one line.
 func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 	f.Helper()
 	for range 5 {
@@ -343,23 +354,24 @@ func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 	}
 }
 
-// beyondHistory makes more changes than a node remembers.
+// overflowIXFRHistory makes more changes than a node keeps for incremental zone transfers.
 func (f *secondaryLab) overflowIXFRHistory() {
 	f.Helper()
-	const history = 1000 // maxHistory of package cluster
+	const history = 1000 // the limit in package cluster
 	for i := range history + 10 {
 		f.mustRequest(1, "PUT", "/v1/zones/p-dns.test/records/busy/TXT", map[string]any{"ttl": 60, "values": []string{fmt.Sprint(i)}}, nil)
 	}
 }
 
-// restore saves a backup, and restores it into an empty cluster at the same addresses.
+// restoreIntoEmptyCluster saves a backup, kills the cluster, and restores the backup into an empty
+// cluster at the same addresses.
 func (f *secondaryLab) restoreIntoEmptyCluster() {
 	f.Helper()
 	backup := filepath.Join(f.lab.dir, "backup")
 	if out, err := f.runCLI(1, "backup", "save", backup); err != nil {
 		f.Fatalf("saving: %v\n%s", err, out)
 	}
-	f.makeRandomChange() // which the backup does not have
+	f.makeRandomChange() // not in the backup
 	f.waitPlatformZonesInSync("the last change before a restore")
 	f.killAll(1, 2, 3)
 	kek := filepath.Join(f.dir, "kek")
@@ -372,14 +384,15 @@ func (f *secondaryLab) restoreIntoEmptyCluster() {
 	}
 }
 
-// startAgain starts an empty cluster in another directory.
+// replaceCluster starts an empty cluster in dir and uses it from now on.
 func (f *secondaryLab) replaceCluster(dir string) {
 	f.Helper()
 	fresh := f.startDevIn(f.binary, dir)
 	f.cluster = fresh
 }
 
-// recover makes a cluster of the first node alone.
+// recoverFromNode1 kills all nodes, and rebuilds the cluster from node 1 alone with "authd node
+// recover".
 func (f *secondaryLab) recoverFromNode1() {
 	f.Helper()
 	f.killAll(1, 2, 3)

@@ -19,21 +19,23 @@ import (
 	"authd/api"
 )
 
-// moment is something that happens to a platform that sends through Amazon SES, and what is true then. All views must say it.
+// An sesStep is an event at a platform that sends through Amazon SES, and the status that every
+// view must report afterwards.
 type sesStep struct {
 	name           string
 	apply          func(a *sesEnv)
 	wantMail       map[string]mailStatus // by domain
-	wantIssue      string                // a part of what authd status says of mail vendors; empty: all is well
-	allowKeyResend bool                  // SES gave up on a domain. So it needs the key again that it has
+	wantIssue      string                // substring of the vendor issues, or "" if there must be none
+	allowKeyResend bool                  // SES gave up on a domain, so it must be sent the same key again
 }
 
-// answer is whether a domain's mail can be sent. A problem has a code, and says what is wrong.
+// A mailStatus is the expected mail state of a domain, with the code of its problem, if any, and a
+// substring of the message.
 type mailStatus struct{ state, code, message string }
 
 const firstSESDomain, secondSESDomain = "first.example", "second.example"
 
-// moments happen one after the other.
+// sesSteps run in order, and each builds on the previous ones.
 var sesSteps = []sesStep{
 	{
 		"nobody has started a connector", func(a *sesEnv) { a.addVerifiedDomain(firstSESDomain) },
@@ -84,7 +86,7 @@ var sesSteps = []sesStep{
 	{
 		"Amazon suspended the account", func(a *sesEnv) {
 			a.configureSES(`{"sending": false, "enforcement": "SHUTDOWN"}`)
-			a.restartConnector("ses") // it asks when it starts, and then every five minutes
+			a.restartConnector("ses") // it checks the account at startup and every five minutes
 		},
 		map[string]mailStatus{firstSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}, secondSESDomain: {api.MailFailed, "vendor_account", "suspended the account"}},
 		"suspended the account", false,
@@ -118,8 +120,9 @@ var sesSteps = []sesStep{
 	},
 }
 
-// TestAllViewsSayTheSameAtSES plays what happens to platforms at Amazon SES, against a stand-in that checks each call with Amazon's
-// own description. At each moment, the API, "authd check", the set-up page, the console, the metrics and /ready must agree.
+// TestSESStatusAgreesAcrossViews runs [sesSteps] against a fake SES that validates each call with
+// Amazon's API model. After each step, the API, "authd check", the setup page, the console and the
+// issue list must agree.
 func TestSESStatusAgreesAcrossViews(t *testing.T) {
 	skipIfShort(t)
 	a := startSESEnv(t)
@@ -137,7 +140,8 @@ func TestSESStatusAgreesAcrossViews(t *testing.T) {
 	}
 }
 
-// agreed waits until the API gives the true answer. Then every other view of the domain must give it too.
+// checkViewsAgree waits until the API reports the status that step expects for domain, and then
+// checks that every other view reports it too.
 func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 	a.Helper()
 	want := step.wantMail[domain]
@@ -155,7 +159,7 @@ func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 			return err
 		}
 		if err := want.compare(after.Mail.State, after.Mail.Problem, after.Mail.Message); err != nil {
-			return err // the answer changed while the others were asked
+			return err // the status changed while the other views were read
 		}
 		if mismatch != nil {
 			a.Errorf("%s: the API says of %s that it is %s. Others say something else: %v", step.name, domain, want.state, mismatch)
@@ -164,7 +168,8 @@ func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 	})
 }
 
-// is compares an answer with the true one.
+// compare returns an error unless the given status matches want. If problem is not nil, its message
+// replaces message.
 func (want mailStatus) compare(state string, problem *api.Diagnosis, message string) error {
 	code := ""
 	if problem != nil {
@@ -176,7 +181,7 @@ func (want mailStatus) compare(state string, problem *api.Diagnosis, message str
 	return nil
 }
 
-// explained is what "authd check" says.
+// checkCLIView returns an error unless "authd check" reports want for domain.
 func (a *sesEnv) checkCLIView(domain string, want mailStatus) error {
 	text, err := a.runCLI("check", "--output", "json", "hello@"+domain)
 	var explanation api.Explanation
@@ -198,7 +203,8 @@ func (a *sesEnv) checkCLIView(domain string, want mailStatus) error {
 	return nil
 }
 
-// shownToCustomer is what the set-up page says, as data and in a browser. Customers learn nothing of mail vendors.
+// checkSetupPageView returns an error unless the setup page reflects want, both as JSON and as
+// HTML. The page must not reveal the mail vendor to customers.
 func (a *sesEnv) checkSetupPageView(domain string, want mailStatus) error {
 	page, err := a.setupClients[domain].Setup(a.Context())
 	if err != nil {
@@ -218,7 +224,8 @@ func (a *sesEnv) checkSetupPageView(domain string, want mailStatus) error {
 	return nil
 }
 
-// shownToStaff is what the console says of a domain.
+// checkConsoleView returns an error unless the console's page for d shows the same mail status as
+// d.
 func (a *sesEnv) checkConsoleView(d *api.Domain) error {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
@@ -233,7 +240,8 @@ func (a *sesEnv) checkConsoleView(d *api.Domain) error {
 	if d.Mail.Problem != nil {
 		message = d.Mail.Problem.Message
 	}
-	for _, part := range utcTimePattern.Split(message, -1) { // the console has times in the browser's zone
+	for _, part := range utcTimePattern.Split(message, -1) {
+		// Skip timestamps, which the console shows in the browser's time zone.
 		if live != d.Mail.Ready() || !strings.Contains(text, part) {
 			return fmt.Errorf("the console lacks %q: %s", part, text)
 		}
@@ -248,7 +256,8 @@ var (
 	whitespacePattern   = regexp.MustCompile(`\s+`)
 )
 
-// read is the text of a page, with the tags that stand between words.
+// readPageText returns the body of an HTTP response without scripts, styles and inline tags, and
+// with white space collapsed. It returns an error for any status but 200.
 func readPageText(reply *http.Response, err error) (string, error) {
 	if err != nil {
 		return "", err
@@ -261,7 +270,7 @@ func readPageText(reply *http.Response, err error) (string, error) {
 	return whitespacePattern.ReplaceAllString(html.UnescapeString(inlineMarkupPattern.ReplaceAllString(string(body), "")), " "), err
 }
 
-// healthy is what the list of what is wrong says of mail vendors.
+// checkVendorIssues returns an error unless the issues about mail vendors match step.wantIssue.
 func (a *sesEnv) checkVendorIssues(step *sesStep) error {
 	list, err := a.admin.Issues(a.Context())
 	if err != nil {
@@ -274,7 +283,7 @@ func (a *sesEnv) checkVendorIssues(step *sesStep) error {
 	return nil
 }
 
-// vendorTroubles is what the list has of mail vendors.
+// vendorIssueMessages returns the messages of the issues about mail vendors in list, one per line.
 func vendorIssueMessages(list api.IssueList) (messages string) {
 	for _, issue := range list.Items {
 		if slices.Contains([]string{"no_connector", "connector_silent", "vendor_account"}, issue.Code) {

@@ -15,7 +15,8 @@ import (
 	"authd/api"
 )
 
-// around is a page of the platform's, with a set-up page in a dialog. It does what docs/setup-page.md says.
+// embeddingPageHTML is a platform's page that embeds the setup page in a dialog, as
+// docs/setup-page.md describes. Its format arguments are the setup link and that link's origin.
 const embeddingPageHTML = `<!doctype html><title>Acme</title>
 <dialog><iframe src="%s" style="width: 600px; height: 100px"></iframe></dialog>
 <script>
@@ -29,10 +30,11 @@ addEventListener("message", (event) => {
 document.querySelector("dialog").showModal();
 </script>`
 
-// framed shows a set-up page in a frame of another origin. The page around it hears how high it is, when all is set up, and
-// when the customer is done with it.
+// checkEmbeddedSetupPage shows the setup page in a cross-origin iframe. The parent page must
+// receive messages with the frame's height, when setup is complete, and when the customer closes
+// it.
 func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
-	const domain = "doubled.example" // authd dev has it
+	const domain = "doubled.example" // one of authd dev's example domains
 	var link string
 	platform := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -69,26 +71,27 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	p.waitForJS("the word that all is set", `heard.includes("authd:done")`)
 	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
-	// The button at the end closes the dialog, and the page around stays.
+	// The final button closes the dialog without navigating the parent page.
 	const clickClose = `document.querySelector("[data-closes]").click()`
 	p.evalInFrame(clickClose)
 	p.waitForJS("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
-	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // by now, a link would have been followed
+	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // long enough for a navigation to happen
 	if !evalJS[bool](p, `typeof heard === "object"`) {
 		t.Error("the page around was left")
 	}
-	// In one of sixty tries, Chromium told the page in the closed dialog that its height is 0 now.
+	// In about one run in sixty, Chromium reports a height of 0 to the page in the closed dialog.
+	// The page must not pass that on.
 	if height := evalJS[int](p, `parseInt(frame.style.height)`); height < 400 {
 		t.Errorf("the hidden page said that it is %d pixels high, and the dialog would open again with that", height)
 	}
 
-	// A page that does not listen is left for the platform's own.
+	// If the parent page does not listen for messages, the button navigates to the return URL.
 	p.navigate("/deaf")
 	p.evalInFrame(clickClose)
 	p.waitForText("Back at Acme")
 }
 
-// inFrame runs a script in the one frame of the page.
+// evalInFrame runs a script in the page's only iframe, as if triggered by a user gesture.
 func (p *browserPage) evalInFrame(script string) {
 	p.Helper()
 	p.waitForJS("the frame", `document.readyState === "complete"`)

@@ -14,7 +14,8 @@ import (
 	"authd/keys/keystest"
 )
 
-// resolver answers with records until the test ends.
+// startFakeResolver serves records, a map from owner name to type and data, until the test ends. It
+// follows CNAME records, and returns its UDP address.
 func startFakeResolver(t *testing.T, records map[string]string) (address string) {
 	t.Helper()
 	packets, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -56,7 +57,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
 	}
 	key := writeFile("keys/acme/mk1.private", string(keystest.Pair(0).PKCS8()))
-	example, err := os.ReadFile("../../testdata/survey.csv") // README.md links to it
+	example, err := os.ReadFile("../../testdata/survey.csv") // the example that README.md links to
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +89,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		t.Errorf("%v\n%s", err, text)
 	}
 
-	// Without a pattern, no name comes from DNS, and the command says so.
+	// Without --targets, the survey writes no names from DNS, and warns about that.
 	bare := filepath.Join(dir, "bare.csv")
 	_, out, _ = survey("--keys", filepath.Join(dir, "keys"), "--write", bare)
 	if !strings.Contains(out, "omits CNAME targets of 1 customer (acme.example)") {
@@ -98,7 +99,7 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 		t.Errorf("survey without --targets wrote %q, %v, want no targets", text, err)
 	}
 
-	// The name of the list itself, typed by mistake.
+	// The survey must not overwrite its own input.
 	if code, _, errOut := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
 		t.Errorf("exit status %d: %s", code, errOut)
 	}
@@ -110,7 +111,8 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 	}
 }
 
-// Whoever has a script begins with docs/script.md. Its list and its command give the list that it shows.
+// TestScriptDocSurveyExample runs the survey command from docs/script.md on the input shown there,
+// and compares the result with the output shown there.
 func TestScriptDocSurveyExample(t *testing.T) {
 	page, err := os.ReadFile("../../docs/script.md")
 	if err != nil {
@@ -118,7 +120,7 @@ func TestScriptDocSurveyExample(t *testing.T) {
 	}
 	_, step, _ := strings.Cut(string(page), "\n## 1. ")
 	step, _, _ = strings.Cut(step, "\n## ")
-	var blocks []string // the list, the command, and the new list
+	var blocks []string // the input file, the command and the output file
 	for block := range strings.SplitSeq(step, "\n\n") {
 		if text, ok := strings.CutPrefix(block, "    "); ok {
 			blocks = append(blocks, strings.ReplaceAll(text, "\n    ", "\n")+"\n")

@@ -27,22 +27,24 @@ import (
 	"authd/api"
 )
 
-// besideStrangers is a node and all that it shares between customers: their DNS host, mail servers, an account at Amazon SES,
-// and the mailbox for reports.
+// A fairnessFixture is a node together with the resources that its tenants share: a DNS provider, a
+// mail server, an Amazon SES account, and the mailbox for DMARC reports.
 type fairnessFixture struct {
 	*singleNode
 	dnsProvider *fakeDNSProvider
 	admin       *api.Client
 	browser     *http.Client
-	mailboxAddr string // its address
-	sesURL      string // where the stand-in for SES is
-	workDir     string // the agent's directory
+	mailboxAddr string
+	sesURL      string // base URL of the fake SES
+	workDir     string // files of the agent and the connector
 }
 
-// TestStrangersDelayNoCustomer has people with free accounts take all that is scarce, for as long as they can. A customer who has proven a
-// domain does the same things before and meanwhile. It takes minutes, because Amazon SES takes one call a second, and a DNS host ten queries.
+// TestAbusiveTenantsDoNotDelayCustomer has 200 free accounts exhaust every scarce resource. A
+// customer with a verified domain runs the same workload before and during the attack, and may be
+// slowed at most twofold. The test takes minutes, because Amazon SES allows one call per second,
+// and a DNS provider ten queries.
 //
-//	AUTHD_STRANGERS=1h go test ./internal/e2e -run StrangersDelayNoCustomer -v -timeout 2h
+//	AUTHD_STRANGERS=1h go test ./internal/e2e -run AbusiveTenants -v -timeout 2h
 func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	attackDuration, err := time.ParseDuration(os.Getenv("AUTHD_STRANGERS"))
 	if err != nil {
@@ -82,7 +84,7 @@ func median(list []time.Duration) time.Duration {
 func startFairnessFixture(t *testing.T) *fairnessFixture {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "authd")
-	enableFastKeyGeneration(t, filepath.Dir(binary), 1600) // an hour takes thousands of keys, and two tenants never have the same one
+	enableFastKeyGeneration(t, filepath.Dir(binary), 1600) // an hour needs thousands of keys, and tenants must not share any
 	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, "../../cmd/authd").CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
 	}
@@ -114,7 +116,8 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	return f
 }
 
-// verify has the node check customers' DNS from now on, or not: then all records count as found.
+// setVerification turns checks of customers' DNS on or off. While they are off, every domain counts
+// as verified.
 func (f *fairnessFixture) setVerification(on bool) {
 	f.Helper()
 	if _, err := f.admin.ChangeSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), Brand: new("mailer")}); err != nil {
@@ -122,7 +125,7 @@ func (f *fairnessFixture) setVerification(on bool) {
 	}
 }
 
-// as is the API as somebody with a token sees it.
+// clientWithToken returns an API client that uses token and waits for changes to propagate.
 func (f *fairnessFixture) clientWithToken(token string) *api.Client {
 	f.Helper()
 	ca, err := os.ReadFile(filepath.Join(f.dir, "ca.pem"))
@@ -137,7 +140,8 @@ func (f *fairnessFixture) clientWithToken(token string) *api.Client {
 	return c
 }
 
-// startAgents starts what the platform runs beside the node: a mail server that reads its tables when it is told to, and the connector for Amazon SES.
+// startSigners starts an agent for a simulated mail server that loads its key table on each reload,
+// a fake Amazon SES, and the connector for it.
 func (f *fairnessFixture) startSigners() {
 	f.Helper()
 	write := func(name, text string, mode os.FileMode) {
@@ -179,7 +183,8 @@ reload = [%q]
 	f.startProcess("connector", exec.Command(buildProgram(f.T, "authd-connector"), "--config", filepath.Join(f.workDir, "ses.toml")))
 }
 
-// start starts a program that ends with the test, and shows the end of what it said if the test fails.
+// startProcess starts a program that is stopped when the test ends. If the test fails, the end of
+// its output is logged.
 func (f *fairnessFixture) startProcess(name string, c *exec.Cmd) {
 	f.Helper()
 	log, err := os.Create(filepath.Join(f.workDir, name+".log"))
@@ -216,7 +221,8 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 	f.Fatalf("%s: %v", op, err)
 }
 
-// account adds an account with a domain whose customer added all records.
+// addAccount adds a tenant with one domain, publishes the domain's records, and returns a token for
+// the tenant. Verification must be off.
 func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string) {
 	f.Helper()
 	ctx := f.Context()
@@ -228,7 +234,8 @@ func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string)
 		f.Fatal(err)
 	}
 	var d api.AddedDomain
-	f.retryUntilOK(domain, func() (err error) { // the nodes of a busy machine may have no key
+	f.retryUntilOK(domain, func() (err error) {
+		// On a busy machine, the node may have no spare key yet.
 		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: "cname", Pool: pool})
 		return err
 	})
@@ -239,7 +246,7 @@ func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string)
 	return string(created.Token)
 }
 
-// verified has authd check a customer's DNS until the records are found.
+// waitVerified requests DNS checks of domain until it is verified.
 func (f *fairnessFixture) waitVerified(client *api.Client, domain string) {
 	f.Helper()
 	f.retryUntilOK(domain+" verified", func() error {
@@ -251,12 +258,12 @@ func (f *fairnessFixture) waitVerified(client *api.Client, domain string) {
 	})
 }
 
-// provenCustomer is somebody who has proven a domain.
+// A verifiedCustomer is a legitimate tenant with a verified domain, whose operations are timed.
 type verifiedCustomer struct {
 	*fairnessFixture
 	client     *api.Client
 	linkSecret string
-	round      int // counts the rounds
+	round      int
 	latencies  map[string][]time.Duration
 	opOrder    []string
 }
@@ -277,7 +284,8 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	return c
 }
 
-// changes does everything over and over, at least once, and gives how long each thing took. Each round has a registered domain of its own.
+// runWorkload repeats all operations for the given duration, at least once, and returns the
+// latencies of each operation. Each round uses a new registered domain.
 func (c *verifiedCustomer) runWorkload(duration time.Duration) map[string][]time.Duration {
 	c.Helper()
 	c.latencies = map[string][]time.Duration{}
@@ -291,7 +299,7 @@ func (c *verifiedCustomer) runWorkload(duration time.Duration) map[string][]time
 	return c.latencies
 }
 
-// time notes how long something took.
+// measure calls fn and records its latency under op.
 func (c *verifiedCustomer) measure(op string, fn func()) {
 	start := time.Now()
 	fn()
@@ -310,7 +318,7 @@ func (c *verifiedCustomer) changeRecord() {
 	})
 }
 
-// signs waits until an active key of a domain is at a place.
+// waitKeyDeployed waits until domain has an active key for whose selector isDeployed returns true.
 func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(selector string) bool) {
 	c.Helper()
 	c.retryUntilOK("a key of "+domain, func() error {
@@ -341,7 +349,8 @@ func (c *verifiedCustomer) addDomainForMailServer() {
 	c.measure("its key is at the mail server", func() { c.waitKeyDeployed(name, loaded) })
 }
 
-// read is what people do: they log in, open a page, and send a report.
+// usePagesAndMailbox times a console login, a visit to the setup page, and an SMTP session with the
+// report mailbox.
 func (c *verifiedCustomer) usePagesAndMailbox() {
 	c.Helper()
 	page := func(op string, want int, get func() (*http.Response, error)) {
@@ -368,7 +377,8 @@ func (c *verifiedCustomer) usePagesAndMailbox() {
 	})
 }
 
-// visitMailbox begins to send a report, and changes its mind.
+// probeReportMailbox starts an SMTP transaction from the IP address from, and disconnects after
+// RCPT TO.
 func probeReportMailbox(ctx context.Context, mailbox, from string) error {
 	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).DialContext(ctx, "tcp", mailbox)
 	if err != nil {
@@ -411,7 +421,7 @@ func (c *verifiedCustomer) addDomainAtSES() {
 	c.measure("a new domain's key is at SES", func() { c.waitKeyDeployed(name, deployed) })
 }
 
-// strangers makes free accounts, each with a name below one domain.
+// addAttackers creates free accounts, each with a subdomain of the same registered domain.
 func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	f.Helper()
 	pools := []string{"", "ses"}
@@ -428,7 +438,8 @@ func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	return list
 }
 
-// attackAll has strangers take what they can until end. It counts their requests by the status of the answers.
+// startAttack runs all attackers in the background. The returned function stops them and returns
+// the number of requests by operation and HTTP status.
 func startAttack(list []*attacker) (stopAttack func() map[string]int) {
 	const interval = 300 * time.Millisecond
 	var stop atomic.Bool
@@ -454,6 +465,7 @@ func startAttack(list []*attacker) (stopAttack func() map[string]int) {
 	}
 }
 
+// An attacker is a free account that tries to exhaust shared resources.
 type attacker struct {
 	*fairnessFixture
 	i                                 int
@@ -461,13 +473,14 @@ type attacker struct {
 	idle                              []net.Conn
 }
 
-// attack asks for the next of all scarce things. It says what it asked for, and the status of the answer; 0: there was none.
+// attackOnce performs operation n of a cycle through all scarce resources. It returns the
+// operation's name and the HTTP status, or 0 if there was no response.
 func (a *attacker) attackOnce(n int) (op string, status int) {
 	domainPath := "/v1/domains/" + a.domain
 	switch n % 10 {
 	case 0:
 		return "stolen key", a.requestStatus("POST", domainPath+"/rotate", `{"emergency": true, "reason": "stolen"}`)
-	case 1: // the mail server's tables change
+	case 1: // changes the mail server's tables
 		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signs_up_to": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
 		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"domain": "c%d-%d.free.example", "mode": "cname"}`, a.i, n))
@@ -488,7 +501,7 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	return "idle connections", 0
 }
 
-// idles holds connections on which nothing happens.
+// openIdleConns opens connections to the mailbox, the API and the pages, and leaves them idle.
 func (a *attacker) openIdleConns() {
 	const maxIdle = 12
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(1+a.i%100), byte(a.i/100), 1)}}
@@ -521,7 +534,8 @@ func (a *attacker) requestStatus(method, path, body string) int {
 	return drainStatus(a.browser.Do(r))
 }
 
-// status0 reads an answer to its end; 0: there was none.
+// drainStatus reads and closes the body of a response and returns its status code. It returns 0 if
+// err is not nil.
 func drainStatus(reply *http.Response, err error) int {
 	if err != nil {
 		return 0

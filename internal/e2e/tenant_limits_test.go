@@ -16,33 +16,33 @@ import (
 	"time"
 )
 
-// limitTime is how long one tenant writes alone, and then beside another. The test asserts
-// nothing about time; what it logs is in bench/RESULTS.md.
+// limitTestDuration is how long one tenant writes alone, and then alongside a greedy one. The test
+// makes no assertion about latency; the figures that it logs are in bench/RESULTS.md.
 var limitTestDuration = flag.Duration("limit-time", 2*time.Second, "how long TestOneTenantAtItsLimitLeavesRoomForAnother measures each time")
 
 const (
-	numGreedyWriters    = 16 // clients of the greedy tenant that change a record, over all nodes
-	numGreedyAdders     = 8  // and that claim domains, for which keys are made
-	numGreedyStreams    = 90 // change streams that it opens
+	numGreedyWriters    = 16 // clients that change records, spread over all nodes
+	numGreedyAdders     = 8  // clients that add domains, which need keys
+	numGreedyStreams    = 90 // open event streams
 	modestWriteInterval = 10 * time.Millisecond
-	// burstTime is how long the greedy tenant needs to spend what it may change at once.
+	// burstDrainDuration is how long the greedy tenant needs to use up its burst allowance.
 	burstDrainDuration = 2 * time.Second
 )
 
-// guest is a tenant's client.
+// A tenantClient makes API requests with one tenant's token.
 type tenantClient struct {
 	*devCluster
 	tenant, token, recordPath string
 	client                    *http.Client
 }
 
-// guest adds a tenant with a token and a domain.
+// addTenantClient adds a tenant with a token and a domain, and returns a client for it.
 func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	c.Helper()
 	tc := &tenantClient{devCluster: c, tenant: tenant, client: &http.Client{Timeout: scriptTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
 	c.Cleanup(tc.client.CloseIdleConnections)
 	post := func(path, body string, v any) {
-		text, err := c.adminRequest(1, http.MethodPost, path+"?wait=served", body) // all nodes are asked next
+		text, err := c.adminRequest(1, http.MethodPost, path+"?wait=served", body) // later requests go to all nodes
 		if err == nil {
 			err = json.Unmarshal([]byte(text), v)
 		}
@@ -60,7 +60,7 @@ func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	return tc
 }
 
-// ask makes a request to node i, reads the reply, and says when to go on after a 429.
+// sendRequest sends a request to node i, and returns the status code and the Retry-After delay.
 func (tc *tenantClient) sendRequest(i int, method, path, body string) (code int, retryAfter time.Duration, err error) {
 	r, err := http.NewRequest(method, "http://"+loopbackAddr(tc.apiPort+i-1)+path, bytes.NewReader([]byte(body)))
 	if err != nil {
@@ -78,14 +78,14 @@ func (tc *tenantClient) sendRequest(i int, method, path, body string) (code int,
 	return reply.StatusCode, time.Duration(seconds) * time.Second, err
 }
 
-// writes changes a record again and again, and gives how long each change took.
+// measureWrites repeatedly changes a record, and returns the sorted latencies.
 func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 	t.Helper()
 	for deadline := time.Now().Add(*limitTestDuration); time.Now().Before(deadline) || len(took) == 0; time.Sleep(modestWriteInterval) {
 		start := time.Now()
 		code, _, err := tc.sendRequest(1+len(took)%numDevNodes, http.MethodPut, tc.recordPath, fmt.Sprintf(`{"ttl":300,"values":["%d"]}`, start.UnixNano()))
 		if err == nil && code == http.StatusServiceUnavailable && time.Now().Before(deadline.Add(scriptTimeout)) {
-			continue // the nodes of a busy machine may elect another leader at any time
+			continue // on a busy machine, an election can happen at any time
 		}
 		if err != nil || code != http.StatusOK {
 			t.Fatalf("write %d: %d, %v", len(took)+1, code, err)
@@ -96,8 +96,10 @@ func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 	return took
 }
 
-// greed asks for all that a tenant can have until it is ended, and counts the replies by
-// their status. A patient one waits when it is told to.
+// saturateLimits starts clients that write records, add domains and hold event streams as fast as
+// they can. If honorRetryAfter is set, they back off after status 429. The returned function stops
+// them and returns the number of responses by status, with 0 for failed requests and 1000 added for
+// streams.
 func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[int]int64) {
 	var stop atomic.Bool
 	var clients sync.WaitGroup
@@ -137,7 +139,7 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 	}
 	closeStreams := tc.openEventStreams()
 	return func() map[int]int64 {
-		tc.waitFor("a change too many", func() error { // a slow machine takes its time
+		tc.waitFor("a change too many", func() error { // a slow machine takes longer to reach the limit
 			mu.Lock()
 			defer mu.Unlock()
 			if codes[http.StatusTooManyRequests] == 0 {
@@ -155,7 +157,8 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 	}
 }
 
-// streams follows the changes as often as the nodes let it.
+// openEventStreams opens [numGreedyStreams] event streams. The returned function closes them and
+// returns the number of responses by status.
 func (tc *tenantClient) openEventStreams() (finish func() map[int]int64) {
 	codes := map[int]int64{}
 	var bodies []io.Closer
@@ -183,16 +186,17 @@ func (tc *tenantClient) openEventStreams() (finish func() map[int]int64) {
 	}
 }
 
-// One tenant asks for all it can have, of writes, new domains and change streams, through
-// all nodes. Another's writes are all done meanwhile.
+// TestThrottledTenantDoesNotBlockAnother has one tenant saturate its limits for writes and new
+// domains, and hold many event streams, on all nodes. Every write of another tenant must still
+// succeed.
 func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	greedy, modest := c.addTenantClient("greedy"), c.addTenantClient("modest")
 	if _, err := c.adminRequest(1, http.MethodPatch, "/v1/tenants/modest", `{"max_changes":3600000}`); err != nil {
-		t.Fatal(err) // what is measured is another's limit, not its own
+		t.Fatal(err) // the modest tenant must not hit a limit of its own
 	}
-	modest.measureWrites(t) // connections, caches
+	modest.measureWrites(t) // warm up connections and caches
 	report := func(label string, took []time.Duration) {
 		t.Logf("%-32s %5d writes: p50 %6.2f ms, p99 %6.2f ms", label, len(took),
 			took[len(took)/2].Seconds()*1000, took[len(took)*99/100].Seconds()*1000)
@@ -205,7 +209,8 @@ func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 		codes := finish()
 		report(fmt.Sprintf("beside one that waits: %t", honorRetryAfter), took)
 		t.Logf("the other had, by status (streams: and 1000): %v", codes)
-		for _, code := range []int{http.StatusTooManyRequests, 1000 + http.StatusOK} { // there are places for many more streams
+		for _, code := range []int{http.StatusTooManyRequests, 1000 + http.StatusOK} {
+			// The stream limit is far above numGreedyStreams.
 			if codes[code] == 0 {
 				t.Errorf("nothing ended with %d: the tenant was not at its limit", code)
 			}

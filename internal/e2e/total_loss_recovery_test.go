@@ -12,15 +12,16 @@ import (
 	"time"
 )
 
-// TestEverythingIsLostAndCustomersChangeNothing deletes all nodes, and there is no backup. What is left is the file kek, the
-// platform's list, and the customers' DNS. All domains are verified again with new keys. Strangers on the list whose records
-// copy those of customers get nothing.
+// TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
+// platform's customer list and the customers' DNS remain. All domains must be verified again and
+// get new keys, without any DNS change. Impostors on the list who copied a customer's records must
+// get nothing.
 //
-//	AUTHD_LAB_RECOVER=5000 go test ./internal/e2e -run EverythingIsLost -v -timeout 3h
+//	AUTHD_LAB_RECOVER=5000 go test ./internal/e2e -run RecoveryAfterTotalLoss -v -timeout 3h
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	count, impostors, tags := 30, 4, ""
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
-		count, impostors, tags = n, 20, "lab" // such keys cost no time, and cannot sign
+		count, impostors, tags = n, 20, "lab" // lab keys are cheap, but cannot sign
 	}
 	if !requireDKIMPy(t) {
 		return
@@ -52,7 +53,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		zones[apex] = strings.ReplaceAll(zones[apex], copied, cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
 		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndMode(i), "customer", "stranger"))
 	}
-	fmt.Fprintf(&list, "evil,%s\n", domainAndMode(0)) // somebody else's name
+	fmt.Fprintf(&list, "evil,%s\n", domainAndMode(0)) // another tenant's domain
 	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
 	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) + " TXT \"v=DKIM1; p=AAAA\"\n"
 	list.WriteString("t1,pasted.test,cname\n")
@@ -102,7 +103,8 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	}
 }
 
-// customerOf is a line of the list without the tenant. Every second customer delegates a domain, and the others have CNAMEs.
+// domainAndMode returns the CSV fields "domain,mode" for customer i. Even customers are delegated,
+// and odd ones use CNAME mode.
 func domainAndMode(i int) string {
 	if i%2 == 0 {
 		return fmt.Sprintf("send.customer%d.test,delegated", i)
@@ -110,8 +112,8 @@ func domainAndMode(i int) string {
 	return fmt.Sprintf("customer%d.test,cname", i)
 }
 
-// hosts starts the name servers of many customers. Each address has a hundred of them, because authd sends few queries a second to
-// one address.
+// startManyCustomerZones serves a zone for each apex in records. It puts a hundred zones on each IP
+// address, because authd limits its query rate per address.
 func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.Helper()
 	const firstHost, zonesPerHost = 101, 100
@@ -132,7 +134,8 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.tldBackends[0].set("127.0.0.13:5353")
 }
 
-// verifiedAgain waits until all domains are verified under the IDs that they had, and sign.
+// waitAllRecovered waits until every domain is verified and has an active key. It fails the test if
+// a domain's ID differs from the one in ids.
 func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 	w.Helper()
 	w.eventually(time.Hour, "all domains verified", func() error {
@@ -156,7 +159,7 @@ func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 	})
 }
 
-// nameSuffix returns the suffix that authd gives the names of a tenant's CNAME records.
+// cnameSuffix returns the suffix that authd gives the names of a tenant's CNAME records.
 func cnameSuffix(domain, tenant string) string {
 	sum := sha256.Sum256([]byte(domain + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])

@@ -19,15 +19,17 @@ import (
 	"authd/zone/zonetest"
 )
 
-// pebblePath is where make programs puts pebble, a CA for tests that keeps to RFC 8555.
+// pebblePath is where "make programs" installs Pebble, an ACME server (RFC 8555) for tests.
 const pebblePath = "../../.tools/pebble-v2.10.1"
 
-// pebbleConfig has the CA look for web servers at their usual ports.
+// pebbleConfig makes Pebble validate challenges on ports 80 and 443. Its format arguments are a
+// directory and the certificate lifetime in seconds.
 const pebbleConfig = `{"pebble": {"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
   "certificate": "%[1]s/pebble.pem", "privateKey": "%[1]s/pebble.key", "httpPort": 80, "tlsPort": 443,
   "profiles": {"default": {"description": "for tests", "validityPeriod": %[2]d}}}}`
 
-// linkHost is where the customer in mode cname has the links.
+// findTrackingHost returns the name of the tracking host among the records of a domain in CNAME
+// mode.
 func findTrackingHost(d *domainResponse) string {
 	for _, r := range d.Records {
 		if strings.HasPrefix(r.Name, "links") {
@@ -37,8 +39,8 @@ func findTrackingHost(d *domainResponse) string {
 	return "no link host"
 }
 
-// TestCaddyGetsCertificatesForCustomersLinks runs Debian's Caddy with the configuration that docs/links.md shows. The CA
-// finds the customer's host through the customer's own DNS.
+// TestCaddyGetsTrackingHostCertificates runs Debian's Caddy with the configuration from
+// docs/links.md. The CA resolves the tracking host through the customer's own DNS.
 func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := zonetest.FindProgram("caddy"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install caddy", err)
@@ -56,7 +58,7 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	d := w.addDomain(cnameDomain, "cname")
 	w.startDefaultCustomerZones("", d.customerRecords())
 	w.startResolver()
-	w.runProgram("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's other address for links
+	w.runProgram("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's IPv6 address for tracking hosts
 	roots := w.startPebble(90 * 24 * 3600)
 	w.startCaddy()
 
@@ -81,7 +83,8 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	}
 }
 
-// startPebble starts the CA and gives the roots that visitors trust. Certificates are good for some seconds.
+// startPebble starts the CA, and returns the root certificates with which clients verify the
+// certificates that it issues.
 func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	w.Helper()
 	w.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
@@ -110,7 +113,7 @@ func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	return roots
 }
 
-// startCaddy starts Caddy as deploy/Caddyfile has it, with the lab's nodes and CA.
+// startCaddy starts Caddy with deploy/Caddyfile, adapted to the lab's nodes and CA.
 func (w *internetEnv) startCaddy() {
 	w.Helper()
 	text, err := os.ReadFile("../../deploy/Caddyfile")
@@ -136,7 +139,8 @@ func (w *internetEnv) startCaddy() {
 	w.startProcess("caddy", c)
 }
 
-// visit opens a host as a browser does, and gives the name in its certificate.
+// visitTrackingHost requests host from Caddy over HTTPS, and returns the DNS names in the
+// certificate, separated by spaces.
 func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err error) {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
@@ -155,8 +159,8 @@ func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err e
 	return strings.Join(r.TLS.PeerCertificates[0].DNSNames, " "), nil
 }
 
-// askWhileANodeDies asks one node all the time while another is killed: all answers are right, and the log says how long
-// they took.
+// checkTLSAskDuringNodeKill sends on-demand TLS permission requests to one node while another node
+// is killed. Every response must be correct. It logs the latencies.
 func (w *internetEnv) checkTLSAskDuringNodeKill(trackingHost string) {
 	w.Helper()
 	const numRequests = 5000

@@ -21,26 +21,29 @@ import (
 	"time"
 )
 
-// upgraded is a cluster whose nodes change between two releases. Clients ask and write all the time.
+// An upgradeCluster is a cluster whose nodes switch between two releases while clients query and
+// write.
 type upgradeCluster struct {
 	*devCluster
-	oldBinary, newBinary string // the programs
-	domainID             string // the ID of one
+	oldBinary, newBinary string // paths of the two releases
+	domainID             string // an arbitrary example domain
 	startTime            time.Time
 
-	// writing is held for one write with its repetition, and while nothing may change.
+	// writeMu is held during a write and its repetition, and while the state must not change.
 	writeMu   sync.Mutex
 	numWrites int
 }
 
-// startUpgraded starts a cluster with today's program, which tomorrow's will replace.
+// startNextReleaseUpgrade starts a cluster that runs the current source and can be upgraded to the
+// simulated next release.
 func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 	t.Helper()
 	return startUpgradeCluster(t, "today", func(path string) { buildWithEdits(t, path, speedupEdits) },
 		"tomorrow", func(path string) { buildWithEdits(t, path, slices.Concat(speedupEdits, nextReleaseEdits)) })
 }
 
-// startOld builds two programs, and starts a cluster with the old one.
+// startUpgradeCluster builds two binaries with the given file names, and starts a cluster with the
+// old one.
 func startUpgradeCluster(t *testing.T, oldName string, buildOld func(path string), newName string, buildNew func(path string)) *upgradeCluster {
 	t.Helper()
 	dir := t.TempDir()
@@ -64,13 +67,13 @@ func startUpgradeCluster(t *testing.T, oldName string, buildOld func(path string
 	return u
 }
 
-// step tells how long the test has taken.
+// logStep logs a message with the time since the test began.
 func (u *upgradeCluster) logStep(format string, args ...any) {
 	u.Helper()
 	u.Logf("%5.1f s: %s", time.Since(u.startTime).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// put installs a program where all nodes have theirs.
+// replaceBinary atomically copies binary to the path from which all nodes are started.
 func (u *upgradeCluster) replaceBinary(binary string) {
 	u.Helper()
 	text, err := os.ReadFile(binary)
@@ -82,7 +85,8 @@ func (u *upgradeCluster) replaceBinary(binary string) {
 	}
 }
 
-// install has nodes run another program, one after the other, without losing a query.
+// reloadWithBinary switches the given nodes to binary, one at a time, and checks that no query is
+// lost.
 func (u *upgradeCluster) reloadWithBinary(binary string, nodes ...int) {
 	u.Helper()
 	u.replaceBinary(binary)
@@ -97,7 +101,7 @@ func (u *upgradeCluster) reloadWithBinary(binary string, nodes ...int) {
 	u.logStep("%s runs on %v", filepath.Base(binary), nodes)
 }
 
-// lead makes a node the leader.
+// makeLeader transfers leadership to node i and waits until it is the leader.
 func (u *upgradeCluster) makeLeader(i int) {
 	u.Helper()
 	u.waitFor(nodeName(i)+" leading", func() error {
@@ -110,7 +114,8 @@ func (u *upgradeCluster) makeLeader(i int) {
 	})
 }
 
-// leadInTurn has each node lead once, and all nodes compare their data each time.
+// checkWithEachLeader makes each node the leader in turn, and runs a consistency check each time.
+// It then compares snapshots and audit logs.
 func (u *upgradeCluster) checkWithEachLeader() {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
@@ -121,7 +126,8 @@ func (u *upgradeCluster) checkWithEachLeader() {
 	u.logStep("each node has led")
 }
 
-// agree compares the data of all nodes that run, as the leader does every hour.
+// checkConsistency waits for the consistency check, which the leader also runs hourly, to find the
+// same state on all running nodes.
 func (u *upgradeCluster) checkConsistency(node int) {
 	u.Helper()
 	u.waitFor("equal data", func() error {
@@ -133,7 +139,8 @@ func (u *upgradeCluster) checkConsistency(node int) {
 	})
 }
 
-// same says whether all nodes write the same backup, and the same audit, byte for byte.
+// checkSnapshotsAndAuditsEqual pauses writes and waits until the nodes' snapshots and audit logs
+// are identical, byte for byte.
 func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
 	u.Helper()
 	u.writeMu.Lock()
@@ -159,7 +166,7 @@ func (u *upgradeCluster) checkAuditLogsEqual() {
 	u.Helper()
 	u.waitFor("equal audits", func() error {
 		var audits []string
-		for _, i := range []int{1, 2} { // node 3 was away, and has gaps
+		for _, i := range []int{1, 2} { // node 3 was down, so its audit log has gaps
 			files, err := filepath.Glob(u.nodePath(i, "audit/*"))
 			if err != nil || len(files) != 1 {
 				return fmt.Errorf("%d files (%w)", len(files), err)
@@ -173,18 +180,20 @@ func (u *upgradeCluster) checkAuditLogsEqual() {
 		if err := firstLineDiff(audits[0], audits[1]); err == nil || !strings.Contains(err.Error(), `{"gap":`) {
 			return err
 		}
-		// When a backup replaced the state, one of them was an entry behind, which it never got.
+		// One node was an entry behind when a restore replaced the state, and never received that
+		// entry.
 		return firstLineDiff(afterLastGap(audits[0]), afterLastGap(audits[1]))
 	})
 }
 
-// sinceGap is the audit of what happened since the node last missed something.
+// afterLastGap returns the part of an audit log that follows its last gap marker.
 func afterLastGap(audit string) string {
 	_, since, _ := strings.Cut(audit[strings.LastIndex(audit, `{"gap":`)+1:], "\n")
 	return since
 }
 
-// difference names the first line in which two texts differ.
+// firstLineDiff returns an error that shows the first line in which a and b differ, or nil if they
+// are equal.
 func firstLineDiff(a, b string) error {
 	if a == b {
 		return nil
@@ -197,9 +206,9 @@ func firstLineDiff(a, b string) error {
 	return fmt.Errorf("of %d and %d lines, line %d differs:\n%s\n%s", len(linesA), len(linesB), i+1, linesA[i], linesB[i])
 }
 
-// write adds tenants until the returned function is called. One node after the other is asked until
-// one takes the request. Then the next node, which often has the other release, gets the same request
-// again: it must recognise it.
+// startWriter adds tenants in the background until the returned function is called. Each request
+// goes to one node after another until one accepts it. It is then repeated, with the same
+// idempotency key, on the next node, which often runs the other release and must recognize it.
 func (u *upgradeCluster) startWriter() (stopWriter func()) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -236,7 +245,7 @@ func (u *upgradeCluster) writeTenantTwice() {
 	}
 }
 
-// says counts the lines of a node's log that have a text.
+// countInLog returns the number of times that text occurs in the log of node i.
 func (u *upgradeCluster) countInLog(i int, text string) int {
 	u.Helper()
 	log, err := os.ReadFile(u.nodePath(i, "log"))
@@ -246,8 +255,8 @@ func (u *upgradeCluster) countInLog(i int, text string) int {
 	return bytes.Count(log, []byte(text))
 }
 
-// lag stops node 3 until the others have cut their logs, and starts it with another program. So it
-// gets a snapshot of the leader's program.
+// catchUpFromSnapshot stops node 3 until the other nodes have compacted their logs, and restarts it
+// with binary. It must then catch up from a snapshot that the given leader's release wrote.
 func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	u.Helper()
 	const node = 3
@@ -274,7 +283,7 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	u.logStep("%s, which was off, runs %s", nodeName(node), filepath.Base(binary))
 }
 
-// end stops a node.
+// stopNode sends SIGTERM to node i and waits until it has exited.
 func (u *upgradeCluster) stopNode(i int) {
 	u.Helper()
 	pid := u.nodePID(i)
@@ -289,7 +298,8 @@ func (u *upgradeCluster) stopNode(i int) {
 	})
 }
 
-// serve starts a node without a supervisor.
+// startUnsupervised runs "authd serve" outside of authd dev, and appends its output to the file
+// log.
 func (u *upgradeCluster) startUnsupervised(config, log string) *exec.Cmd {
 	u.Helper()
 	file, err := os.OpenFile(log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
@@ -307,7 +317,8 @@ func (u *upgradeCluster) startUnsupervised(config, log string) *exec.Cmd {
 	return serve
 }
 
-// useNews asks nodes for what only tomorrow's program has.
+// checkNewFeatures uses the next release's new command and new field on each of the nodes. The
+// requests must succeed if wantEnabled is set, and otherwise fail with status 501.
 func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 	u.Helper()
 	for _, i := range nodes {
@@ -321,7 +332,8 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 	}
 }
 
-// answers says whether all nodes answer by the rules of a storage version.
+// checkRenderingRules checks that every node renders SPF records by the rules of the given storage
+// version.
 func (u *upgradeCluster) checkRenderingRules(version int) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
@@ -332,7 +344,8 @@ func (u *upgradeCluster) checkRenderingRules(version int) {
 	}
 }
 
-// storage version changes the storage version, or shows it.
+// storageVersionRequest applies a JSON patch to the storage version settings, or reads them if
+// patch is empty. It returns the response body.
 func (u *upgradeCluster) storageVersionRequest(patch string) (text string) {
 	u.Helper()
 	u.waitFor("an answer about the storage version", func() (err error) {
@@ -346,7 +359,7 @@ func (u *upgradeCluster) storageVersionRequest(patch string) (text string) {
 	return text
 }
 
-// save saves a backup.
+// saveBackup saves a backup from node i and returns its path.
 func (u *upgradeCluster) saveBackup(i int) (path string) {
 	u.Helper()
 	path = filepath.Join(u.TempDir(), "backup")
@@ -360,7 +373,7 @@ func (u *upgradeCluster) saveBackup(i int) (path string) {
 	return path
 }
 
-// restore has a leader put a backup back.
+// restoreBackup makes the given node the leader and restores a backup through it.
 func (u *upgradeCluster) restoreBackup(leader int, backup string) {
 	u.Helper()
 	text, err := os.ReadFile(backup)
@@ -370,7 +383,7 @@ func (u *upgradeCluster) restoreBackup(leader int, backup string) {
 	u.makeLeader(leader)
 	u.writeMu.Lock()
 	u.checkConsistency(leader)
-	u.checkAuditLogsEqual() // a node that has not written the last changes to its audit has a gap there then
+	u.checkAuditLogsEqual() // an audit log that is still behind would get a gap from the restore
 	_, err = u.adminRequest(leader, http.MethodPost, "/v1/cluster/snapshot", string(text))
 	u.writeMu.Unlock()
 	if err != nil {
@@ -380,7 +393,7 @@ func (u *upgradeCluster) restoreBackup(leader int, backup string) {
 	u.logStep("restored by %s", nodeName(leader))
 }
 
-// joiner is a node that joins the cluster.
+// A joiningNode is a node that has been invited to the cluster.
 type joiningNode struct {
 	id, dir          string
 	dnsPort, apiPort int
@@ -399,7 +412,8 @@ func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 	return j
 }
 
-// join has a program join, and start.
+// joinNode runs "authd join" for j with binary, starts the node, and waits until it has caught up.
+// It returns an error if the join command fails.
 func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	u.Helper()
 	token, err := os.ReadFile(j.tokenFile)
@@ -426,7 +440,7 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	return nil
 }
 
-// leave removes a node that joined.
+// removeNode removes j from the cluster.
 func (u *upgradeCluster) removeNode(j *joiningNode) {
 	u.Helper()
 	u.waitFor(j.id+" removed", func() error {
@@ -435,7 +449,7 @@ func (u *upgradeCluster) removeNode(j *joiningNode) {
 	})
 }
 
-// cli runs a command of a program against a node.
+// runCLI runs a command of binary against node i, and returns its combined output.
 func (u *upgradeCluster) runCLI(binary string, i int, args ...string) string {
 	u.Helper()
 	c := exec.Command(binary, args...)
@@ -447,7 +461,8 @@ func (u *upgradeCluster) runCLI(binary string, i int, args ...string) string {
 	return string(out)
 }
 
-// types runs the commands of one paragraph of the runbook's page on upgrades, on the machine of a node.
+// runRunbookBlock runs the first code block that contains substr in the Upgrade section of
+// docs/runbook.md, as if on the machine of node i.
 func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 	u.Helper()
 	runbook, err := os.ReadFile("../../docs/runbook.md")
@@ -460,7 +475,8 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 		if !strings.HasPrefix(block, "    ") || !strings.Contains(block, substr) {
 			continue
 		}
-		// The package has the program in it, and nothing else that matters here. On a busy machine, the status may call a node silent for a moment.
+		// Stub apt-get with a copy of the binary, the only part of the package that matters here.
+		// Retry "authd status", which on a busy machine may briefly report a node as unreachable.
 		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+u.binary+"; }\nsystemctl() { kill -HUP $(cat "+u.nodePath(i, "pid")+"); }\n"+
 			"authd() { until "+u.oldBinary+" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
@@ -472,7 +488,7 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 	u.Errorf("the runbook has no commands with %q about upgrades", substr)
 }
 
-// environment is that of a command line which asks a node.
+// cliEnv returns the environment for an admin command that talks to node i.
 func (u *upgradeCluster) cliEnv(i int) []string {
 	u.Helper()
 	token, err := os.ReadFile(filepath.Join(u.dir, "admin.token"))
@@ -482,7 +498,7 @@ func (u *upgradeCluster) cliEnv(i int) []string {
 	return append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopbackAddr(u.apiPort+i-1), "AUTHD_TOKEN="+strings.TrimSpace(string(token)))
 }
 
-// clients has the command line and the agent of a program use a node.
+// checkClientsWork runs several CLI commands and the agent of binary against node i.
 func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	u.Helper()
 	dir := u.TempDir()
@@ -506,7 +522,8 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	u.logStep("a client and an agent of %s have used %s", filepath.Base(binary), nodeName(i))
 }
 
-// link makes a link to a domain's set-up page at a node. Each node must know it.
+// createSetupLink creates a setup link on node i, checks that every node accepts it, and returns
+// its secret.
 func (u *upgradeCluster) createSetupLink(i int) (secret string) {
 	u.Helper()
 	text, err := u.adminRequest(i, http.MethodPost, "/v1/domains/"+u.domainID+"/links", "{}")
@@ -521,7 +538,7 @@ func (u *upgradeCluster) createSetupLink(i int) (secret string) {
 	return created.Secret
 }
 
-// follow opens a set-up page at each node.
+// checkSetupLinkOnAllNodes waits until every node accepts the setup link with the given secret.
 func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
@@ -532,7 +549,7 @@ func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 	}
 }
 
-// calm says whether no node was ever fenced off.
+// checkNeverFenced fails the test if any node has logged that it was fenced.
 func (u *upgradeCluster) checkNeverFenced() {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
@@ -542,7 +559,8 @@ func (u *upgradeCluster) checkNeverFenced() {
 	}
 }
 
-// Until the storage version rises, nodes of two releases work together in every order, and each can go back.
+// TestRollingUpgradeAndRollback checks that, while the storage version is pinned, nodes of two
+// releases work together in every role and each can be rolled back.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
@@ -583,8 +601,9 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.checkNeverFenced()
 }
 
-// riseWithoutTheThird ends node 3, and lets the storage version rise. The node counts with what it said last, but only until the
-// next election. If one came first, the node is started again for another try.
+// raiseVersionWithNode3Down stops node 3 and unpins the storage version. The leader relies on the
+// version that node 3 last reported, but only until the next election. If an election comes first,
+// it restarts node 3 and returns an error so that the caller retries.
 func (u *upgradeCluster) raiseVersionWithNode3Down() error {
 	raised := fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)
 	u.stopNode(3)
@@ -605,8 +624,8 @@ func (u *upgradeCluster) raiseVersionWithNode3Down() error {
 	return errors.New(text)
 }
 
-// The leader raises the storage version when all nodes know it. Then the old program refuses the data, and names the
-// release to install.
+// TestOldBinaryRejectsNewerStorageVersion lets the leader raise the storage version once all nodes
+// support it. The old binary must then leave the data untouched and name the release to install.
 func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
@@ -616,7 +635,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		pid := u.nodePID(i)
 		u.runRunbookBlock(i, "systemctl reload")
 		u.waitForSuccessor(i, pid)
-		u.waitFor(nodeName(i)+" hears the leader", func() error { // for a moment, a new process does not
+		u.waitFor(nodeName(i)+" hears the leader", func() error { // a new process briefly knows no leader
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
 			if err == nil && !strings.Contains(text, `"leader":"node-`) {
 				err = errors.New(text)
@@ -657,7 +676,8 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkDowngradeFromBackup(before)
 }
 
-// wayBack puts a backup of before the rise into a new cluster of the old program.
+// checkDowngradeFromBackup restores a backup from before the storage version was raised into a new
+// cluster that runs the old binary.
 func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 	u.Helper()
 	downgraded := startSingleNode(u.T, u.oldBinary, filepath.Join(u.dir, "kek"))
@@ -669,7 +689,8 @@ func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 	u.logStep("back with the old program")
 }
 
-// refusesLaterBackup brings a backup of the next storage version to a cluster whose storage version has not risen.
+// checkNewerBackupRejected checks that the cluster rejects a backup whose storage version is higher
+// than its own.
 func (u *upgradeCluster) checkNewerBackupRejected() {
 	u.Helper()
 	newer := startSingleNode(u.T, u.newBinary, "")
@@ -695,7 +716,8 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	u.logStep("a later backup is refused")
 }
 
-// tooOld starts node 3 with the old program, and with data from before the storage version rose.
+// checkOutdatedNodeExits starts node 3 with the old binary and with data from before the storage
+// version was raised. It must exit once it reaches a peer, and name the release to install.
 func (u *upgradeCluster) checkOutdatedNodeExits() {
 	u.Helper()
 	u.replaceBinary(u.oldBinary)
@@ -705,7 +727,7 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 		u.Errorf("a node that is too old starts: %v\n%s", err, out)
 	}
 
-	// While it reaches nobody, it answers.
+	// As long as it reaches no peer, the node answers DNS queries.
 	for _, i := range []int{1, 2} {
 		pid := u.nodePID(i)
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -727,7 +749,8 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 		}
 		return nil
 	})
-	u.waitFor("last words that name the release", func() error { // they come after the file with the process ID is gone
+	u.waitFor("last words that name the release", func() error {
+		// The node logs it after removing its PID file.
 		text, err := os.ReadFile(log)
 		if tail := text[max(0, len(text)-500):]; err != nil || !bytes.Contains(tail, []byte("install authd")) {
 			return fmt.Errorf("the log ends so (%v): %s", err, tail)
@@ -737,7 +760,8 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 	u.logStep("a node that is too old has stopped")
 }
 
-// refuses says that a program doesn't touch the data of nodes, and names the one that can.
+// checkBinaryRejectsData checks that each command of binary that opens a node's data or a backup
+// fails, names the release to install, and leaves the data unchanged.
 func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	u.Helper()
 	for op, args := range map[string][]string{
@@ -776,7 +800,7 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	u.logStep("the old program has left all data alone")
 }
 
-// treeSum is the sum of each file below a directory.
+// checksumFiles returns the SHA-256 checksum of each regular file below dir, by path.
 func checksumFiles(t *testing.T, dir string) map[string][sha256.Size]byte {
 	t.Helper()
 	checksums := make(map[string][sha256.Size]byte)

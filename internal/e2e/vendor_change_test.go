@@ -23,35 +23,37 @@ import (
 	"authd/zone/zonetest"
 )
 
-// vendorsPage says how an operator connects a mail vendor. The lab types its commands and uses its configuration.
+// vendorsDocPath is the document that explains how to connect a mail vendor. The test runs its
+// commands and uses its configuration examples.
 const vendorsDocPath = "../../docs/vendors.md"
 
-// vendorLab is a platform whose customers added CNAMEs, or delegated a subdomain. It sends their mail through stand-ins for mail vendors, or through its own
-// mail server. The stand-ins were written by somebody who had not seen the connector.
+// A vendorLab is a platform with customers in both modes that sends their mail through fake mail
+// vendors or through its own mail server. The fakes were written independently of the connector.
 type vendorLab struct {
 	*internetEnv
 	domains          []string
-	publishedRecords map[string]string // what each customer has added to their DNS, by domain
-	connectorHost    *mailHost         // runs the connector
-	connectorBinary  string            // the path of authd-connector
-	connector        *zonetest.Process // the running connector, or nil
-	ownMailServer    *mailHost         // the platform's own mail server
+	publishedRecords map[string]string // the records in each customer's DNS, by domain
+	connectorHost    *mailHost
+	connectorBinary  string            // path of authd-connector
+	connector        *zonetest.Process // nil until the connector is first started
+	ownMailServer    *mailHost
 	verifiers        *dkimVerifiers
 
-	connectedPools []string // the vendors in connector.toml, by pool
+	connectedPools []string // pools that have a vendor account in connector.toml
 	moveTable      strings.Builder
-	clockOffset    time.Duration // for the nodes, besides the time that really passed
+	clockOffset    time.Duration // how far the nodes' clocks are ahead of real time
 
-	mu           sync.RWMutex                 // guards what follows. Who sends a message holds it
-	vendorByPool map[string]vendortest.Vendor // who sends for a pool
+	mu           sync.RWMutex // guards the fields below; held while a message is sent
+	vendorByPool map[string]vendortest.Vendor
 	fakeServers  map[string]*httptest.Server
 
-	sent        map[string]int               // messages by pool
-	failed      map[string]int               // those that a receiver did not accept
-	lastMessage map[string]map[string][]byte // by pool: the last message of each customer
+	sent        map[string]int               // messages sent, by pool
+	failed      map[string]int               // messages that could not be sent or verified, by pool
+	lastMessage map[string]map[string][]byte // by pool, then by domain
 }
 
-// atVendor is what an account at a vendor is called here, and what gives access to it.
+// A vendorAccount holds the signer name and the access key of an account at a mail vendor, and
+// creates the fake for it.
 type vendorAccount struct {
 	name, key string
 	newFake   func() vendortest.Vendor
@@ -63,10 +65,11 @@ const (
 	sesID, sesKey = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 )
 
-// fewAtVendors is for how many customers the lab saves time.
+// minDomainsForRealTiming is the number of domains below which the test shortens delays and skips
+// slow checks.
 const minDomainsForRealTiming = 10
 
-// account is that of docs/vendors.md for a pool.
+// accountForPool returns the vendor account that docs/vendors.md uses for pool.
 func (v *vendorLab) accountForPool(pool string) vendorAccount {
 	return map[string]vendorAccount{
 		"postmark": {"postmark", postmarkToken, func() vendortest.Vendor { return vendortest.NewPostmark(postmarkToken, lookupTXT, lookupCNAME) }},
@@ -74,18 +77,19 @@ func (v *vendorLab) accountForPool(pool string) vendorAccount {
 		"ses": {"ses-eu-central-1", sesID + "\n" + sesKey, func() vendortest.Vendor {
 			s := vendortest.NewSES(sesID, sesKey, "eu-central-1", lookupTXT)
 			if len(v.domains) < minDomainsForRealTiming {
-				s.DNSCheckInterval = time.Second // nobody waits half a minute for them
+				s.DNSCheckInterval = time.Second // instead of half a minute
 			}
 			return s
 		}},
 	}[pool]
 }
 
-// TestCustomersChangeTheVendorAndNothingElse moves customers from Postmark to Amazon SES, to the platform's own mail servers, to Mailgun,
-// and back to Postmark, as docs/vendors.md says. They added records once, and never change their DNS again. Meanwhile they send, and
-// three programs of receivers verify each message. It must be signed by exactly the domain in From:.
+// TestVendorChangeNeedsNoDNSEdits follows docs/vendors.md to move customers from Postmark to Amazon
+// SES, to the platform's own mail server, to Mailgun, and back to Postmark. The customers publish
+// their records once and never change them. They send mail throughout, and three verifiers must
+// find each message signed by exactly its From domain.
 //
-//	AUTHD_VENDORS=300 go test ./internal/e2e -run CustomersChangeTheVendor -v -timeout 2h
+//	AUTHD_VENDORS=300 go test ./internal/e2e -run VendorChangeNeedsNoDNSEdits -v -timeout 2h
 func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	if !requireMailServers(t) {
 		return
@@ -131,10 +135,11 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 	v.reportMoves(time.Since(start))
 }
 
-// startVendorLab starts the platform, and the machines of its operator and of receivers.
+// startVendorLab starts a cluster, a machine for the connector, and a machine for the platform's
+// mail server and the verifiers.
 func startVendorLab(l *lab, count int) *vendorLab {
 	l.Helper()
-	const minPrimes, maxPrimes = 10, 100 // any two make a key
+	const minPrimes, maxPrimes = 10, 100 // any two primes make a key
 	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, min(minPrimes+count, maxPrimes))))
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	v := &vendorLab{
@@ -155,7 +160,9 @@ func startVendorLab(l *lab, count int) *vendorLab {
 	return v
 }
 
-// mustType types a command of docs/vendors.md in the connector's directory. It is the first that begins so. Some of its words are replaced.
+// mustRunDocCommand runs the first authd command in docs/vendors.md that starts with prefix, in the
+// connector's directory, and stops the test if it fails. The replace arguments are pairs of old and
+// new strings to substitute in the command.
 func (v *vendorLab) mustRunDocCommand(prefix string, replace ...string) string {
 	v.Helper()
 	out, err := v.runDocCommand(prefix, replace...)
@@ -190,7 +197,8 @@ func (v *vendorLab) runDocCommand(prefix string, replace ...string) (string, err
 	return string(out), err
 }
 
-// joins connects a vendor: with a pool, a token, an access key and a section of connector.toml. The token also has the pool that customers leave.
+// connectVendor starts a fake vendor and sets up its pool, token, access key and section of
+// connector.toml. The token also covers the pools in from, which customers are about to leave.
 func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.Helper()
 	account := v.accountForPool(pool)
@@ -219,7 +227,8 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	}
 }
 
-// configure writes connector.toml for the vendors that the platform has now, and restarts the connector.
+// restartConnector writes connector.toml for the currently connected vendors, and restarts the
+// connector.
 func (v *vendorLab) restartConnector() {
 	v.Helper()
 	config := docExample(v.lab, vendorsDocPath, "nodes = [")
@@ -242,7 +251,7 @@ func (v *vendorLab) restartConnector() {
 		return
 	}
 	v.connectorHost.runShell("chown -R authd-dns-connector: /etc/authd-dns-connector; chmod 600 /etc/authd-dns-connector/*")
-	if len(v.domains) >= minDomainsForRealTiming { // this takes ten seconds at SES
+	if len(v.domains) >= minDomainsForRealTiming { // the check takes ten seconds for SES
 		if out, err := v.connectorHost.commandAsAgentUser(v.connectorBinary, "check").CombinedOutput(); err != nil {
 			v.Errorf("with %q, the check says %v:\n%s", v.connectedPools, err, out)
 		}
@@ -250,7 +259,8 @@ func (v *vendorLab) restartConnector() {
 	v.connector = v.startProcess("connector", v.connectorHost.commandAsAgentUser(v.connectorBinary))
 }
 
-// customersCome adds all customers, and waits until Postmark sends their mail. They add what authd wants, once.
+// onboardCustomers adds all domains to the Postmark pool, publishes the records that authd
+// requires, and waits until every domain can send.
 func (v *vendorLab) onboardCustomers() {
 	v.Helper()
 	zones, ids := map[string]string{}, map[string]string{}
@@ -280,7 +290,7 @@ func (v *vendorLab) onboardCustomers() {
 	})
 }
 
-// connectServer connects the platform's own mail server, as docs/signing.md says.
+// connectOwnMailServer connects the platform's own mail server, as docs/signing.md describes.
 func (v *vendorLab) connectOwnMailServer() {
 	v.Helper()
 	v.ownMailServer.startAgent("")
@@ -294,7 +304,8 @@ func (v *vendorLab) connectOwnMailServer() {
 	v.vendorByPool["own"] = own
 }
 
-// moves has all customers change the vendor.
+// moveAllDomains moves all domains from one pool to another, and waits until each has sent mail
+// through the new one.
 func (v *vendorLab) moveAllDomains(from, to string) {
 	v.Helper()
 	start := time.Now()
@@ -312,13 +323,14 @@ func (v *vendorLab) moveAllDomains(from, to string) {
 	v.Logf("authd pool move %s %s, after %s:\n%s", from, to, took.Round(time.Second), out)
 }
 
-// leaves ends the account at a vendor. Until then, receivers accept the mail that was sent there.
+// disconnectVendor removes the vendor account of pool. It first checks that the last messages sent
+// through it still verify.
 func (v *vendorLab) disconnectVendor(pool string) {
 	v.Helper()
 	v.mu.Lock()
 	for domain, text := range v.lastMessage[pool] {
 		server := v.dnsAddr(1)
-		if !strings.HasPrefix(domain, "mail.") { // with CNAMEs, the way to the key begins in the customer's DNS
+		if !strings.HasPrefix(domain, "mail.") { // in CNAME mode, the lookup starts in the customer's zone
 			server = resolverAddress
 		}
 		if err := verifyDKIMAt(server, text, domain); err != nil {
@@ -339,10 +351,11 @@ func (v *vendorLab) disconnectVendor(pool string) {
 	v.connectorHost.runShell("rm /etc/authd-dns-connector/" + pool + ".token")
 }
 
-// rotates replaces the keys in a pool, because Amazon SES knows them. A day passes at once. Then each customer sends with the next key.
+// rotatePoolKeys rotates the keys of pool, which the previous vendor still knows. It advances the
+// clock by a day, and waits until every domain sends with its new key.
 func (v *vendorLab) rotatePoolKeys(pool string) {
 	v.Helper()
-	const day = 25 * time.Hour // the next keys wait for it
+	const day = 25 * time.Hour // standby keys must be a day old
 	old := map[string]string{}
 	for _, domain := range v.domains {
 		old[domain] = v.activeKeyName(domain)
@@ -366,7 +379,8 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 	v.Logf("all customers of %s sent with the next key after %s", pool, time.Since(start).Round(time.Second))
 }
 
-// signers finds a vendor in what "authd signer list" shows: the token of its connector, and whether the connector has reported.
+// findSigner returns the token of the named vendor's connector from the signer list, and whether
+// that connector has reported.
 func (v *vendorLab) findSigner(name string) (token string, reported bool) {
 	v.Helper()
 	var list struct {
@@ -382,12 +396,14 @@ func (v *vendorLab) findSigner(name string) (token string, reported bool) {
 	return token, slices.Contains(list.Vendors, struct{ Name string }{name})
 }
 
-// edits counts the customers who would have to change their DNS now, because authd wants other records than those that they added.
+// countRequiredDNSEdits returns the number of domains for which authd now requires a record that
+// the customer has not published. It reports each as a test error.
 func (v *vendorLab) countRequiredDNSEdits() (n int) {
 	v.Helper()
 	for _, domain := range v.domains {
 		d := v.getDomain(1, domain)
-		// A customer may have more than authd asks for: only Postmark pools ask for the wildcard.
+		// A customer may have more records than authd requires, because only Postmark pools need
+		// the wildcard.
 		required := d.customerRecords()
 		isMissing := func(record string) bool { return !strings.Contains("\n"+v.publishedRecords[domain], "\n"+record) }
 		if slices.ContainsFunc(slices.Collect(strings.Lines(required)), isMissing) {
@@ -398,7 +414,8 @@ func (v *vendorLab) countRequiredDNSEdits() (n int) {
 	return n
 }
 
-// domainNow is what an application reads of a domain before it sends a message.
+// A domainMailStatus holds the fields of a domain that an application reads before it sends a
+// message.
 type domainMailStatus struct {
 	Pool string
 	Mail struct {
@@ -413,10 +430,11 @@ func (v *vendorLab) fetchMailStatus(domain string) (d domainMailStatus) {
 	return d
 }
 
-// sendUntil sends one message after the other. In each round, each customer sends one, in another order.
+// sendUntil sends messages until done is closed. In each round, every domain sends one, in random
+// order.
 func (v *vendorLab) sendUntil(done <-chan struct{}) {
 	interval := 100 * time.Millisecond
-	if len(v.domains) < minDomainsForRealTiming { // each still sends every few seconds
+	if len(v.domains) < minDomainsForRealTiming { // each domain still sends every few seconds
 		interval = 400 * time.Millisecond
 	}
 	var order []int
@@ -438,7 +456,8 @@ func (v *vendorLab) sendUntil(done <-chan struct{}) {
 	}
 }
 
-// send sends a message through the vendor of the domain's pool.
+// sendThroughVendor sends message number i through the vendor of the domain's current pool, and
+// verifies its signature.
 func (v *vendorLab) sendThroughVendor(i int, domain string) (pool string, err error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -460,7 +479,7 @@ func (v *vendorLab) sendThroughVendor(i int, domain string) (pool string, err er
 	return pool, v.verifiers.verify(signed, domain)
 }
 
-// judgeMoves says what happened in all.
+// reportMoves checks once more that no DNS change is required, and logs the statistics.
 func (v *vendorLab) reportMoves(took time.Duration) {
 	v.Helper()
 	var table strings.Builder
@@ -474,7 +493,7 @@ func (v *vendorLab) reportMoves(took time.Duration) {
 		len(v.domains), sent, failed, v.countRequiredDNSEdits(), took.Round(time.Second), v.moveTable.String(), table.String())
 }
 
-// lookupCNAME gives the target of a CNAME record, which vendors look for.
+// lookupCNAME returns the CNAME targets of name, from the lab's resolver.
 func lookupCNAME(name string) (targets []string, err error) {
 	r, err := queryDNS("udp", resolverAddress, name, dns.TypeCNAME)
 	if err != nil {
