@@ -40,7 +40,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	}
 	const directory = "https://127.0.0.1:14000/dir"
 	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
-		t.Errorf("authd dev asks a CA: %v %v", resp, err)
+		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	start := time.Now()
@@ -51,32 +51,32 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
 		return err
 	})
-	t.Logf("%s after the settings, there is a certificate for %s", time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
+	t.Logf("%s after enabling ACME, the nodes serve a certificate for %s", time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
 	for i := 1; i <= numLabNodes; i++ {
 		addr := strings.TrimPrefix(env.apiURL(i), "https://")
 		env.eventually(labSettleTimeout, fmt.Sprint("the certificate at node ", i), func() error {
 			cert, err := fetchServedCertificate(roots, addr, "api.p-dns.test", "/health", "application/json")
 			if err == nil && !cert.Equal(first) {
-				err = errors.New("it is another one")
+				err = errors.New("node serves a different certificate than the first one")
 			}
 			return err
 		})
 		env.mustRequest(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
 	}
 	if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {
-		t.Error(err)
+		t.Errorf("fetching /health from the API host on port 443: %v", err)
 	}
-	env.eventually(2*time.Minute, "the next certificate", func() error {
+	env.eventually(2*time.Minute, "the renewed certificate", func() error {
 		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html")
 		if err == nil && next.Equal(first) {
-			err = errors.New("it is the same")
+			err = errors.New("node still serves the first certificate")
 		}
 		return err
 	})
 	patchSettings(map[string]any{"acme": ""})
-	env.eventually(labSettleTimeout, "the certificate's end", func() error {
+	env.eventually(labSettleTimeout, "the public certificate to be withdrawn", func() error {
 		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/login", "text/html"); err == nil {
-			return errors.New("it is still there")
+			return errors.New("node still serves a public certificate")
 		}
 		return nil
 	})
@@ -97,7 +97,7 @@ func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType 
 	}
 	defer resp.Body.Close()
 	if got := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || !strings.HasPrefix(got, contentType) {
-		return nil, fmt.Errorf("%s%s at %s: %s, %s", host, path, addr, resp.Status, got)
+		return nil, fmt.Errorf("GET %s%s at %s = %s with content type %q, want 200 with %q", host, path, addr, resp.Status, got, contentType)
 	}
 	return resp.TLS.PeerCertificates[0], nil
 }

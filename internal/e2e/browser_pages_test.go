@@ -41,21 +41,21 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 		run  func(*browserEnv, *testing.T)
 	}
 	runScenario := func(t *testing.T, sc scenario) { t.Run(sc.name, func(t *testing.T) { sc.run(env.forSubtest(t), t) }) }
-	t.Run("people", func(t *testing.T) {
+	t.Run("roles", func(t *testing.T) {
 		for role, scenarios := range map[string][]scenario{
 			"customer": {
-				{"links that no longer work", (*browserEnv).testInvalidLinks},
-				{"without the script", (*browserEnv).testWithoutJavaScript},
-				{"one click is declined", (*browserEnv).testDeclineOneClick},
-				{"a customer adds records", (*browserEnv).testAddRecords},
-				{"a key with quotation marks", (*browserEnv).testQuotedKey},
+				{"invalid links", (*browserEnv).testInvalidLinks},
+				{"without JavaScript", (*browserEnv).testWithoutJavaScript},
+				{"one-click setup declined", (*browserEnv).testDeclineOneClick},
+				{"customer adds records", (*browserEnv).testAddRecords},
+				{"key with quotation marks", (*browserEnv).testQuotedKey},
 				// This must come last, because afterwards links open in new tabs.
-				{"the set-up page within the platform's", (*browserEnv).checkEmbeddedSetupPage},
+				{"embedded setup page", (*browserEnv).checkEmbeddedSetupPage},
 			},
 			"staff": {
-				{"the console with every scope", (*browserEnv).testAllConsolePages},
-				{"a tenant by its name", (*browserEnv).testTenantSearch},
-				{"forged forms", (*browserEnv).testCSRFProtection},
+				{"all console pages in every scope", (*browserEnv).testAllConsolePages},
+				{"tenant search", (*browserEnv).testTenantSearch},
+				{"CSRF protection", (*browserEnv).testCSRFProtection},
 			},
 		} {
 			t.Run(role, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 			})
 		}
 	})
-	runScenario(t, scenario{"guessed tokens", (*browserEnv).testInvalidTokens})
+	runScenario(t, scenario{"invalid tokens", (*browserEnv).testInvalidTokens})
 }
 
 // forSubtest returns a copy of env that reports failures to t.
@@ -118,7 +118,7 @@ func (env *browserEnv) postToPanel(t *testing.T, action string, record ...string
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		t.Fatalf("changing the customer's DNS: %s", resp.Status)
+		t.Fatalf("change the customer's records: status %s, want 200", resp.Status)
 	}
 }
 
@@ -169,17 +169,17 @@ func (env *browserEnv) testInvalidLinks(t *testing.T) {
 	time.Sleep(time.Second) // revocation also covers links created in the same second
 	valid := env.newSetupLinkPath(t, api.NewSetupLink{})
 	if status := p.navigate(valid); status != http.StatusOK {
-		t.Fatalf("a new link after revoked ones: %d", status)
+		t.Fatalf("link created after the revocation: status %d, want 200", status)
 	}
 	middle := len(valid) / 2
 	forged := valid[:middle] + string('a'+(valid[middle]+1)%26) + valid[middle+1:]
 	for name, path := range map[string]string{"revoked": revoked, "forged": forged, "guessed": "/s/" + strings.Repeat("a", len(valid)-3), "cut off": valid[:middle]} {
 		if status := p.navigate(path); status != http.StatusNotFound {
-			t.Errorf("%s: the page answers %d", name, status)
+			t.Errorf("%s link: status %d, want 404", name, status)
 		}
 		p.waitForText("This link does not work")
 		if text := p.visibleText(); strings.Contains(text, "initech") {
-			t.Errorf("%s: the page tells whose it was: %s", name, text)
+			t.Errorf("%s link: page reveals the customer: %s", name, text)
 		}
 	}
 	p.checkDefects()
@@ -195,7 +195,7 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	p, phone, link := env.browser.newPage(t, env.pagesURL(2)), env.browser.newPage(t, env.pagesURL(3)), env.newSetupLinkPath(t, api.NewSetupLink{})
 	p.navigate(link)
 	if first := p.visibleText(); !strings.Contains(first, "Set it up at Example DNS") {
-		t.Errorf("the first page does not offer one click:\n%s", first)
+		t.Errorf("initial page does not offer one-click setup:\n%s", first)
 	}
 	p.waitForText("send mail as", "initech.example", "for its customer Initech", "Set it up at Example DNS")
 	p.showManualRecords()
@@ -214,13 +214,13 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 		if (text && !text.startsWith("Copied: ") && line.getBoundingClientRect().height > 1) covers.push(text);
 	}).observe(document.body, {subtree: true, childList: true}), true)`)
 	p.click("Copy the value of record 1")
-	p.waitForJS("the word that a value is copied", `heard.some(text => text.startsWith("Copied: "))`)
+	p.waitForJS("the status that the value was copied", `heard.some(text => text.startsWith("Copied: "))`)
 	if got, want := p.clipboardText(), strings.TrimSuffix(d.Records[0].Value, "."); strings.TrimSuffix(got, ".") != want {
-		t.Errorf("copied %q, want %q", got, want)
+		t.Errorf("clipboard = %q, want %q", got, want)
 	}
 	p.focusWithTabKey("Copy the name of record 2")
 	p.pressEnter()
-	p.waitForJS("the word that a name is copied", `heard.includes("Copied: send")`)
+	p.waitForJS("the status that the name was copied", `heard.includes("Copied: send")`)
 	p.focusWithTabKey("Check now")
 	p.pressEnter()
 
@@ -233,10 +233,10 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	env.postToPanel(t, "all")
 	p.waitForText("All set. Leave these records in place.")
 	if covers := evalJS[[]string](p, `covers`); len(covers) > 0 {
-		t.Errorf("news for screen readers cover the page: %q", covers)
+		t.Errorf("status messages for screen readers cover the page: %q", covers)
 	}
 	if !evalJS[bool](p, `window.stayed === true`) {
-		t.Error("the page was loaded again")
+		t.Error("page was reloaded, want it to update in place")
 	}
 	p.checkDefects()
 	phone.checkAllLanguages(link)
@@ -256,7 +256,7 @@ func (env *browserEnv) testQuotedKey(t *testing.T) {
 	p.waitForText("The key contains extra characters")
 	p.checkDefects()
 	if width := evalJS[float64](p, `document.querySelector("table.records code.text").getBoundingClientRect().width`); width < 200 {
-		t.Errorf("the column with the key is %.0f px wide", width)
+		t.Errorf("key column is %.0f px wide, want at least 200", width)
 	}
 }
 
@@ -269,16 +269,16 @@ func (p *browserPage) checkAllLanguages(link string) {
 		p.navigate(link + map[bool]string{true: "&", false: "?"}[strings.Contains(link, "?")] + "language=" + tag)
 		p.setViewport(minPhoneWidth, false)
 		if lang := evalJS[string](p, `document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`); lang != tag {
-			p.Errorf("the page in %s says that it is in %s", tag, lang)
+			p.Errorf("lang attribute = %q, want %q", lang, tag)
 		}
 		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > minPhoneWidth {
-			p.Errorf("in %s, the page scrolls sideways, to %d px: %s", tag, contentWidth, evalJS[string](p, findOverflowJS))
+			p.Errorf("language %s: page scrolls horizontally, content width is %d px: %s", tag, contentWidth, evalJS[string](p, findOverflowJS))
 		}
 		if small := evalJS[[]string](p, `[...document.querySelectorAll("button, summary, a")].filter(e => {
 			const at = e.getBoundingClientRect();
 			return e.checkVisibility() && (at.height < 44 || at.width < 44);
 		}).map(e => e.outerHTML.slice(0, 100))`); len(small) > 0 {
-			p.Errorf("in %s, these are too small for a thumb: %q", tag, small)
+			p.Errorf("language %s: touch targets are smaller than 44 px: %q", tag, small)
 		}
 	}
 }
@@ -315,7 +315,7 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	p.showManualRecords()
 	p.waitForText("Not there yet")
 	if p.hasClickable("Copy the link") {
-		t.Error("a button that needs the script is shown")
+		t.Error("page shows the copy button although JavaScript is disabled")
 	}
 	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
 		// Retry, because a switch may have to wait for a key from the idle-priority generator, and
@@ -329,7 +329,7 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 			p.waitForNavigation(func() { p.click(mode.label) })
 			p.showManualRecords()
 			if text := p.visibleText(); !strings.Contains(text, mode.wantText) {
-				return fmt.Errorf("the page has no %q:\n%s", mode.wantText, text)
+				return fmt.Errorf("page does not contain %q:\n%s", mode.wantText, text)
 			}
 			return nil
 		})
@@ -384,7 +384,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 				}
 				visited[kind] = true
 				if status := p.navigate(queue[0]); status != http.StatusOK {
-					t.Errorf("%s answers %d:\n%s", queue[0], status, p.visibleText())
+					t.Errorf("GET %s: status %d, want 200:\n%s", queue[0], status, p.visibleText())
 				}
 				if !checked[kind] {
 					p.checkDefects()
@@ -393,7 +393,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 				queue = append(queue, p.sameOriginLinks()...)
 			}
 			p.checkRecordedDefects()
-			t.Logf("%d kinds of pages", len(visited))
+			t.Logf("visited %d kinds of pages", len(visited))
 		})
 	}
 }
@@ -414,7 +414,7 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 	callCDP(p, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
 	p.navigate("/new/domain")
 	p.fillField("Tenant", "er bak")
-	p.waitForJS("the tenant", `[...document.querySelectorAll("#tenant-list option")].map(o => o.value).join() === "7731"`)
+	p.waitForJS("the tenant suggestion", `[...document.querySelectorAll("#tenant-list option")].map(o => o.value).join() === "7731"`)
 	p.navigate("/audit")
 	p.waitForText("Times are local (Asia/Tokyo)")
 	p.checkRecordedDefects()
@@ -439,7 +439,7 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	p.click("A prize")
 	p.waitForText("Sign in")
 	if _, err := env.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
-		t.Errorf("the forged tenant: %v", err)
+		t.Errorf("Tenant(\"forged\") error = %v, want not found", err)
 	}
 }
 
@@ -451,7 +451,7 @@ func (env *browserEnv) testInvalidTokens(t *testing.T) {
 	for i := range 10 {
 		p.fillField("Your token", "authd_wrong")
 		if p.waitForNavigation(p.pressEnter); !strings.Contains(p.visibleText(), "This token is not valid here") {
-			t.Fatalf("after %d wrong tokens:\n%s", i+1, p.visibleText())
+			t.Fatalf("page does not report an invalid token after %d attempts:\n%s", i+1, p.visibleText())
 		}
 	}
 }

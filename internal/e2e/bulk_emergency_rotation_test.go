@@ -86,7 +86,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
 	}, &rotation)
-	c.eventually(bulkSettleTimeout, "all sampled names switched on every node", func() error {
+	c.eventually(bulkSettleTimeout, "all sampled names to switch on every node", func() error {
 		for i, s := range samplers {
 			if n := s.numUnswitched(); n > 0 {
 				return fmt.Errorf("node %d answers %d of the sampled names with the old key", i+1, n)
@@ -101,10 +101,10 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		switchDuration = max(switchDuration, s.lastSwitchAt.Sub(start))
 		idle, busy = append(idle, s.idle...), append(busy, s.busy...)
 	}
-	c.eventually(bulkSettleTimeout, "the rotation done", func() error {
+	c.eventually(bulkSettleTimeout, "the rotation to finish", func() error {
 		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
 		if rotation.State != "done" || rotation.Switched != domains {
-			return fmt.Errorf("it is %s with %d domains", rotation.State, rotation.Switched)
+			return fmt.Errorf("rotation is %s with %d domains switched, want done with %d", rotation.State, rotation.Switched, domains)
 		}
 		return nil
 	})
@@ -123,10 +123,10 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		return
 	}
 	if switchDuration > maxBulkSwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
-		t.Errorf("switched after %s: want at most %s, and %d times the pure Apply of %s", switchDuration, maxBulkSwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
+		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s", switchDuration, maxBulkSwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
 	}
 	if busyP99 > maxBulkP99Ratio*p99(idle) {
-		t.Errorf("latency p99 %s during the emergency, %s idle", busyP99, p99(idle))
+		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s", busyP99, maxBulkP99Ratio, p99(idle))
 	}
 }
 
@@ -148,7 +148,7 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 		c.Fatal(err)
 	}
 	if out, err := c.runCLI(1, "domain", "import", file); err != nil {
-		c.Fatalf("importing: %v\n%s", err, out)
+		c.Fatalf("authd domain import: %v\n%s", err, out)
 	}
 	c.waitForStandbyKeys(n)
 	for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
@@ -161,12 +161,12 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 // serve. After that, the leader makes no changes of its own for days.
 func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
-	c.eventually(max(bulkSettleTimeout, time.Duration(domains)*20*time.Millisecond), "every standby confirmed", func() error {
+	c.eventually(max(bulkSettleTimeout, time.Duration(domains)*20*time.Millisecond), "all standby keys to be confirmed", func() error {
 		// Poll slowly, because reading a snapshot costs more than confirming the keys.
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
 			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
-				return fmt.Errorf("%s has none yet", d.Name.Host())
+				return fmt.Errorf("%s has no confirmed standby key", d.Name.Host())
 			}
 		}
 		return nil
@@ -208,7 +208,7 @@ func (c *cluster) timeBulkRotationApply(data []byte, domains int) time.Duration 
 	}
 	elapsed := time.Since(start)
 	if r, ok := st.Rotations().Get(id); !ok || int(r.Switched) != domains {
-		c.Fatalf("the machine alone switched %+v", r)
+		c.Fatalf("rotation applied to the snapshot = %+v, want %d domains switched", r, domains)
 	}
 	return elapsed
 }

@@ -59,7 +59,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 
 	env.mustJoin(3, env.createJoinArgs(3), "Any one of the three machines may fail now.")
 	if sent, lost := load.finish(); lost > 0 || sent < 2000 {
-		t.Errorf("%d of %d queries were lost while one machine became three", lost, sent)
+		t.Errorf("%d of %d queries were lost while the cluster grew, want none of at least 2000", lost, sent)
 	} else {
 		t.Logf("%d queries, none lost", sent)
 	}
@@ -70,7 +70,7 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 	}
 	env.startNode(1) // must rejoin instead of bootstrapping a new cluster
 	if out := env.mustRunCLI(1, "tenant", "list"); !strings.Contains(out, "without-the-first") {
-		t.Errorf("the first machine, which lost its data, has these tenants:\n%s", out)
+		t.Errorf("after losing its data, node 1 lacks the tenant without-the-first:\n%s", out)
 	}
 }
 
@@ -138,7 +138,7 @@ func (env *growthEnv) createJoinArgs(n int, flags ...string) string {
 	out := env.mustRunCLI(1, append([]string{"node", "add", fmt.Sprintf("127.0.0.%d:%d", n, env.dnsPort+peerPortOffset+n-1)}, flags...)...)
 	match := regexp.MustCompile(`(?m)^  authd join (.*)$`).FindStringSubmatch(out)
 	if match == nil {
-		env.Fatalf("there is no line to type:\n%s", out)
+		env.Fatalf("authd node add printed no join command:\n%s", out)
 	}
 	return match[1]
 }
@@ -161,7 +161,7 @@ func (env *growthEnv) mustJoin(n int, joinArgs string, want ...string) {
 	}
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			env.Errorf("it did not say %q", w)
+			env.Errorf("output of authd join does not contain %q", w)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (env *growthEnv) mustJoin(n int, joinArgs string, want ...string) {
 func (env *growthEnv) checkJoinRejected(n int, joinArgs, reason string) {
 	env.Helper()
 	if out, err := env.tryJoin(n, joinArgs); err == nil || !strings.Contains(out, reason) {
-		env.Errorf("%v, and it did not say %q:\n%s", err, reason, out)
+		env.Errorf("authd join: error = %v, want a failure containing %q:\n%s", err, reason, out)
 	}
 }
 

@@ -81,7 +81,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 		c.waitFor("a change of the "+o.name, func() error {
 			// On a busy machine, the first write may take longer than the whole run.
 			if o.acknowledged.Load() == 0 {
-				return errors.New("none was acknowledged")
+				return errors.New("no write was acknowledged")
 			}
 			return nil
 		})
@@ -93,10 +93,10 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 		for deadline := time.Now().Add(scriptTimeout); len(lost) > 0 && time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 			lost = o.lostUpdates(t) // a node may not have applied the last writes yet
 		}
-		t.Logf("%s: %d changes acknowledged (%.0f a second), %d refused with 412 and made again, %d of unknown outcome, %d lost",
+		t.Logf("%s: %d writes acknowledged (%.0f per second), %d retried after 412, %d with unknown outcome, %d lost",
 			o.name, o.acknowledged.Load(), float64(o.acknowledged.Load())/duration.Seconds(), o.conflicts.Load(), o.unknown.Load(), len(lost))
 		if len(lost) > 0 {
-			t.Errorf("%s: lost: %q", o.name, lost)
+			t.Errorf("%s: acknowledged writes were lost: %q", o.name, lost)
 		}
 	}
 }
@@ -153,7 +153,7 @@ func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 		base, err := o.setCounter(ctx, o.failoverClient, o, writer, prev, next)
 		switch {
 		case err == nil && base >= 0 && base < prev:
-			o.regressions[writer] = fmt.Sprintf("writer %d had %d, and %d when it wrote %d", writer, prev, base, next)
+			o.regressions[writer] = fmt.Sprintf("writer %d had %d acknowledged, but read %d before writing %d", writer, prev, base, next)
 			fallthrough
 		case err == nil:
 			o.counters[writer] = next
@@ -181,12 +181,12 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 		numReady++
 		for writer, want := range o.counters {
 			if got, err := o.readCounter(t.Context(), c, writer); err != nil || got < want {
-				problems = append(problems, fmt.Sprintf("writer %d has %d at node %d, %d was acknowledged: %v", writer, got, i+1, want, err))
+				problems = append(problems, fmt.Sprintf("writer %d has counter %d at node %d, want at least %d (error: %v)", writer, got, i+1, want, err))
 			}
 		}
 	}
 	if numReady < 2 {
-		problems = append(problems, fmt.Sprintf("only %d nodes are ready", numReady))
+		problems = append(problems, fmt.Sprintf("%d nodes are ready, want at least 2", numReady))
 	}
 	return problems
 }
@@ -200,14 +200,14 @@ func (env *contentionEnv) killLeader() {
 			env.Fatal(err)
 		}
 		if status.Leader == nodeName(i) {
-			env.Logf("killing %s, which leads", status.Leader)
+			env.Logf("killing the leader, %s", status.Leader)
 			if err := syscall.Kill(env.nodePID(i), syscall.SIGKILL); err != nil {
 				env.Fatal(err)
 			}
 			return
 		}
 	}
-	env.Fatal("nobody leads")
+	env.Fatal("no node reports itself as leader")
 }
 
 // In the pool, each writer's counter is encoded in an SPF mechanism with a prefix unique to that
@@ -238,7 +238,7 @@ func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 // previous update is missing, because a node answers from its local state and may lag briefly. An
 // update that was really lost never appears.
 func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (base int, err error) {
-	errStale := errors.New("the node is behind")
+	errStale := errors.New("node has not applied the previous write")
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		_, err = c.ChangePool(ctx, contendedPool, func(p *api.PoolSpec) error {
 			if base = counterInPool(p, writer); base < prev && time.Now().Before(deadline) {

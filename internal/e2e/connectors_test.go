@@ -48,7 +48,7 @@ func (env *connectorEnv) writeConfig(text string, replacements ...string) {
 	paths := []string{"/run/authd-dns-connector", env.dir, "/var/lib/authd-dns-connector", env.dir}
 	for i := 0; i < len(replacements); i += 2 {
 		if !strings.Contains(text, replacements[i]) {
-			env.Fatalf("the document does not have %q any more:\n%s", replacements[i], text)
+			env.Fatalf("documented example does not contain %q:\n%s", replacements[i], text)
 		}
 	}
 	env.writeFile("connector.toml", strings.NewReplacer(append(paths, replacements...)...).Replace(text))
@@ -76,7 +76,7 @@ func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
 	env.Cleanup(func() {
 		stopProcess(connector)
 		if text, _ := os.ReadFile(log.Name()); env.Failed() {
-			env.Logf("the connector:\n%s", text)
+			env.Logf("connector log:\n%s", text)
 		}
 	})
 	return connector
@@ -91,7 +91,7 @@ func (env *connectorEnv) eventually(description string, condition func() error) 
 			return
 		}
 	}
-	env.Fatalf("%s: %v", description, err)
+	env.Fatalf("timed out waiting for %s: %v", description, err)
 }
 
 // docConfigSection returns the first paragraph of an indented example that contains substr, from a
@@ -108,7 +108,7 @@ func docConfigSection(t *testing.T, document, substr string) string {
 			return sections[i]
 		}
 	}
-	t.Fatalf("%s has no example with %s", document, substr)
+	t.Fatalf("%s has no example containing %s", document, substr)
 	return ""
 }
 
@@ -148,11 +148,11 @@ func (env *connectorEnv) testMailgun() {
 
 	env.writeFile("mailgun.key", "another key\n")
 	if out, err := env.runCheck(); err == nil || !strings.Contains(out, "refuses the access key") {
-		env.Errorf("with a wrong API key, the check says %v: %s", err, out)
+		env.Errorf("check with a wrong API key: error = %v, want a report of the rejected key: %s", err, out)
 	}
 	connector := env.startConnector()
 	env.mustRunCLI("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
-	env.eventually("staff read that Mailgun refuses the key", func() error {
+	env.eventually("the signer list to report the rejected key", func() error {
 		if out := env.mustRunCLI("signer", "list"); !strings.Contains(out, "refuses the access key") {
 			return errors.New(out)
 		}
@@ -161,17 +161,17 @@ func (env *connectorEnv) testMailgun() {
 	env.writeFile("mailgun.key", "secret\n")
 	stopProcess(connector) // a running connector would reload the key only after ten seconds
 	env.startConnector()
-	env.eventually("the domain is ready", func() error {
+	env.eventually("the domain to become ready", func() error {
 		if d := env.showDomain(domain); !d.Mail.Ready() {
-			return fmt.Errorf("%+v", d.Mail)
+			return fmt.Errorf("mail status = %+v, want ready", d.Mail)
 		}
 		return nil
 	})
 	sent, err := mailgun.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n"))
 	if selector := env.showDomain(domain).Keys[0].Selector; err != nil || !strings.Contains(string(sent), " s="+selector+";") {
-		env.Errorf("authd's key is %s, and Mailgun sends %s, %v", selector, sent, err)
+		env.Errorf("Mailgun Send() = %s, %v; want a message signed with selector %s", sent, err, selector)
 	}
 	if out, err := env.runCheck(); err != nil {
-		env.Errorf("all is well, and the check says %v: %s", err, out)
+		env.Errorf("check with the correct API key: %v: %s", err, out)
 	}
 }

@@ -72,7 +72,7 @@ func (user *consoleUser) mustGetPage(target string, status int, want string) (te
 	user.Helper()
 	got, text, redirect := user.fetchPage(target, nil)
 	if got != status || !strings.Contains(text, want) {
-		user.Fatalf("%s: %d, without %q:\n%s", target, got, want, text)
+		user.Fatalf("GET %s: status %d, want status %d and the text %q:\n%s", target, got, status, want, text)
 	}
 	return text, redirect
 }
@@ -109,7 +109,7 @@ groups = { dns-admins = "admin", helpdesk = "support" }
 		_, target := user.mustGetPage("/login/account?next=/domains", http.StatusSeeOther, "")
 		callbackURL := provider.logIn(name, target)
 		if _, next := user.mustGetPage(callbackURL, http.StatusOK, ""); next != "/domains" {
-			t.Errorf("%s is sent to %q", name, next)
+			t.Errorf("%s is redirected to %q after login, want /domains", name, next)
 		}
 		page, _ := user.mustGetPage("/domains", http.StatusOK, "by their account")
 		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + scope + `\b.*by their account`).MatchString(tokens) {
@@ -123,22 +123,22 @@ groups = { dns-admins = "admin", helpdesk = "support" }
 		base, _ := url.Parse(user.consoleURL())
 		stolenCookies := user.browser.Jar.Cookies(base)
 		if status, _, redirect := user.fetchPage("/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther || redirect != "/login" {
-			t.Errorf("%s signs out: %d, and is sent to %q", name, status, redirect)
+			t.Errorf("logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}
 		if status, _, redirect := user.fetchPage("/domains", nil); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
-			t.Errorf("%s has signed out, and still gets the page: %d %q", name, status, redirect)
+			t.Errorf("GET /domains after logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}
 		user.browser.Jar.SetCookies(base, stolenCookies)
 		if status, _, redirect := user.fetchPage("/domains", nil); len(stolenCookies) == 0 || status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
-			t.Errorf("%s has signed out, and a copy of the cookie still gets the page: %d %q", name, status, redirect)
+			t.Errorf("GET /domains with a copied cookie after logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}
 	}
 
 	eve := o.newConsoleUser()
 	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
-	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "somebody may not log in") || !strings.Contains(nodeLog, "pages.login.groups has only") {
-		t.Error("the log does not say why Eve may not log in")
+	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "pages.login.groups has only") {
+		t.Error("node log does not explain why Eve's login was denied")
 	}
 
 	_, target = eve.mustGetPage("/login/account", http.StatusSeeOther, "")
@@ -146,6 +146,6 @@ groups = { dns-admins = "admin", helpdesk = "support" }
 	provider.stop()
 	eve.mustGetPage(callbackURL, http.StatusBadGateway, "sign in with a token")
 	if status, _, redirect := eve.fetchPage("/login", url.Values{"token": {o.token}, "next": {"/domains"}}); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/domains") {
-		t.Errorf("without the provider, a token does not log in: %d, %q", status, redirect)
+		t.Errorf("token login while the provider is down: status %d, redirect %q; want 303 to /domains", status, redirect)
 	}
 }

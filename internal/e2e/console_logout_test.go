@@ -38,7 +38,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		defer resp.Body.Close()
 		text, err := io.ReadAll(resp.Body)
 		if err != nil || len(jar.Cookies(resp.Request.URL)) != 1 || !csrfTokenPattern.Match(text) {
-			t.Fatalf("logging in: %s, %v", resp.Status, err)
+			t.Fatalf("log in: status %s, error %v; want one cookie and a page with a CSRF token", resp.Status, err)
 		}
 		return string(text), jar.Cookies(resp.Request.URL)[0]
 	}
@@ -68,21 +68,21 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	_, other := logIn() // the same user in another browser
 	for node := 1; node <= numDevNodes; node++ {
 		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK || statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
-			t.Fatalf("%s refuses the session before the log-out", nodeName(node))
+			t.Fatalf("%s rejects a session before the logout", nodeName(node))
 		}
 	}
 	if status := statusWithCookie(copied, 1, "/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
-		t.Fatalf("logging out: %d", status)
+		t.Fatalf("POST /logout: status %d, want 303", status)
 	}
 	for node := 1; node <= numDevNodes; node++ {
-		c.waitFor(nodeName(node)+" to refuse the copied cookie", func() error {
+		c.waitFor(nodeName(node)+" to reject the copied cookie", func() error {
 			if status := statusWithCookie(copied, node, "/domains", nil); status != http.StatusSeeOther {
-				return fmt.Errorf("it answers %d", status)
+				return fmt.Errorf("status %d, want 303", status)
 			}
 			return nil
 		})
 		if status := statusWithCookie(other, node, "/domains", nil); status != http.StatusOK {
-			t.Errorf("%s refuses the session of another browser: %d", nodeName(node), status)
+			t.Errorf("%s rejects the session of the other browser: status %d, want 200", nodeName(node), status)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	c.start()
 	c.waitForReady(1)
 	if out := c.mustExec("/usr/bin/authd", "tenant", "set", "acme"); !strings.Contains(out, "acme") {
-		t.Errorf("a command in the container printed %q", out)
+		t.Errorf("authd tenant set printed %q, want it to name acme", out)
 	}
 
 	c.mustExec("/bin/kill", "-HUP", "1")
@@ -49,15 +49,15 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 	c.mustExec("/bin/kill", "-TERM", "1")
 	<-c.process.Done
 	if c.process.Err != nil {
-		t.Errorf("the container ended with %v", c.process.Err)
+		t.Errorf("container exited with %v, want success", c.process.Err)
 	}
 	c.start()
 	c.waitForReady(1)
 	if out := c.mustExec("/usr/bin/authd", "tenant", "list"); !strings.Contains(out, "acme") {
-		t.Errorf("after the upgrade, the tenants are %q", out)
+		t.Errorf("authd tenant list after the upgrade printed %q, want it to include acme", out)
 	}
 	if out := c.mustExec("/bin/sh", "-c", "cat "+c.root+"/proc/[0-9]*/stat"); strings.Contains(out, ") Z ") {
-		t.Errorf("nobody collects ended processes:\n%s", out)
+		t.Errorf("container has zombie processes:\n%s", out)
 	}
 }
 
@@ -74,14 +74,14 @@ func (c *container) fenceByFillingDisk() {
 	}
 	c.eventually(labStartTimeout, "a fenced node", func() error {
 		if err := write(); err != nil {
-			return fmt.Errorf("the node does not know yet that there is room: %w", err)
+			return fmt.Errorf("node has not yet noticed the free space: %w", err)
 		}
 		if out, err := exec.Command("dd", "if=/dev/zero", "of="+filler, "bs=4k").CombinedOutput(); err == nil {
-			c.Fatalf("the disk is not full: %s", out)
+			c.Fatalf("dd succeeded, want it to fill the disk: %s", out)
 		}
 		for i := 0; i < 100 && write() == nil; i++ {
 		}
-		logErr := c.checkLogContains("fenced off", 1)
+		logErr := c.checkLogContains("node is fenced", 1)
 		return errors.Join(logErr, os.Remove(filler))
 	})
 }
@@ -93,7 +93,7 @@ func newContainer(l *lab) *container {
 	binary := l.makeRelease("images")
 	images, err := filepath.Glob(filepath.Join(l.dir, "dist/*_image_amd64.tar"))
 	if err != nil || len(images) != 1 {
-		l.Fatal(images, err)
+		l.Fatalf("built images = %q, %v; want exactly one", images, err)
 	}
 	image := filepath.Join(l.dir, "image")
 	c := &container{lab: l, root: filepath.Join(l.dir, "root")}
@@ -182,11 +182,11 @@ func (c *container) mustExec(command ...string) string {
 // least minCount times.
 func (c *container) checkLogContains(substr string, minCount int) error {
 	if !c.process.IsRunning() {
-		return fmt.Errorf("the container ended: %w", zonetest.ErrStopWaiting)
+		return fmt.Errorf("container exited: %w", zonetest.ErrStopWaiting)
 	}
 	text, err := os.ReadFile(c.process.LogFile)
 	if err == nil && strings.Count(string(text), substr) < minCount {
-		err = errors.New("the log does not say so")
+		err = errors.New("expected message is not in the log yet")
 	}
 	return err
 }

@@ -91,7 +91,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 
 	files, err := filepath.Glob(filepath.Join(savedReportsDir, "*.eml"))
 	if err != nil || len(files) != 2 {
-		t.Fatalf("%v: %v", err, files)
+		t.Fatalf("saved reports = %q, %v; want 2 files", files, err)
 	}
 	// Another mail server forwards the same report over HTTP. The node verifies it, but does not
 	// count it again.
@@ -101,7 +101,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
 	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), receiverDomain) {
-		t.Errorf("a report that came by HTTP: %v\n%s", err, out)
+		t.Errorf("posting a duplicate report: %v; want it to name the receiver and not be counted:\n%s", err, out)
 	}
 }
 
@@ -131,7 +131,7 @@ func (env *internetEnv) fetchKeysAsSigner(domain string) {
 	signer := *env.cluster
 	signer.token = created.Token
 	if out, err := signer.runCLI(1, "key", "fetch", domain); err != nil {
-		env.Fatalf("%v: %s", err, out)
+		env.Fatalf("authd key fetch: %v: %s", err, out)
 	}
 }
 
@@ -140,16 +140,16 @@ func (env *internetEnv) fetchKeysAsSigner(domain string) {
 // section 7.1).
 func (env *internetEnv) checkReportAuthorization(domain string) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the record that allows reports", func() error {
+	env.eventually(labSettleTimeout, "the report authorization record", func() error {
 		texts, err := lookupTXT(domain + "._report._dmarc.reports.p-dns.test")
 		if err == nil && (len(texts) != 1 || texts[0] != "v=DMARC1") {
-			err = fmt.Errorf("it is %q", texts)
+			err = fmt.Errorf("TXT records = %q, want only v=DMARC1", texts)
 		}
 		return err
 	})
 	r, err := queryDNS("udp", resolverAddress, "_dmarc."+domain, dns.TypeTXT)
 	if err != nil || !strings.Contains(fmt.Sprint(r.Answer), "rua=mailto:dmarc@reports.p-dns.test") {
-		env.Errorf("the customer's DMARC record: %v %v", err, r)
+		env.Errorf("query for the customer's DMARC record = %v, %v; want a record with the platform's rua address", r, err)
 	}
 }
 
@@ -218,7 +218,7 @@ func (env *internetEnv) waitForReportTotals(want, selector string) {
 		env.eventually(labSettleTimeout, "the reports in authd "+strings.Join(command, " "), func() error {
 			out, err := env.runCLI(3, command...) // node 3 did not receive a report itself
 			if err != nil || !strings.Contains(out, want) {
-				return fmt.Errorf("%v, and it does not say %q:\n%s", err, want, out)
+				return fmt.Errorf("error = %v, want output containing %q:\n%s", err, want, out)
 			}
 			return nil
 		})
@@ -233,6 +233,6 @@ func (env *internetEnv) waitForReportTotals(want, selector string) {
 		}
 	}
 	if countedOnce := "authd_reports_total{result=\"counted\"} 1\n"; results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
-		env.Errorf("the metrics say\n%s", results)
+		env.Errorf("report metrics do not show exactly two counted reports:\n%s", results)
 	}
 }

@@ -43,7 +43,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		env.eventually(labSettleTimeout, "the new records of "+zone, func() error {
 			r, err := queryDNS("udp", "192.0.2.21:53", d.Domain, dns.TypeNS)
 			if err == nil && len(r.Ns) == 0 {
-				err = errors.New("the name is not delegated yet")
+				err = errors.New("name is not delegated yet")
 			}
 			return err
 		})
@@ -53,11 +53,11 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	// This zone has no chain of trust, so its key signs immediately.
 	env.activeKeyName(plain.Domain)
 	if r, err := queryDNS("udp", resolverAddress, "_domainkey."+trusted.Domain, dns.TypeTXT); err != nil || r.Rcode != dns.RcodeNameError {
-		t.Fatalf("the resolver does not deny the new name: %v %v", r, err)
+		t.Fatalf("query for the new name = %v, %v; want NXDOMAIN from the resolver's cache", r, err)
 	}
 	until := env.getVisibleAt(trusted.Domain)
 	if wait := time.Until(until); wait < 4*time.Minute || wait > 10*time.Minute {
-		t.Errorf("the key waits for %s, and the zone's negative TTL is 5 minutes", wait)
+		t.Errorf("key waits for %s, want 4m to 10m for a negative TTL of 5m", wait)
 	}
 	env.checkWaitIsShown(trusted.Domain, until)
 
@@ -68,10 +68,10 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 		t.Fatal(err)
 	}
 	if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
-		t.Errorf("receivers don't find %s: %q %v", name, texts, err)
+		t.Errorf("lookupTXT(%s) = %q, %v; want one record", name, texts, err)
 	}
 	if d := env.getVisibleAt(trusted.Domain); !d.IsZero() {
-		t.Errorf("all receivers see the records, and visible_at is still %s", d)
+		t.Errorf("visible_at = %s after the caches expired, want it unset", d)
 	}
 }
 
@@ -100,7 +100,7 @@ func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Kno
 	for _, zone := range signed {
 		r, err := queryDNS("udp", resolverAddress, "sender."+zone, dns.TypeA)
 		if err != nil || r.Rcode != dns.RcodeNameError {
-			env.Fatalf("%s: %v %v", zone, r, err)
+			env.Fatalf("query for a nonexistent name in %s = %v, %v; want NXDOMAIN", zone, r, err)
 		}
 	}
 	return customers, resolver
@@ -109,10 +109,10 @@ func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Kno
 // waitForDNSKEY waits until server publishes a DNSKEY record at apex, and returns the first one.
 func (env *internetEnv) waitForDNSKEY(server, apex string) (key *dns.DNSKEY) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the key of "+apex, func() error {
+	env.eventually(labSettleTimeout, "the DNSKEY of "+apex, func() error {
 		r, err := queryDNS("tcp", server, apex, dns.TypeDNSKEY)
 		if err != nil || len(r.Answer) == 0 {
-			return fmt.Errorf("%v, error %v", r, err)
+			return fmt.Errorf("DNSKEY query = %v, %v; want an answer", r, err)
 		}
 		key = r.Answer[0].(*dns.DNSKEY)
 		return nil
@@ -139,7 +139,7 @@ func (env *internetEnv) checkWaitIsShown(domain string, until time.Time) {
 	for _, command := range [][]string{{"show", domain}, {"check", domain, "--records"}, {"check", "news@" + domain}} {
 		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) {
 			// The command may fail, because the domain is not ready.
-			env.Errorf("authd %s does not say %s:\n%s", strings.Join(command, " "), timestamp, out)
+			env.Errorf("output of authd %s does not contain %s:\n%s", strings.Join(command, " "), timestamp, out)
 		}
 	}
 	var link struct{ Secret string }
@@ -152,6 +152,6 @@ func (env *internetEnv) checkWaitIsShown(domain string, until time.Time) {
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
 	if err != nil || !strings.Contains(string(page), `datetime="`+timestamp) || !strings.Contains(string(page), "still remember that they were not there") {
-		env.Errorf("the set-up page does not say %s: %v\n%s", timestamp, err, page)
+		env.Errorf("setup page does not explain the wait until %s (error: %v):\n%s", timestamp, err, page)
 	}
 }

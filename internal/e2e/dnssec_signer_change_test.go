@@ -22,32 +22,32 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 	old := env.publishDS()
 	signer, replica := env.secondaries[0], env.secondaries[1]
 	signer.Stop()
-	env.checkValidated("the server that signs is lost")
+	env.checkValidated("after losing the signing secondary")
 
 	env.disableDNSSEC()
-	env.checkResolves("the DS record is gone", false)
+	env.checkResolves("after removing the DS record", false)
 	replica.Reconfigure(env.secondaryConfig(replica))
-	env.waitForUnsignedZones(replica, "a copy without signatures")
+	env.waitForUnsignedZones(replica, "after reconfiguring the replica")
 	env.makeRandomChange()
-	env.waitForUnsignedZones(replica, "a change after it")
+	env.waitForUnsignedZones(replica, "after a change without DNSSEC")
 
 	env.signerAddr = "192.0.2.63"
 	env.mustRunCLI("server", "set", "signer1", env.signerAddr, "--signs")
 	signer.software = next
 	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signerAddr, env.secondaryConfig(signer))
 	replica.Reconfigure(env.secondaryConfig(replica))
-	env.checkResolves("another program signs", false)
+	env.checkResolves("after starting the new signing secondary", false)
 	env.makeRandomChange()
 	env.updateDelegation()
 	if ds := env.publishDS(); ds == old {
-		t.Errorf("the DS record is still %s", ds)
+		t.Errorf("DS record is still %s, want one for a new key", ds)
 	}
 	env.waitForIdenticalCopy()
 
 	env.disableDNSSEC()
 	for _, secondary := range env.secondaries {
 		secondary.Reconfigure(env.secondaryConfig(secondary))
-		env.waitForUnsignedZones(secondary, "the end of DNSSEC")
+		env.waitForUnsignedZones(secondary, "after disabling DNSSEC")
 	}
 }
 

@@ -46,7 +46,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	ds := env.publishDS()
 	env.waitForZoneShow("its parent test has the same")
 	if findings := env.runDNSSECCheckers(); findings != "" {
-		env.Errorf("judges of DNSSEC find errors:\n%s", findings)
+		env.Errorf("DNSSEC checkers found errors:\n%s", findings)
 	}
 	if longMode != "" {
 		ds = env.rollOverKSK(ds)
@@ -63,9 +63,9 @@ func TestResolversValidateSignedZones(t *testing.T) {
 			}
 			return nil
 		})
-		env.eventuallyAdvancingClock(time.Hour, "another key signs", func() error {
+		env.eventuallyAdvancingClock(time.Hour, "a different key to become active", func() error {
 			if after := env.activeSelector(); after == before || after == "" {
-				return fmt.Errorf("%s signs", after)
+				return fmt.Errorf("active selector is %s, want a new one", after)
 			}
 			return nil
 		})
@@ -78,11 +78,11 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	env.updateDelegation("p-dns DS " + mismatchedDS)
 	env.waitForZoneShow("enter DS " + ds + " in its place")
 	if findings := env.runDNSSECCheckers(); !strings.Contains(findings, "E:") || !strings.Contains(findings, "ERROR") {
-		env.Errorf("the judges do not both find a wrong DS record:\n%s", findings)
+		env.Errorf("want both dnsviz and zonemaster to report the mismatched DS record, got:\n%s", findings)
 	}
 	env.checkRejectedWhileDSExists("server", "set", "signer1", env.signerAddr, "--no-signs")
 	env.checkRejectedWhileDSExists("settings", "--no-hidden-nodes")
-	env.eventuallyAdvancingClock(2*time.Minute, "the leader sees the DS record", func() error {
+	env.eventuallyAdvancingClock(2*time.Minute, "an issue about the mismatched DS record", func() error {
 		for i := 1; i <= 3; i++ {
 			for line := range strings.Lines(string(env.mustRequest(i, "GET", "/metrics", nil, nil).body)) {
 				if strings.HasPrefix(line, "authd_wrong{") && strings.Contains(line, `of="p-dns.test"`) {
@@ -90,7 +90,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 				}
 			}
 		}
-		return errors.New("no leader tells of it")
+		return errors.New("no node reports an issue for p-dns.test")
 	})
 	env.disableDNSSEC()
 	env.mustRunCLI("settings", "--no-hidden-nodes")
@@ -134,7 +134,7 @@ func (env *dnssecEnv) publishDS() (ds string) {
 	env.advanceClock(49 * time.Hour)
 	ds = env.waitForZoneShow("enter DS ")
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("the DS record is there")
+	env.checkValidated("after publishing the DS record")
 	return ds
 }
 
@@ -143,7 +143,7 @@ func (env *dnssecEnv) publishDS() (ds string) {
 func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
-	env.eventuallyAdvancingClock(24*time.Hour, "DNSSEC ends", func() error {
+	env.eventuallyAdvancingClock(24*time.Hour, "authd to allow disabling DNSSEC", func() error {
 		if out, err := env.runCLI(1, "server", "set", "signer1", env.signerAddr, "--no-signs"); err != nil {
 			return errors.New(out)
 		}
@@ -186,10 +186,10 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 		if err := env.parent.UpdateZone(test, text); err != nil {
 			env.Fatal(err)
 		}
-		env.eventually(labSettleTimeout, "the parent's change", func() error {
+		env.eventually(labSettleTimeout, "the parent zone to be updated", func() error {
 			r, err := queryDNS("tcp", "192.0.2.11:53", "p-dns.test.", dns.TypeDS)
 			if err == nil && len(r.Answer) != len(dsRecords) {
-				err = fmt.Errorf("%d DS records, want %d", len(r.Answer), len(dsRecords))
+				err = fmt.Errorf("got %d DS records, want %d", len(r.Answer), len(dsRecords))
 			}
 			return err
 		})
@@ -202,7 +202,7 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 	env.parent = env.zonetestLab().StartKnot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
 	r, err := queryDNS("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
-		env.Fatalf("the keys of test: %v, error %v", r, err)
+		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
 	env.resolver = env.zonetestLab().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
 }
@@ -216,14 +216,14 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	env.Helper()
 	r, err := queryDNS("tcp", "192.0.2.11:53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
-		env.Fatalf("the keys of test: %v, error %v", r, err)
+		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
 	probeFile, anchor := filepath.Join(env.lab.dir, "dnsviz.json"), env.writeFile("anchor", r.Answer[0].String()+"\n")
 	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x", "test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
 	// "dnsviz grok" would produce machine-readable output, but it fails to start on Debian 12.
 	output := env.runProgram("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
 	if !strings.Contains(output, "RRSIG: p-dns.test/") {
-		env.Fatalf("dnsviz saw no signature:\n%s", output)
+		env.Fatalf("dnsviz found no RRSIG for p-dns.test:\n%s", output)
 	}
 	output += env.runProgram("zonemaster-cli", "p-dns.test", "--no-ipv6", "--no-progress", "--show-testcase", "--level", "ERROR", "--hints",
 		env.writeFile("hints", ". 3600 IN NS a.root.\na.root. 3600 IN A 192.0.2.10\n"))
@@ -254,23 +254,23 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 		control("zone-key-rollover", "p-dns.test", "ksk")
 	}
 	ds = strings.TrimSuffix(env.waitForZoneShow("the zone's key is changing. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
-	env.checkValidated("two keys are there")
+	env.checkValidated("with both keys published")
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("the DS record fits the new key")
+	env.checkValidated("with the DS record of the new key")
 	if signer.software == "bind" {
 		control("dnssec", "-checkds", "-key", strings.Fields(ds)[0], "published", "p-dns.test")
 		control("dnssec", "-checkds", "-key", keyTag, "withdrawn", "p-dns.test")
 	} else {
 		control("zone-ksk-submitted", "p-dns.test")
-		env.eventually(labSettleTimeout, "the old key ends", func() error {
+		env.eventually(labSettleTimeout, "the old key to be removed", func() error {
 			r, err := queryDNS("tcp", env.secondaries[1].Address+":53", "p-dns.test.", dns.TypeDNSKEY)
 			if err == nil && len(r.Answer) != 1 {
-				err = fmt.Errorf("%d keys", len(r.Answer))
+				err = fmt.Errorf("got %d DNSKEY records, want 1", len(r.Answer))
 			}
 			return err
 		})
 	}
-	env.checkValidated("the old key has ended")
+	env.checkValidated("after retiring the old key")
 	return ds
 }
 
@@ -282,7 +282,7 @@ func (env *dnssecEnv) checkDayWithoutSigner() {
 	if err := env.resolver.SetValidationTime(time.Now().AddDate(0, 0, 1)); err != nil {
 		env.Fatal(err)
 	}
-	env.checkValidated("the server that signs was away for a day")
+	env.checkValidated("after a day without the signing secondary")
 	if err := env.resolver.SetValidationTime(time.Time{}); err != nil {
 		env.Fatal(err)
 	}
@@ -303,18 +303,18 @@ func (env *dnssecEnv) moveSigner(ds string) {
 	env.runProgram("mkdir", "-p", serverPath(env.signerAddr, "zones"))
 	env.runProgram("sh", "-c", "cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signerAddr, keys)))
 	signer.Secondary = env.zonetestLab().StartSecondary(signer.software, env.signerAddr, env.secondaryConfig(signer))
-	env.eventually(labSettleTimeout, "another server has signed the whole zone", func() error {
+	env.eventually(labSettleTimeout, "the new server to sign the whole zone", func() error {
 		r, err := queryDNS("tcp", env.signerAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
 		if err == nil && len(r.Answer) == 0 {
-			err = errors.New("it has no NSEC3PARAM record yet")
+			err = errors.New("zone has no NSEC3PARAM record yet")
 		}
 		return err
 	})
 	env.mustRunCLI("server", "set", "signer1", env.signerAddr)
-	env.checkValidated("two servers sign with the same key")
+	env.checkValidated("with two servers signing with the same key")
 	replica.Reconfigure(env.secondaryConfig(replica))
 	env.updateDelegation("p-dns DS " + ds)
-	env.checkValidated("the parent has the address of another server that signs")
+	env.checkValidated("after updating the glue for the new signing secondary")
 	old.Stop()
 	env.waitSecondariesServing()
 }
@@ -325,7 +325,7 @@ func (env *dnssecEnv) moveSigner(ds string) {
 func (env *dnssecEnv) waitForIdenticalCopy() {
 	env.Helper()
 	signer, replica := env.secondaries[0], env.secondaries[1]
-	env.eventually(labSettleTimeout, "the copy of the signed zone", func() error {
+	env.eventually(labSettleTimeout, "an identical copy of the signed zone", func() error {
 		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.key, signer.secret)
 		if err != nil {
 			return err
@@ -335,9 +335,9 @@ func (env *dnssecEnv) waitForIdenticalCopy() {
 			return err
 		}
 		if serial != copySerial {
-			return fmt.Errorf("the copy has serial %d, and the zone %d", copySerial, serial)
+			return fmt.Errorf("copy has serial %d, want %d", copySerial, serial)
 		}
-		return errors.Join(diffRecords("lacks", signed, copied), diffRecords("has besides", copied, signed))
+		return errors.Join(diffRecords("lacks", signed, copied), diffRecords("has extra records", copied, signed))
 	})
 }
 
@@ -361,7 +361,7 @@ func diffRecords(verb string, a, b map[string]bool) error {
 // of that line, which may be a DS record.
 func (env *dnssecEnv) waitForZoneShow(text string) (ds string) {
 	env.Helper()
-	env.eventuallyAdvancingClock(2*time.Minute, "authd zone show says "+text, func() error {
+	env.eventuallyAdvancingClock(2*time.Minute, "authd zone show to print "+text, func() error {
 		out, err := env.runCLI(2, "zone", "show", "p-dns.test")
 		_, after, ok := strings.Cut(out, text)
 		if err != nil || !ok {
@@ -376,7 +376,7 @@ func (env *dnssecEnv) waitForZoneShow(text string) (ds string) {
 func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 	env.Helper()
 	if out, err := env.runCLI(1, command...); err == nil || !strings.Contains(out, "remove it at the registrar") {
-		env.Errorf("authd %s: %v\n%s", strings.Join(command, " "), err, out)
+		env.Errorf("authd %s: error = %v, want a rejection because the DS record exists:\n%s", strings.Join(command, " "), err, out)
 	}
 }
 
@@ -408,7 +408,7 @@ func (env *dnssecEnv) checkResolves(phase string, wantAD bool) {
 		}
 	}
 	if len(names) < 3 {
-		env.Fatalf("no key in the zone: %v", names)
+		env.Fatalf("domain has no key record in the platform zone; names to query: %v", names)
 	}
 	for name, rcode := range names {
 		env.eventually(labSettleTimeout, phase+", "+name, func() error {
@@ -417,7 +417,7 @@ func (env *dnssecEnv) checkResolves(phase string, wantAD bool) {
 			m.AuthenticatedData = true
 			r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).Exchange(m, resolverAddress)
 			if err == nil && (r.Rcode != rcode || r.AuthenticatedData != wantAD) {
-				err = fmt.Errorf("AD is %v: %v", r.AuthenticatedData, r)
+				err = fmt.Errorf("want RCODE %s and AD=%v, got: %v", dns.RcodeToString[rcode], wantAD, r)
 			}
 			return err
 		})

@@ -48,24 +48,24 @@ func TestClusterGuideCommands(t *testing.T) {
 	env.runNextBlock("promtool", "SUCCESS")
 	env.createSelfSignedCert("/etc/haproxy/api.pem")
 	env.runNextBlock("haproxy.cfg")
-	env.eventually(labSettleTimeout, "the API behind the balancer", func() error {
+	env.eventually(labSettleTimeout, "the API behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1:8443/ready`)
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
-			err = fmt.Errorf("%s", out)
+			err = fmt.Errorf("unexpected response: %s", out)
 		}
 		return err
 	})
-	env.eventually(labSettleTimeout, "the pages behind the balancer", func() error {
+	env.eventually(labSettleTimeout, "the web pages behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1/static/pages.css`)
 		if err == nil && !strings.Contains(out, "--accent") {
-			err = fmt.Errorf("%s", out)
+			err = fmt.Errorf("unexpected response: %s", out)
 		}
 		return err
 	})
 	if len(env.pendingBlocks) > 0 {
-		t.Errorf("nobody typed:\n%s", strings.Join(env.pendingBlocks, "\n"))
+		t.Errorf("the test did not run these blocks of the guide:\n%s", strings.Join(env.pendingBlocks, "\n"))
 	}
-	t.Logf("from make release to the balancer in %v", time.Since(start).Round(time.Second))
+	t.Logf("following the guide took %v", time.Since(start).Round(time.Second))
 	env.testPackageUpgrade("192.0.2.13")
 	env.testPackageRemoval("192.0.2.13")
 }
@@ -90,11 +90,11 @@ func (env *installEnv) runInstallSteps() {
 	env.runNextBlock("authd add", "The customer adds these records")
 	second, err := env.runOperatorShell("authd add --mode cname --tenant acme " + secondDomain)
 	if err != nil {
-		env.Fatalf("%v\n%s", err, second)
+		env.Fatalf("authd add: %v\n%s", err, second)
 	}
 	shown, err := env.runOperatorShell("authd show send.customer.test; authd show " + secondDomain)
 	if err != nil {
-		env.Fatalf("%v\n%s", err, shown)
+		env.Fatalf("authd show: %v\n%s", err, shown)
 	}
 	env.publishCustomerRecords(shown)
 	env.runNextBlock("authd check", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
@@ -106,7 +106,7 @@ func (env *installEnv) runInstallSteps() {
 func (env *installEnv) runBackupSteps() {
 	env.Helper()
 	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3Key + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
-		env.Fatalf("%v\n%s", err, out)
+		env.Fatalf("edit backup.env: %v\n%s", err, out)
 	}
 	env.runNextBlock("authd-dns-backup.timer", "backup.token")
 	env.runNextBlock("start authd-dns-backup", "1 tenant", "mail-dns/kek opens the private keys")
@@ -123,7 +123,7 @@ func (env *installEnv) runOnNode(address, command string, want ...string) string
 	}
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			env.Fatalf("it did not print %q", w)
+			env.Fatalf("output does not contain %q", w)
 		}
 	}
 	return out
@@ -137,23 +137,23 @@ func (env *installEnv) testPackageUpgrade(address string) {
 sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
 dpkg-deb --build -Znone newer newer.deb
 scp newer.deb root@` + address + ":/root/authd-dns.deb"); err != nil {
-		env.Fatalf("%v\n%s", err, out)
+		env.Fatalf("build a newer package: %v\n%s", err, out)
 	}
 	const printPID = "cat /var/lib/authd-dns/lock"
 	before := env.runOnNode(address, printPID)
 	env.runOnNode(address, "apt-get install -y /root/authd-dns.deb", "this node still runs the old one", "systemctl reload authd-dns")
 	if after := env.runOnNode(address, printPID); after != before {
-		env.Errorf("the package replaced process %s by %s", before, after)
+		env.Errorf("installing the package replaced process %s with %s, want it to keep running", before, after)
 	}
 	env.runOnNode(address, "systemctl reload authd-dns")
 	env.eventually(labSettleTimeout, "a new process", func() error {
 		after, err := env.runOperatorShell("ssh root@" + address + " " + printPID)
 		if err == nil && after == before {
-			err = errors.New("the old one runs the node")
+			err = errors.New("the old process still runs the node")
 		}
 		return err
 	})
-	env.eventually(labSettleTimeout, "the new process in the cluster", func() error {
+	env.eventually(labSettleTimeout, "the new process to become ready", func() error {
 		out, err := env.runOperatorShell("ssh root@" + address + " curl -s --unix-socket /var/lib/authd-dns/api.sock http://localhost/ready")
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
 			err = errors.New(out)
@@ -246,7 +246,7 @@ exec chroot . sleep infinity`
 	env.eventually(labSettleTimeout, "the machine "+address, func() error {
 		pid, err := os.ReadFile(filepath.Join(env.dir, address))
 		if err != nil && !p.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		env.hostPIDs[address] = strings.TrimSpace(string(pid))
 		return err
@@ -327,7 +327,7 @@ func (env *installEnv) runOperatorShell(commands string) (string, error) {
 func (env *installEnv) runNextBlock(substr string, want ...string) string {
 	env.Helper()
 	if len(env.pendingBlocks) == 0 || !strings.Contains(env.pendingBlocks[0], substr) {
-		env.Fatalf("the next block of %s is not the one with %q: %q", env.docPath, substr, env.pendingBlocks)
+		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q", env.docPath, substr, env.pendingBlocks)
 	}
 	start := time.Now()
 	out, err := env.runOperatorShell(env.pendingBlocks[0])
@@ -337,7 +337,7 @@ func (env *installEnv) runNextBlock(substr string, want ...string) string {
 	}
 	for _, w := range want {
 		if !strings.Contains(out, w) {
-			env.Fatalf("it did not print %q", w)
+			env.Fatalf("output does not contain %q", w)
 		}
 	}
 	env.pendingBlocks = env.pendingBlocks[1:]
@@ -380,14 +380,14 @@ func (env *installEnv) publishCustomerRecords(output string) {
 	env.Helper()
 	records := extractRecords(output)
 	if strings.Count(records, " NS ") != 2 {
-		env.Fatalf("the customer was given %q", records)
+		env.Fatalf("records for the customer = %q, want two NS records among them", records)
 	}
 	env.startKnot("customer", "192.0.2.21:53", map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
 	// Unbound remembers an unresponsive server for a few seconds.
-	env.eventually(labSettleTimeout, "the customer's name server, as the resolver finds it", func() error {
+	env.eventually(labSettleTimeout, "the resolver to reach the customer's name server", func() error {
 		out, err := env.runOperatorShell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
 		if strings.Count(out, "\n") != 3 {
-			return fmt.Errorf("%q (%v)", out, err)
+			return fmt.Errorf("dig printed %q (error: %v), want three lines", out, err)
 		}
 		return nil
 	})
@@ -399,6 +399,6 @@ func (env *installEnv) createSelfSignedCert(path string) {
 	env.Helper()
 	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
 	if err != nil {
-		env.Fatalf("%v\n%s", err, out)
+		env.Fatalf("create certificate: %v\n%s", err, out)
 	}
 }

@@ -72,14 +72,14 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 			continue
 		}
 		if out := env.runOnMachine("authd record list p.acme.example; authd pool show default; authd status || true"); strings.Count(out, "192.0.2.14") < 3 || strings.Contains(out, "192.0.2.11") || strings.Contains(out, "reads:") {
-			t.Errorf("after %s:\n%s", line, out)
+			t.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
 		}
 	}
 	if !strings.Contains(printed, "has the same") {
-		t.Error(printed)
+		t.Errorf("last restore command did not confirm the delegation:\n%s", printed)
 	}
 	if out := env.runOnMachine("authd check hello@news.acme.example"); !strings.Contains(out, "receivers can verify it") {
-		t.Error(out)
+		t.Errorf("authd check after the restore does not report verifiable mail:\n%s", out)
 	}
 
 	// The machine loses its data, and systemd restarts the node immediately. The node must not
@@ -88,18 +88,18 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	// The final sleep gives the node time to elect itself, which it must not do.
 	env.runOnMachine("until grep -qs 'authd start --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3")
 	if out := env.runOnMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd start --restore") || strings.Contains(out, "this node leads") {
-		t.Errorf("without its data, the only node says: %s", out)
+		t.Errorf("node without data must suggest a restore and not become leader; log: %s", out)
 	}
 	if out := env.runOnMachine("echo x >broken; ! authd start --restore broken 2>&1; ls /etc/authd-dns/founded"); !strings.Contains(out, "broken") {
-		t.Errorf("a backup that nobody can open: %s", out)
+		t.Errorf("restore from a corrupt backup does not name the file: %s", out)
 	}
 	restore := func() {
 		t.Helper()
 		if out := env.runOnMachine("authd start --restore /root/last.snapshot"); !strings.Contains(out, "they are valid again") {
-			t.Errorf("a restore does not say that revoked tokens are back: %s", out)
+			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		if out := env.runOnMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can find its record") {
-			t.Error(out)
+			t.Errorf("authd check after the restore does not report a visible record:\n%s", out)
 		}
 		env.runOnMachine(checkMilterScript) // the backup does not contain this machine's token
 	}
@@ -109,7 +109,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	env.runOnMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /etc/authd-dns/founded; systemctl start authd-dns; authd server set ns1 192.0.2.14; authd zone set p.acme.example")
 	restore()
 	if out := env.runOnMachine("authd start --restore /root/last.snapshot"); !strings.Contains(out, "has customers already") {
-		t.Errorf("a second restore changes nothing, and does not say so: %s", out)
+		t.Errorf("second restore does not report that the existing data is kept: %s", out)
 	}
 }
 
@@ -128,7 +128,7 @@ func commandsInSection(l *lab, path, heading string) (commands []string) {
 		}
 	}
 	if len(commands) == 0 {
-		l.Fatalf("%s has nothing to type below %q", path, heading)
+		l.Fatalf("%s has no commands below %q", path, heading)
 	}
 	return commands
 }

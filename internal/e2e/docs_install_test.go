@@ -45,7 +45,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	env := newFreshHostEnv(l)
 	lines := readRootTranscript(l, installDocPath)
 	if len(lines) > maxInstallCommands {
-		t.Errorf("%s has %d lines to type, more than %d", installDocPath, len(lines), maxInstallCommands)
+		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
 	var elapsed time.Duration
 	for _, line := range lines {
@@ -55,13 +55,13 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 			elapsed += duration
 		}
 	}
-	t.Logf("authd itself needed %v", elapsed.Round(10*time.Millisecond))
+	t.Logf("authd commands took %v", elapsed.Round(10*time.Millisecond))
 	if elapsed > labStartTimeout {
-		t.Errorf("authd itself needed %v", elapsed)
+		t.Errorf("authd commands took %v, want at most %v", elapsed, labStartTimeout)
 	}
 	message := env.sendAndCaptureMail("hello@news.acme.example")
 	if err := l.verifyDKIM("the first mail", message); err != nil {
-		t.Errorf("%v\n%s", err, message)
+		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
 	env.runOnMachine(checkMilterScript)
 	env.checkStartIsIdempotent()
@@ -127,7 +127,7 @@ func (env *freshHostEnv) startFreshMachine(address string) {
 	env.startMachine(address)
 	packages, err := filepath.Glob(filepath.Join(env.dir, "dist", "authd-dns_*_amd64.deb"))
 	if err != nil || len(packages) != 1 {
-		env.Fatal(packages, err)
+		env.Fatalf("built packages = %q, %v; want exactly one", packages, err)
 	}
 	env.runProgram("cp", packages[0], env.rootHomeDir(address))
 }
@@ -224,7 +224,7 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 			running = false
 		case <-time.After(20 * time.Millisecond):
 		case <-time.After(labStartTimeout):
-			env.Fatalf("%s has not ended:\n%s", line.command, out)
+			env.Fatalf("%s did not finish in time:\n%s", line.command, out)
 		}
 		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for them")) {
 			published = true
@@ -235,7 +235,7 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 	}
 	elapsed := time.Since(start) - providerTime
 	if printed := strings.Join(strings.Fields(out.String()), " "); !line.outputPattern().MatchString(printed) {
-		env.Errorf("%s has for %q:\n%s\nIt prints:\n%s", env.docPath, line.command, line.output, out)
+		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.output, out)
 	}
 	return out.String(), elapsed
 }
@@ -286,10 +286,10 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 func (env *freshHostEnv) checkStartIsIdempotent() {
 	env.Helper()
 	if out := env.runOnMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
-		env.Error(out)
+		env.Errorf("repeated authd start must confirm the delegation without waiting; got:\n%s", out)
 	}
 	out, err := env.machineCommand("bash", "-c", "authd start other.example --yes").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "has started with p.acme.example already") {
-		env.Errorf("%v %s", err, out)
+		env.Errorf("authd start with another zone: error = %v, want a rejection: %s", err, out)
 	}
 }

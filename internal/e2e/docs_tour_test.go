@@ -68,7 +68,7 @@ var tourSteps = []tourStep{
 		deleteCNAME := func(name string) {
 			value := regexp.MustCompile(`name="name" value="` + regexp.QuoteMeta(name) + `"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
 			if value == nil {
-				s.Fatalf("there is no %s to delete on %s", name, page)
+				s.Fatalf("page has no record %s to delete:\n%s", name, page)
 			}
 			s.submitForm("/delete", target, url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
 		}
@@ -89,12 +89,12 @@ var tourSteps = []tourStep{
 		page, setup := s.getPage(target)
 		button := regexp.MustCompile(`href="([^"]+)">Set it up at Example DNS<`).FindStringSubmatch(page)
 		if button == nil {
-			s.Fatalf("%s has no such button:\n%s", setup, page)
+			s.Fatalf("%s has no one-click setup button:\n%s", setup, page)
 		}
 		provider := html.UnescapeString(button[1])
 		s.getPage(provider)
 		s.submitForm("", provider, url.Values{"agree": {"yes"}})
-		s.waitUntil("the page turns green", func() bool {
+		s.waitUntil("the setup page reports success", func() bool {
 			page, _ = s.getPage(setup)
 			return strings.Contains(page, "All set")
 		})
@@ -104,11 +104,11 @@ var tourSteps = []tourStep{
 	}},
 	{"Open the console", func(s *tourSession, target string) {
 		if page, _ := s.getPage(target); !strings.Contains(page, "Signed in") {
-			s.Errorf("%s does not log in:\n%s", target, page)
+			s.Errorf("login link %s did not sign in:\n%s", target, page)
 		}
 		s.browser = newCookieClient(s.T)
 		if page, _ := s.getPage(target); !strings.Contains(page, "it works only once") {
-			s.Errorf("%s logs in twice:\n%s", target, page)
+			s.Errorf("login link %s was not rejected on second use:\n%s", target, page)
 		}
 	}},
 }
@@ -127,7 +127,7 @@ func TestDevTourCommands(t *testing.T) {
 			s.runStep(step)
 		}
 	})
-	t.Run("from the end", func(t *testing.T) {
+	t.Run("in reverse", func(t *testing.T) {
 		t.Parallel()
 		s := startTourSession(t, bin)
 		for _, step := range slices.Backward(tourSteps) {
@@ -152,7 +152,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 	command := regexp.MustCompile(`(?m)^go run \./cmd/authd dev\b`).Find(readme)
 	dns, api, err := testPorts.allocate()
 	if command == nil || err != nil {
-		t.Fatalf("README.md says %q, %v", command, err)
+		t.Fatalf("dev command in README.md = %q, port allocation error = %v; want a command and no error", command, err)
 	}
 	s := &tourSession{T: t, dir: t.TempDir(), browser: newCookieClient(t), menu: map[string]string{}}
 	s.ports = strings.NewReplacer(
@@ -188,7 +188,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 		s.menu[match[1]] = match[2]
 	}
 	if missing := firstMissingLine(s.devOutput(), readDocCommands(t, "../../docs/tour.md", "A tour in the terminal")[0].output); missing != "" || len(s.menu) != len(tourSteps)+1 {
-		t.Fatalf("docs/tour.md shows %q, and authd dev prints another list", missing)
+		t.Fatalf("authd dev printed %d suggestions, want %d; first line of docs/tour.md that is missing: %q", len(s.menu), len(tourSteps)+1, missing)
 	}
 	return s
 }
@@ -259,7 +259,7 @@ func (s *tourSession) waitForCommandOutput(command, shown string) {
 	var text string
 	defer func() {
 		if s.Failed() {
-			s.Logf("the last time, it printed:\n%s", text)
+			s.Logf("last output:\n%s", text)
 		}
 	}()
 	s.waitUntil(command+" prints\n"+shown, func() bool { text = s.runCommand(command); return firstMissingLine(text, shown) == "" })
@@ -280,7 +280,7 @@ func (s *tourSession) runDocSection(section string) (first string) {
 	s.Helper()
 	for i, step := range readDocCommands(s.T, "../../docs/tour.md", section) {
 		if entry, listed := s.menu[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.ports.Replace(step.command) {
-			s.Errorf("authd dev lists %q, and docs/tour.md says %q", entry, step.command)
+			s.Errorf("authd dev suggests %q, but docs/tour.md shows %q", entry, step.command)
 		}
 		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd check") {
 			s.waitForCommandOutput(step.command, step.output)
@@ -288,7 +288,7 @@ func (s *tourSession) runDocSection(section string) (first string) {
 		}
 		text := s.runCommand(step.command)
 		if missing := firstMissingLine(text, step.output); missing != "" {
-			s.Errorf("%s does not print %q:\n%s", step.command, missing, text)
+			s.Errorf("output of %s does not contain %q:\n%s", step.command, missing, text)
 		}
 		if i == 0 {
 			first = text
@@ -324,7 +324,7 @@ func (s *tourSession) readPage(resp *http.Response, err error) (text, finalURL s
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK {
-		s.Fatalf("%s: %s, %v\n%s", resp.Request.URL, resp.Status, err, body)
+		s.Fatalf("request for %s: status %s, error %v; want 200:\n%s", resp.Request.URL, resp.Status, err, body)
 	}
 	return string(body), resp.Request.URL.String()
 }

@@ -23,7 +23,7 @@ func (c *cluster) restartWithLabResolver() {
 			c.Fatal(err)
 		}
 		if strings.Contains(string(text), "[verify]") {
-			c.Fatalf("%s has a [verify] table already", path)
+			c.Fatalf("%s already has a [verify] table", path)
 		}
 		text = append(text, fmt.Sprintf("\n[verify]\nresolvers = [%q]\nallow = [\"192.0.2.0/24\", \"2001:db8::/32\"]\n", resolverAddress)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
@@ -49,7 +49,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	domain := env.addDomain(delegatedDomain, "delegated")
 	if domain.State != "pending" {
-		l.Fatalf("a domain that nobody proved is %s, not pending", domain.State)
+		l.Fatalf("state of an unproven domain = %s, want pending", domain.State)
 	}
 	env.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "rival", "name": "Rival"}, nil)
 	var rival domainResponse
@@ -66,7 +66,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.verifyDomain(domain.ID, "verified")
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)
-	l.requireAnswers("proven by its parent", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
+	l.requireAnswers("after verification", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
 	env.verifyDomain(rival.ID, "pending") // another tenant now owns the name
 
 	env.verifyDomain(squatter.ID, "pending") // no CNAME record points to its keys
@@ -75,7 +75,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.waitForReplication(1, 2, 3)
 	selector := strings.TrimSuffix(cname.Records[0].Name, "._domainkey."+cnameDomain)
 	if keys := env.fetchSigningKeys(2, cnameDomain); len(keys) != 1 || keys[0].Selector != selector {
-		l.Fatalf("%s is signed for with %d keys, not with %s alone", cnameDomain, len(keys), selector)
+		l.Fatalf("%s has %d signing keys, want only selector %s", cnameDomain, len(keys), selector)
 	}
 }
 
@@ -94,13 +94,13 @@ func (env *internetEnv) verifyDomain(id, want string) {
 		got = result{}
 		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=served", nil, &got)
 		if got.Domain.State != want && len(got.Silent) > 0 {
-			return fmt.Errorf("%q were silent", got.Silent)
+			return fmt.Errorf("name servers %q did not respond", got.Silent)
 		}
 		return nil
 	})
 	env.Logf("verify: %s: %s", got.Domain.State, got.Detail)
 	if got.Domain.State != want {
-		env.Fatalf("%s is %s, want %s", got.Domain.Domain, got.Domain.State, want)
+		env.Fatalf("state of %s = %s, want %s", got.Domain.Domain, got.Domain.State, want)
 	}
 }
 
@@ -110,7 +110,7 @@ func (env *internetEnv) requireRefused(apex string) {
 	for i := 1; i <= numLabNodes; i++ {
 		r, err := queryDNS("udp", env.dnsAddr(i), apex, dns.TypeSOA)
 		if err != nil || r.Rcode != dns.RcodeRefused {
-			env.Fatalf("node %d on the unproven zone %s: %v %v, not REFUSED", i, apex, r, err)
+			env.Fatalf("node %d: SOA query for the unproven zone %s = %v, %v; want REFUSED", i, apex, r, err)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestResolverResolvesBothModes(t *testing.T) {
 	targets := env.expectedDomainAnswers(cname.ID)
 	for _, record := range cname.Records {
 		if record.Type != "CNAME" {
-			l.Fatalf("a customer in CNAME mode is asked for a record of type %s", record.Type)
+			l.Fatalf("required record in CNAME mode has type %s, want CNAME", record.Type)
 		}
 		found := false
 		for _, a := range targets {
@@ -174,11 +174,11 @@ func TestResolverResolvesBothModes(t *testing.T) {
 	} {
 		r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
 		if err != nil || r.Rcode != want || len(r.Answer) != 0 {
-			l.Fatalf("%s TXT through unbound: %v %v, not an empty %s", name, r, err, dns.RcodeToString[want])
+			l.Fatalf("%s TXT through unbound = %v, %v; want %s with no answer", name, r, err, dns.RcodeToString[want])
 		}
 		numQueries++
 	}
-	t.Logf("unbound with strict QNAME minimisation got %d names of both modes right", numQueries)
+	t.Logf("unbound with strict QNAME minimization resolved %d names correctly", numQueries)
 }
 
 // requireResolves checks that the resolver returns the given records for name. It ignores TTLs,

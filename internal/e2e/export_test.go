@@ -28,29 +28,29 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	c.addDomainWithStandby("two.test", "cname", "default")
 	dir := filepath.Join(l.dir, "export")
 	if out, err := c.runCLI(1, "export", dir); err != nil || !strings.Contains(out, "2 zone files written") {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("authd export: error = %v, want 2 zone files written:\n%s", err, out)
 	}
 	if out, err := c.runCLI(1, "export", dir); err == nil || !strings.Contains(out, "is not empty") {
-		t.Errorf("the same directory again: %v\n%s", err, out)
+		t.Errorf("second export to the same directory: error = %v, want a rejection:\n%s", err, out)
 	}
 	checkOwnerOnlyPermissions(t, dir)
 
 	records, err := c.runCLI(1, "show", "two.test", "--records", "zone")
 	if err != nil {
-		t.Fatalf("%v\n%s", err, records)
+		t.Fatalf("authd show: %v\n%s", err, records)
 	}
 	// This is the customer's own zone.
 	l.writeFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+soaRecord+"@ NS ns.invalid.\n"+records)
 	zones, queries := readExportedZones(t, dir)
 	knotAddr := l.startKnotWithExport(dir, zones)
 	if err := compareReplies(c.dnsAddr(1), knotAddr, queries); err != nil {
-		t.Error(err)
+		t.Errorf("Knot's answers differ from the node's: %v", err)
 	}
 	for _, from := range []string{"send.one.test", "two.test"} {
 		message := l.signWithOpenDKIM(dir, from)
 		results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return lookupTXTFollowingCNAMEs(knotAddr, name) }})
 		if err != nil || len(results) != 1 || results[0].Err != nil || results[0].Domain != from {
-			t.Errorf("mail from %s: %+v, %v\n%s", from, results, err, message)
+			t.Errorf("verifying mail from %s = %+v, %v; want one valid signature by that domain:\n%s", from, results, err, message)
 		}
 	}
 }
@@ -67,10 +67,10 @@ func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
 	}
 	l.startProcess("knot", exec.Command(l.programPath("knotd"), "-c", l.writeFile("knot.conf", config)))
 	for _, apex := range zones {
-		l.eventually(labSettleTimeout, "Knot answering for "+apex, func() error {
+		l.eventually(labSettleTimeout, "Knot to answer for "+apex, func() error {
 			r, err := queryDNS("udp", ip+":53", apex, dns.TypeSOA)
 			if err == nil && len(r.Answer) == 0 {
-				err = fmt.Errorf("it answers %s", dns.RcodeToString[r.Rcode])
+				err = fmt.Errorf("SOA query returned %s without an answer", dns.RcodeToString[r.Rcode])
 			}
 			return err
 		})
@@ -107,7 +107,7 @@ func checkOwnerOnlyPermissions(t *testing.T, dir string) {
 		}
 		info, err := d.Info()
 		if err == nil && info.Mode()&0o077 != 0 {
-			t.Errorf("%s has the mode %s", path, info.Mode())
+			t.Errorf("%s has mode %s, want no access for group or others", path, info.Mode())
 		}
 		return err
 	})
@@ -142,7 +142,7 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 		}
 	}
 	if len(queries) < 50 {
-		t.Fatalf("only %d questions from %v", len(queries), paths)
+		t.Fatalf("got %d queries from %v, want at least 50", len(queries), paths)
 	}
 	return zones, queries
 }
@@ -169,7 +169,7 @@ func (l *lab) signWithOpenDKIM(dir, from string) []byte {
 	out := l.runProgram("opendkim", "-x", l.writeFile("opendkim.conf", config), "-vvv", "-t", l.writeFile("message", message))
 	header := insertedHeaderPattern.FindStringSubmatch(out)
 	if header == nil {
-		l.Fatalf("no signature:\n%s", out)
+		l.Fatalf("opendkim added no signature:\n%s", out)
 	}
 	return []byte(header[1] + ": " + strings.ReplaceAll(header[2], "\n", "\r\n") + "\r\n" + message)
 }

@@ -58,7 +58,7 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 	}
 	for _, name := range []string{"p-dns.test", "p-dns.example", delegatedDomain, key, cnameDomain, alias} {
 		if status, result := env.runOutsideCheck(name); status != 0 || result.Result != "good" {
-			t.Errorf("%s: exit status %d, %+v", name, status, result)
+			t.Errorf("check of %s: exit status %d, %+v; want 0 and result good", name, status, result)
 		}
 	}
 	env.startProcess("exporter", exec.Command(env.binary, "check", "--outside", "--listen", "127.0.0.1:9853", "--root", "192.0.2.10"))
@@ -69,7 +69,7 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 		}
 		defer resp.Body.Close()
 		if text, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(text), "\nprobe_success 1\n") {
-			return fmt.Errorf("%s, %v: %s", resp.Status, err, text)
+			return fmt.Errorf("status %s, error %v; want probe_success 1: %s", resp.Status, err, text)
 		}
 		return nil
 	})
@@ -82,11 +82,11 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 	} {
 		env.platformBackends[1].set(tc.backendAddr)
 		if status, result := env.runOutsideCheck(tc.name); status != 1 || result.Problem.Code != tc.code || !strings.HasPrefix(result.Problem.Zone, strings.TrimSuffix(tc.zone, "test")) {
-			t.Errorf("%s with another server at ns2: exit status %d, %+v, want %s", tc.name, status, result, tc.code)
+			t.Errorf("check of %s with ns2 replaced: exit status %d, %+v; want 1 and code %s", tc.name, status, result, tc.code)
 		}
 	}
 	env.platformBackends[1].set(originalBackend)
 	if status, result := env.runOutsideCheck("none.customer.test"); status != 1 || result.Problem.Code != "not_delegated" {
-		t.Errorf("a name that nobody delegated: exit status %d, %+v", status, result)
+		t.Errorf("check of an undelegated name: exit status %d, %+v; want 1 and code not_delegated", status, result)
 	}
 }

@@ -39,7 +39,7 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 		fault.inject()
 		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.code); return err })
 		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.code, time.Since(start).Seconds())
-		env.eventually(labSettleTimeout, "all views show "+fault.code, func() error { return env.checkIssueShownEverywhere(fault.code) })
+		env.eventually(labSettleTimeout, "all views to show "+fault.code, func() error { return env.checkIssueShownEverywhere(fault.code) })
 	}
 	env.Logf("\n%s", &table)
 }
@@ -174,7 +174,7 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 			for i := range numFaultCustomers {
 				wg.Go(func() {
 					if r, err := env.tryRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/verify", i), nil); err != nil || r.status != http.StatusOK {
-						env.Logf("c%d.test is left to the leader: %v", i, err)
+						env.Logf("check of c%d.test failed, leaving it to the leader: %v", i, err)
 					}
 				})
 			}
@@ -216,7 +216,7 @@ func (env *faultEnv) createExpiringToken() {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultClockSpeed + twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Access api.Token }
 		if env.mustRequest(1, "POST", "/v1/tokens", api.NewToken{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created); expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
-			return errors.New("the request took too long")
+			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}
 		return nil
 	})
@@ -259,7 +259,7 @@ func (env *faultEnv) findIssue(code string) (api.Issue, error) {
 			return issue, nil
 		}
 	}
-	return api.Issue{}, fmt.Errorf("the list has only %q", codes)
+	return api.Issue{}, fmt.Errorf("issue not listed; got codes %q", codes)
 }
 
 // checkIssueShownEverywhere returns an error unless "authd status", the console and the metrics all
@@ -271,7 +271,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	}
 	text := issue.Message + " " + issue.Remedy
 	if status, err := env.runCLI(1, "status"); err == nil || !strings.Contains(status, text) {
-		return fmt.Errorf("authd status (%v) lacks %q:\n%s", err, text, status)
+		return fmt.Errorf("authd status (error: %v) does not contain %q:\n%s", err, text, status)
 	}
 	page, err := env.fetchConsoleOverview()
 	if err != nil {
@@ -280,7 +280,7 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(text, -1) {
 		// Skip timestamps, which the console formats differently.
 		if !strings.Contains(page, part) {
-			return fmt.Errorf("the console lacks %q:\n%s", part, page)
+			return fmt.Errorf("console does not contain %q:\n%s", part, page)
 		}
 	}
 	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)

@@ -67,7 +67,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			allowed = 0o044
 		}
 		if others := info.Mode().Perm() & 0o077; others&^allowed != 0 {
-			t.Errorf("%s is for others too: %v", path, info.Mode())
+			t.Errorf("%s has mode %v, which grants too much to group or others", path, info.Mode())
 		}
 		return nil
 	})
@@ -76,7 +76,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	}
 	for _, name := range []string{"raft.db", "state.bin", "meta.json", "audit-0001.jsonl", "reads-0001.jsonl", "key_usage", "applied", "kek", "env", "api.sock", "state.snapshot", "backup.token", "authority.pem"} {
 		if !seen[name] {
-			t.Errorf("no %s was written: the test looks at less than there is", name)
+			t.Errorf("no file named %s was written, so its mode was not checked", name)
 		}
 	}
 }

@@ -94,11 +94,11 @@ const samplePrivateKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hs
 // exemptFlags lists the flags that have no effect in [TestNoFlagIsIgnored], with the condition that
 // each one needs.
 var exemptFlags = map[string]string{
-	"--follow": "after a change, and none is made", "--save": "the same", "server set --for": "the same", "domain import --update": "the same",
-	"domain import --skip-bad": "with a bad line", "domain import --compare-node": "with targets", "domain recover --unproven": "with an ID in the customer's DNS",
-	"domain recover --dry-run": "the same", "backup restore --without-keys": "with a backup", "backup restore --unsealed": "the same",
-	"check --root": "with --listen, when Prometheus asks", "tenant set --reason": "with a tenant that was suspended",
-	"pool move --account": "with a vendor's connector",
+	"--follow": "needs an applied change", "--save": "needs an applied change", "server set --for": "needs an applied change", "domain import --update": "needs an applied change",
+	"domain import --skip-bad": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --unproven": "needs an ID in the customer's DNS",
+	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --unsealed": "needs a backup",
+	"check --root": "needs --listen and a scrape by Prometheus", "tenant set --reason": "needs a suspended tenant",
+	"pool move --account": "needs a vendor connector",
 }
 
 // TestNoFlagIsIgnored adds each flag of a command to each example in its help text. The flag must
@@ -119,7 +119,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} {
 		// Provide a deleted domain for the examples that restore one.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
-			t.Fatal(out)
+			t.Fatalf("authd %s: exit code %d, want %d:\n%s", command, code, cli.ExitOK, out)
 		}
 	}
 	rec.timeout = 5 * time.Second
@@ -174,13 +174,13 @@ func TestNoFlagIsIgnored(t *testing.T) {
 				}
 				numFlags++
 				if with, _ := rec.runCommand(slices.Concat(example, []string{arg})); with == without {
-					t.Errorf("authd %s: %s is ignored: %s", strings.Join(example, " "), arg, without)
+					t.Errorf("authd %s: adding %s has no effect, want different requests or output:\n%s", strings.Join(example, " "), arg, without)
 				}
 			}
 		}
 	}
 	if numFlags < 500 {
-		t.Errorf("only %d flags were tried: are there no examples in --help any more?", numFlags)
+		t.Errorf("tried %d flags, want at least 500; are the examples missing from --help?", numFlags)
 	}
 }
 

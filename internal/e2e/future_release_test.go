@@ -18,12 +18,12 @@ type sourceEdit struct{ file, old, new string }
 // compact their logs after a few changes, so that a lagging follower needs a snapshot. They also
 // raise the storage version after one second, unless it is pinned.
 var speedupEdits = []sourceEdit{
-	{"cluster/snapshot_policy.go", "maxTail   = 256 << 20", "maxTail   = 4 << 10"},
-	{"cluster/snapshot_policy.go", "minTrailing  = 1024", "minTrailing  = 8"},
-	{"cluster/snapshot_policy.go", "trailingSize = 512 << 20", "trailingSize = 1 << 10"},
-	{"cluster/storage_version.go", "storageVersionEvery = time.Minute", "storageVersionEvery = 100 * time.Millisecond"},
-	{"cluster/storage_version.go", "storageVersionAfter = 24 * time.Hour", "storageVersionAfter = time.Second"},
-	{"internal/node/successor.go", "tooOldTime = 30 * time.Second", "tooOldTime = time.Second"},
+	{"cluster/snapshot_policy.go", "maxTailBytes      = 256 << 20", "maxTailBytes      = 4 << 10"},
+	{"cluster/snapshot_policy.go", "minTrailingLogs  = 1024", "minTrailingLogs  = 8"},
+	{"cluster/snapshot_policy.go", "maxTrailingBytes = 512 << 20", "maxTrailingBytes = 1 << 10"},
+	{"cluster/storage_version.go", "storageVersionInterval = time.Minute", "storageVersionInterval = 100 * time.Millisecond"},
+	{"cluster/storage_version.go", "storageVersionDelay = 24 * time.Hour", "storageVersionDelay = time.Second"},
+	{"internal/node/successor.go", "outdatedGracePeriod = 30 * time.Second", "outdatedGracePeriod = time.Second"},
 }
 
 // nextStorageVersion is the storage version of the release that [nextReleaseEdits] simulates.
@@ -35,51 +35,51 @@ const nextStorageVersion = 2
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseEdits = []sourceEdit{
-	{"cluster/state/storage_version.go", "const KnownStorageVersion = 1", "const KnownStorageVersion = 2"},
+	{"cluster/state/storage_version.go", "const MaxStorageVersion = 1", "const MaxStorageVersion = 2"},
 	// Add a command.
-	{"cluster/state/commands.go", "	entry[accounts.PatchTenant]{", "	entry[accounts.GreetTenant]{apply: ofAccounts((*accounts.Accounts).GreetTenant), since: 2},\n	entry[accounts.PatchTenant]{"},
+	{"cluster/state/commands.go", "\tcommandDef[accounts.PatchTenant]{", "\tcommandDef[accounts.GreetTenant]{apply: accountsRule((*accounts.Accounts).GreetTenant), minVersion: 2},\n\tcommandDef[accounts.PatchTenant]{"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
 	ID string ` + "`cbor:\"1,keyasint\"`" + `
 }
 
-func (GreetTenant) Code() rule.Code { return 900 }
+func (GreetTenant) Code() apply.Code { return 900 }
 
-func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *rule.Refusal) {
-	w.Tell("tenant.greeted", c.ID, rule.NewFacts())
+func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
+	w.Emit("tenant.greeted", c.ID, apply.NewEventData())
 	return true, nil
 }
 
 // AddTenant `},
 	{"internal/apiserver/platform/tenants.go", "	name := in.Body.Name\n", `	if in.Body.ID == "greeted" {
-		if _, err := h.Write(ctx, in.Wait, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
+		if _, err := h.Write(ctx, in.WaitParam, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
 			return nil, err
 		}
 	}
 	name := in.Body.Name
 `},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/command.go", "	Names *Names `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "	Names *Names `cbor:\"7,keyasint\"`\n	Colour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"cluster/state/command.go", "\tNames *CustomerNames `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "\tNames *CustomerNames `cbor:\"7,keyasint\"`\n\tColour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
-	{"cluster/state/apply_domain.go", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n	if c.Colour != \"\" {\n		d.Colour = c.Colour\n	}\n"},
-	{"cluster/state/model.go", "	DMARC  string // explicit policy of this domain; empty: none\n", "	DMARC  string // explicit policy of this domain; empty: none\n	Colour string\n"},
-	{"cluster/state/record.go", "const recordVersion = 1", "const recordVersion = 2"},
-	{"cluster/state/record.go", "func (d *Domain) version() byte {\n", "func (d *Domain) version() byte {\n	if d.Colour != \"\" {\n		return 2\n	}\n"},
-	{"cluster/state/record.go", "func (d *Domain) life(c *codec) {\n", "func (d *Domain) life(c *codec) {\n	if c.version >= 2 {\n		c.text(&d.Colour)\n	}\n"},
+	{"cluster/state/apply_domain.go", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"cluster/state/model.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
+	{"cluster/state/record.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
+	{"cluster/state/record.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
+	{"cluster/state/record.go", "func (d *Domain) codeLifecycle(c *codec) {\n", "func (d *Domain) codeLifecycle(c *codec) {\n\tif c.version >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 2.
-	{"cluster/state/accounts/tenant.go", "	a.number++\n", "	if a.number++; w.StorageVersion() >= 2 {\n		c.MaxDomains = 7\n	}\n"},
+	{"cluster/state/accounts/tenant.go", "\ta.lastTenantNumber++\n", "\ta.lastTenantNumber++\n\tif w.StorageVersion() >= 2 {\n\t\tc.MaxDomains = 7\n\t}\n"},
 	// Change the signature of setup links, which every node must be able to verify.
-	{"internal/apiserver/setup/links.go", "func signLink(", `func linkOwner(m state.Machine, d *state.Domain) *state.Domain {
-	if m.StorageVersion().Number < 2 {
+	{"internal/apiserver/setup/links.go", "func signLink(", `func linkOwner(st state.State, d *state.Domain) *state.Domain {
+	if st.StorageVersion().Number < 2 {
 		return d
 	}
-	return &state.Domain{Tenant: d.Tenant + "+", LinksRevoked: d.LinksRevoked, ID: d.ID}
+	return &state.Domain{Tenant: d.Tenant + "+", LinkGeneration: d.LinkGeneration, ID: d.ID}
 }
 
 func signLink(`},
-	{"internal/apiserver/setup/links.go", "secret := sealLink(key, d, ends)", "secret := sealLink(key, linkOwner(m, d), ends)"},
-	{"internal/apiserver/setup/links.go", "signLink(key, raw[:linkSigned], d))\n", "signLink(key, raw[:linkSigned], d)) || hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], linkOwner(m, d)))\n"},
-	{"keys/policy.go", "func (p Policy) holdFrom(at int64) int64 {\n", "func (p Policy) holdFrom(at int64) int64 {\n	if p.StorageVersion >= 2 {\n		p.SignerHold += time.Hour\n	}\n"},
+	{"internal/apiserver/setup/links.go", "secret := sealLink(key, d, expiresAt)", "secret := sealLink(key, linkOwner(st, d), expiresAt)"},
+	{"internal/apiserver/setup/links.go", "signLink(key, raw[:linkMACOffset], d))\n", "signLink(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], signLink(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
+	{"keys/policy.go", "func (p Policy) remainingCacheTTL(at int64) int64 {\n", "func (p Policy) remainingCacheTTL(at int64) int64 {\n\tif p.StorageVersion >= 2 {\n\t\tp.SignerCacheTTL += time.Hour\n\t}\n"},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
@@ -102,7 +102,7 @@ func writeOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 			t.Fatal(err)
 		}
 		if n := strings.Count(string(text), e.old); n != 1 {
-			t.Errorf("%s has this %d times, and the test replaces it once: %q", e.file, n, e.old)
+			t.Errorf("%s contains %q %d times, want exactly once", e.file, e.old, n)
 		}
 		replace[path] = filepath.Join(dir, strings.ReplaceAll(e.file, "/", "-"))
 		if err := os.WriteFile(replace[path], []byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600); err != nil {
@@ -131,9 +131,9 @@ func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	markLongParallel(t)
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeOverlay(t, t.TempDir(), nextReleaseEdits), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeOverlay(t, t.TempDir(), nextReleaseEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)
 	}
 }
 

@@ -55,9 +55,9 @@ func (p *browserPage) tryClick(label string) {
 	})()`, findClickableJS, label))
 	switch len(point) {
 	case 0:
-		p.Fatalf("nothing on the page can be pressed that says %q:\n%s", label, p.visibleText())
+		p.Fatalf("no clickable element has the label %q; page text:\n%s", label, p.visibleText())
 	case 1:
-		p.Fatalf("%q lies below something else", label)
+		p.Fatalf("the element labeled %q is covered by another element", label)
 	}
 	runAction(p, chromedp.MouseClickXY(point[0], point[1]))
 }
@@ -99,13 +99,13 @@ func (p *browserPage) focusWithTabKey(label string) {
 			return {Words: there ? %[2]q : e.outerHTML.slice(0, 200), Marked: e === document.body || e.matches(":focus-visible") && (style.outlineStyle !== "none" || style.boxShadow !== "none")};
 		})()`, findClickableJS, label))
 		if !focused.Marked {
-			p.Errorf("the tab key goes to this, and nobody sees it: %s", focused.Words)
+			p.Errorf("focused element has no visible focus indicator: %s", focused.Words)
 		}
 		if focused.Words == label {
 			return
 		}
 	}
-	p.Fatalf("the tab key does not get to %q", label)
+	p.Fatalf("the Tab key never moves the focus to %q", label)
 }
 
 func (p *browserPage) pressEnter() {
@@ -121,7 +121,7 @@ func (p *browserPage) clipboardText() string {
 		BrowserContextID: chromedp.FromContext(p.ctx).BrowserContextID,
 	})
 	if err != nil {
-		p.Fatalf("asking for the clipboard: %v", err)
+		p.Fatalf("grant clipboard permission: %v", err)
 	}
 	return evalJS[string](p, `navigator.clipboard.readText()`)
 }

@@ -15,15 +15,15 @@ func TestBrowserHarnessDetectsPageDefects(t *testing.T) {
 	b := startChromium(t)
 	const strictPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'"
 	for _, tc := range []struct{ name, policy, body, want string }{
-		{"none", strictPolicy, `<p>All is well.</p>`, ""},
-		{"a script in the page", strictPolicy, `<script>1</script>`, "the content security policy forbids script-src"},
-		{"text made markup", strictPolicy, `<script src="markup.js"></script>`, "the content security policy forbids require-trusted-types-for"},
-		{"another origin", "", `<img alt="" src="http://localhost:1/pixel.png">`, "a request to another origin"},
-		{"a script that fails", strictPolicy, `<script src="fails.js"></script>`, "a script failed"},
-		{"a missing file", strictPolicy, `<script src="missing.js"></script>`, "missing.js answers 404"},
+		{"no defect", strictPolicy, "no defect", ""},
+		{"inline script", strictPolicy, `<script>1</script>`, "the content security policy forbids script-src"},
+		{"innerHTML assignment", strictPolicy, `<script src="markup.js"></script>`, "the content security policy forbids require-trusted-types-for"},
+		{"cross-origin request", "", `<img alt="" src="http://localhost:1/pixel.png">`, "a request to another origin"},
+		{"uncaught exception", strictPolicy, `<script src="fails.js"></script>`, "a script failed"},
+		{"missing file", strictPolicy, `<script src="missing.js"></script>`, "missing.js answers 404"},
 		{"too wide", "", `<p style="width: 600px">Wide</p>`, "it scrolls sideways, to 6"},
-		{"unreadable in the dark", "", `<style>@media (prefers-color-scheme: dark) { p { color: #eee } }</style><p>Pale</p>`, "dark and narrow: axe, color-contrast"},
-		{"a field without a name", strictPolicy, `<input>`, "axe, label"},
+		{"low contrast in dark mode", "", `<style>@media (prefers-color-scheme: dark) { p { color: #eee } }</style><p>Pale</p>`, "dark and narrow: axe, color-contrast"},
+		{"field without a label", strictPolicy, `<input>`, "axe, label"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -46,7 +46,7 @@ func TestBrowserHarnessDetectsPageDefects(t *testing.T) {
 			p.navigate("/")
 			got := strings.Join(p.collectDefects(), "\n")
 			if tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
-				t.Errorf("found %q, want %q", got, tc.want)
+				t.Errorf("collectDefects() = %q, want %q", got, tc.want)
 			}
 		})
 	}

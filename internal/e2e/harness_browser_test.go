@@ -64,7 +64,7 @@ func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromiu
 	ctx, cancel := chromedp.NewContext(allocator)
 	t.Cleanup(cancel)
 	if err := chromedp.Do(ctx); err != nil {
-		t.Fatalf("starting chromium: %v", err)
+		t.Fatalf("start chromium: %v", err)
 	}
 	return &chromium{ctx: ctx, axeSource: string(axeSource)}
 }
@@ -90,7 +90,7 @@ func (b *chromium) newPage(t *testing.T, origin string) *browserPage {
 	t.Cleanup(cancel)
 	p := &browserPage{T: t, ctx: ctx, axeSource: b.axeSource, origin: origin}
 	if err := chromedp.Listen(ctx, p.handleEvent); err != nil {
-		t.Fatalf("opening a tab: %v", err)
+		t.Fatalf("open tab: %v", err)
 	}
 	// A script in an isolated world receives the page's events without affecting the page's own
 	// scripts.
@@ -146,7 +146,7 @@ func runAction[T any](p *browserPage, a chromedp.Action[T]) T {
 	defer cancel()
 	v, err := chromedp.Run(ctx, a)
 	if err != nil {
-		p.Fatalf("%v\n%s", err, p.visibleText())
+		p.Fatalf("browser action failed: %v; page text:\n%s", err, p.visibleText())
 	}
 	return v
 }
@@ -190,7 +190,7 @@ func (p *browserPage) waitForText(phrases ...string) {
 			return
 		}
 	}
-	p.Fatalf("%s has not all of %q:\n%s", runAction(p, chromedp.Location()), phrases, text)
+	p.Fatalf("%s does not contain all of %q; page text:\n%s", runAction(p, chromedp.Location()), phrases, text)
 }
 
 // waitForJS waits until a JavaScript expression is true. The description appears in the failure
@@ -203,7 +203,7 @@ func (p *browserPage) waitForJS(description, expression string) {
 			return
 		}
 	}
-	p.Fatalf("%s did not come:\n%s", description, p.visibleText())
+	p.Fatalf("timed out waiting for %s; page text:\n%s", description, p.visibleText())
 }
 
 // waitForNavigation calls action, which must start a navigation, and waits until the new page has
@@ -289,7 +289,7 @@ func (p *browserPage) takeRecordedDefects() []string {
 func (p *browserPage) checkRecordedDefects() {
 	p.Helper()
 	for _, defect := range p.takeRecordedDefects() {
-		p.Error(defect)
+		p.Errorf("browser reported a defect: %s", defect)
 	}
 }
 
@@ -313,7 +313,7 @@ func (p *browserPage) runAxe(viewport, options string) (defects []string) {
 		Nodes    []struct{ HTML, FailureSummary string }
 	}
 	if err := json.Unmarshal([]byte(reply), &violations); err != nil {
-		p.Fatalf("reading what axe found: %v", err)
+		p.Fatalf("decode axe results: %v", err)
 	}
 	for _, v := range violations {
 		for _, n := range v.Nodes {

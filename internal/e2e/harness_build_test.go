@@ -24,7 +24,7 @@ func markLongParallel(t *testing.T) {
 func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("make test-all runs it")
+		t.Skip("skipping long test in short mode; make test-all runs it")
 	}
 }
 
@@ -51,7 +51,7 @@ func buildProgram(t *testing.T, name string) (binary string) {
 	if !builtPrograms.done[sharedPath] {
 		dependOnSources(t, name)
 		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/"+name).CombinedOutput(); err != nil {
-			t.Fatalf("building %s: %v\n%s", name, err, out)
+			t.Fatalf("build %s: %v\n%s", name, err, out)
 		}
 		if builtPrograms.done == nil {
 			builtPrograms.done = map[string]bool{}
@@ -59,7 +59,7 @@ func buildProgram(t *testing.T, name string) (binary string) {
 		builtPrograms.done[sharedPath] = true
 	}
 	if out, err := exec.Command("cp", sharedPath, binary).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("copy binary: %v: %s", err, out)
 	}
 	return binary
 }
@@ -78,7 +78,7 @@ func dependOnSources(t *testing.T, name string) {
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {
-		t.Fatalf("listing the sources of %s: %v", name, err)
+		t.Fatalf("list sources of %s: %v", name, err)
 	}
 	paths := []string{"../../go.mod"}
 	for line := range strings.Lines(string(out)) {

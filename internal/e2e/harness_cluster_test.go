@@ -64,7 +64,7 @@ func (l *lab) buildProgram(name, tags string) string {
 	// belong to another user.
 	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" "../../cmd/$4"; cp "$2" "$3"`, "sh", tags, sharedPath, binary, name)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		l.Fatalf("building %s: %v\n%s", name, err, out)
+		l.Fatalf("build %s: %v\n%s", name, err, out)
 	}
 	return binary
 }
@@ -96,7 +96,7 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time", "1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
 	cmd.Dir = "../.."
 	if out, err := cmd.CombinedOutput(); err != nil {
-		l.Fatalf("%v\n%s", err, out)
+		l.Fatalf("run release tool: %v\n%s", err, out)
 	}
 	return binary
 }
@@ -115,13 +115,13 @@ func (l *lab) startDevIn(binary, dir string) *cluster {
 	c.dev = l.startProcess("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
 	// Shut down gracefully, so that the ports are free when the cleanup returns.
 	l.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
-	l.eventually(labStartTimeout, "authd dev printing ready", func() error {
+	l.eventually(labStartTimeout, "authd dev to print ready", func() error {
 		if !c.dev.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		text, err := os.ReadFile(c.dev.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
-			err = errors.New("no such line yet")
+			err = errors.New("log has no ready line")
 		}
 		return err
 	})
@@ -139,7 +139,7 @@ func (c *cluster) clientTLSConfig() *tls.Config {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(caPEM) {
-		c.Fatalf("%s holds no certificate", c.caFile())
+		c.Fatalf("%s contains no PEM certificate", c.caFile())
 	}
 	return &tls.Config{RootCAs: pool}
 }
@@ -218,7 +218,7 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 		if r.status/100 == 2 {
 			return nil
 		}
-		err = fmt.Errorf("%d\n%s", r.status, r.body)
+		err = fmt.Errorf("status %d\n%s", r.status, r.body)
 		if !slices.Contains([]int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}, r.status) {
 			err = fmt.Errorf("%w: %w", err, zonetest.ErrStopWaiting)
 		}
@@ -226,7 +226,7 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 	})
 	if result != nil {
 		if err := json.Unmarshal(r.body, result); err != nil {
-			c.Fatalf("%s %s at node %d: %v\n%s", method, path, i, err, r.body)
+			c.Fatalf("decode response to %s %s from node %d: %v\n%s", method, path, i, err, r.body)
 		}
 	}
 	return r
@@ -242,7 +242,7 @@ func (c *cluster) runCLI(i int, args ...string) (string, error) {
 
 // waitForLeader waits until one of the given nodes reports a leader, and returns the leader's
 // number.
-func (c *cluster) waitForLeader(nodes ...int) (waitForLeader int) {
+func (c *cluster) waitForLeader(nodes ...int) (leaderNode int) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a leader", func() error {
 		var err error
@@ -257,13 +257,13 @@ func (c *cluster) waitForLeader(nodes ...int) (waitForLeader int) {
 			if err = json.Unmarshal(r.body, &status); err != nil {
 				continue
 			}
-			if waitForLeader, err = strconv.Atoi(strings.TrimPrefix(status.Leader, "node-")); err == nil {
+			if leaderNode, err = strconv.Atoi(strings.TrimPrefix(status.Leader, "node-")); err == nil {
 				return nil
 			}
 		}
 		return err
 	})
-	return waitForLeader
+	return leaderNode
 }
 
 // nodePID returns the process ID in node i's pid file.
@@ -285,7 +285,7 @@ func (c *cluster) killNode(i int) {
 	c.Helper()
 	pid := c.nodePID(i)
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		c.Fatalf("killing node %d: %v", i, err)
+		c.Fatalf("kill node %d: %v", i, err)
 	}
 	c.waitForExit(pid)
 }
@@ -293,11 +293,11 @@ func (c *cluster) killNode(i int) {
 // waitForExit waits until the process with the given ID no longer exists.
 func (c *cluster) waitForExit(pid int) {
 	c.Helper()
-	c.eventually(labSettleTimeout, fmt.Sprintf("process %d gone", pid), func() error {
+	c.eventually(labSettleTimeout, fmt.Sprintf("process %d to exit", pid), func() error {
 		// The test is process 1 of its PID namespace, so it has to reap orphans.
 		_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
 		if err := syscall.Kill(pid, 0); err != syscall.ESRCH {
-			return fmt.Errorf("it is there still (%v)", err)
+			return fmt.Errorf("process still exists (kill returned %v)", err)
 		}
 		return nil
 	})
@@ -334,9 +334,9 @@ func (c *cluster) serveNode(i int) {
 	c.Helper()
 	p := c.startProcess(fmt.Sprintf("node-%d", i), exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
 	c.nodes[i] = p
-	c.eventually(labStartTimeout, fmt.Sprintf("node %d answering", i), func() error {
+	c.eventually(labStartTimeout, fmt.Sprintf("node %d to answer", i), func() error {
 		if !p.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		_, err := queryDNS("udp", c.dnsAddr(i), "p-dns.test.", 6)
 		if err == nil {
@@ -351,7 +351,7 @@ func (c *cluster) serveNode(i int) {
 func (c *cluster) waitForReplication(nodes ...int) {
 	c.Helper()
 	var want uint64
-	c.eventually(labSettleTimeout, fmt.Sprintf("nodes %v equally far", nodes), func() error {
+	c.eventually(labSettleTimeout, fmt.Sprintf("nodes %v to reach the same applied index", nodes), func() error {
 		var status struct {
 			Nodes []struct {
 				ID      string `json:"id"`
@@ -373,7 +373,7 @@ func (c *cluster) waitForReplication(nodes ...int) {
 		want = max(want, applied[fmt.Sprintf("node-%d", nodes[0])])
 		for _, i := range nodes {
 			if a := applied[fmt.Sprintf("node-%d", i)]; a == 0 || a < want {
-				return fmt.Errorf("node %d has applied %d of %d", i, a, want)
+				return fmt.Errorf("node %d has applied index %d, want %d", i, a, want)
 			}
 		}
 		return nil

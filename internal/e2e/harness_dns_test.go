@@ -195,13 +195,13 @@ func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Pr
 	}
 	p := l.startProcess(name, exec.Command(l.programPath("knotd"), "-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex := range zones {
-		l.eventually(labStartTimeout, name+" answering for "+apex, func() error {
+		l.eventually(labStartTimeout, name+" to answer for "+apex, func() error {
 			if !p.IsRunning() {
-				return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+				return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 			}
 			r, err := queryDNS("udp", addr, apex, dns.TypeSOA)
 			if err == nil && (r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0) {
-				err = fmt.Errorf("it answers %s", dns.RcodeToString[r.Rcode])
+				err = fmt.Errorf("SOA query returned %s, want an answer", dns.RcodeToString[r.Rcode])
 			}
 			return err
 		})
@@ -248,9 +248,9 @@ remote-control:
   control-enable: no
 `, host, port, dir, l.writeFile(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
 	p := l.startProcess("unbound", exec.Command(binary, "-d", "-c", l.writeFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
-	l.eventually(labStartTimeout, "unbound answering", func() error {
+	l.eventually(labStartTimeout, "unbound to answer", func() error {
 		if !p.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		// Unbound answers this name itself (RFC 6761, section 6.3), so it sends no upstream query.
 		_, err := queryDNS("udp", resolverAddress, "localhost.", dns.TypeA)

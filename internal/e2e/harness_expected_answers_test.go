@@ -59,13 +59,13 @@ const maxQueriesPerConn = 500
 func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...string) {
 	l.Helper()
 	if len(answers) == 0 {
-		l.Fatalf("%s: nothing to ask for", phase)
+		l.Fatalf("%s: no expected answers to check", phase)
 	}
 	numQueries, mismatches := compareAllAnswers(answers, servers...)
 	if mismatches != nil {
 		l.Fatalf("%s: %d of %d answers are wrong, among them:\n%s", phase, len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
 	}
-	l.Logf("%s: %d answers right at %d nodes over UDP and TCP", phase, numQueries, len(servers))
+	l.Logf("%s: %d correct answers from %d nodes over UDP and TCP", phase, numQueries, len(servers))
 }
 
 // compareAllAnswers queries each server for every answer, over both UDP and TCP. It returns the

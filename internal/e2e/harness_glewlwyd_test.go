@@ -50,7 +50,7 @@ func startGlewlwyd(t *testing.T, redirectURI string, userGroups map[string][]str
 	// Extend the schema so that users have a groups property.
 	sqlite.Stdin = bytes.NewReader(append(schema, `UPDATE g_user_module_instance SET gumi_parameters = json_set(gumi_parameters, '$."data-format".groups', json('{"multiple":true,"read":true,"write":true}'));`...))
 	if out, err := sqlite.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("initialize glewlwyd database: %v: %s", err, out)
 	}
 	g := &glewlwydProvider{T: t, baseURL: fmt.Sprintf("http://127.0.0.1:%d", port)}
 	config := fmt.Sprintf(`port=%d
@@ -164,7 +164,7 @@ func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body
 	}
 	defer resp.Body.Close()
 	if respBody, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
-		g.Fatalf("%s %s: %s: %s", method, path, resp.Status, respBody)
+		g.Fatalf("%s %s: status %s, want 200: %s", method, path, resp.Status, respBody)
 	}
 }
 
@@ -182,7 +182,7 @@ func (g *glewlwydProvider) logIn(name, authURL string) (callbackURL string) {
 	defer resp.Body.Close()
 	location, err := resp.Location()
 	if err != nil {
-		g.Fatalf("%s is sent nowhere: %v", name, err)
+		g.Fatalf("login of %s did not redirect: %v", name, err)
 	}
 	return location.String()
 }

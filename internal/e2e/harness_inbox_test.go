@@ -171,7 +171,7 @@ func verifyAlignedDKIM(text []byte, from string) error {
 		aligned := false
 		for _, v := range results {
 			if err == nil && v.Err != nil {
-				err = fmt.Errorf("the signature by %s: %w", v.Domain, v.Err)
+				err = fmt.Errorf("verify signature by %s: %w", v.Domain, v.Err)
 			}
 			signer, _ := publicsuffix.EffectiveTLDPlusOne(v.Domain)
 			aligned = aligned || signer == orgDomain && signer != ""
@@ -182,13 +182,13 @@ func verifyAlignedDKIM(text []byte, from string) error {
 		case err != nil && dkim.IsTempFail(errors.Unwrap(err)) && time.Now().Before(deadline):
 			continue
 		case err == nil && !aligned:
-			return fmt.Errorf("no signature is by %s", domain)
+			return fmt.Errorf("no signature is aligned with %s", domain)
 		}
 		return err
 	}
 }
 
-var errUnsigned = errors.New("it is unsigned")
+var errUnsigned = errors.New("message is not signed")
 
 // lookupMessage returns the message with the given Message-ID and reports whether it has arrived.
 func (in *smtpInbox) lookupMessage(id string) (r receivedMessage, ok bool) {
@@ -322,7 +322,7 @@ func (s *mailSender) sendUntilReply(from string, matches func(error) bool) error
 		if err := s.sendOnceViaSMTP(from); matches(err) {
 			return nil
 		} else if time.Now().After(deadline) {
-			return fmt.Errorf("to mail from %s, it still says %v", from, err)
+			return fmt.Errorf("timed out waiting for the expected reply to mail from %s; last result: %v", from, err)
 		}
 	}
 }
@@ -356,5 +356,5 @@ func (s *mailSender) sendUntilReceived(from string, matches func(receivedMessage
 			}
 		}
 	}
-	return time.Time{}, fmt.Errorf("%s: no such message among %d", from, len(s.sent)-first)
+	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched", from, len(s.sent)-first)
 }

@@ -121,9 +121,9 @@ func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 }
 
 // getDomain fetches a domain from the API of the given node.
-func (c *cluster) getDomain(node int, getDomain string) (d domainResponse) {
+func (c *cluster) getDomain(node int, name string) (d domainResponse) {
 	c.Helper()
-	c.mustRequest(node, "GET", "/v1/domains/"+getDomain, nil, &d)
+	c.mustRequest(node, "GET", "/v1/domains/"+name, nil, &d)
 	return d
 }
 

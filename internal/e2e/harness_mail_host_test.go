@@ -88,10 +88,10 @@ func (env *internetEnv) newMailHost(name, address string, users ...string) *mail
 	stateDir := filepath.Join(env.lab.dir, "host-"+name)
 	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetupScript, "bash", stateDir, packages}
 	p := env.startProcess("host-"+name, exec.Command(env.programPath("unshare"), append(args, users...)...))
-	env.eventually(labSettleTimeout, "the machine "+name, func() error {
+	env.eventually(labSettleTimeout, "mail host "+name, func() error {
 		pid, err := os.ReadFile(stateDir + ".pid")
 		if err != nil && !p.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		h.pid = strings.TrimSpace(string(pid))
 		return err
@@ -100,7 +100,7 @@ func (env *internetEnv) newMailHost(name, address string, users ...string) *mail
 }
 
 // hostPath returns the path through which the test can access a file of the mail host.
-func (h *mailHost) hostPath(hostPath string) string { return "/proc/" + h.pid + "/root" + hostPath }
+func (h *mailHost) hostPath(name string) string { return "/proc/" + h.pid + "/root" + name }
 
 // writeHostFile writes a file on the mail host.
 func (h *mailHost) writeHostFile(path, text string) {
@@ -206,7 +206,7 @@ func docExample(l *lab, path, substr string) string {
 		}
 	}
 	if len(found) != 1 {
-		l.Fatalf("%s has %d examples with %q, not one", path, len(found), substr)
+		l.Fatalf("%s has %d examples containing %q, want 1", path, len(found), substr)
 	}
 	return found[0]
 }
@@ -215,7 +215,7 @@ func docExample(l *lab, path, substr string) string {
 func replaceOnce(l *lab, text, from, to string) string {
 	l.Helper()
 	if strings.Count(text, from) != 1 {
-		l.Fatalf("%q is not there once:\n%s", from, text)
+		l.Fatalf("want exactly one occurrence of %q in:\n%s", from, text)
 	}
 	return strings.Replace(text, from, to, 1)
 }
@@ -254,10 +254,10 @@ func (h *mailHost) restartPostfix() {
 		// The child processes exit a little later. Until then, they would accept connections meant
 		// for the new Postfix.
 		group := -h.postfix.Cmd.Process.Pid
-		h.eventually(labSettleTimeout, "the end of Postfix on "+h.name, func() error {
+		h.eventually(labSettleTimeout, "Postfix to exit on "+h.name, func() error {
 			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // the test is process 1 and must reap orphans
 			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
-				return fmt.Errorf("some of its processes are left (%v)", err)
+				return fmt.Errorf("process group still exists (kill returned %v)", err)
 			}
 			return nil
 		})
@@ -322,7 +322,7 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 	h.signer = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
 	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
 	h.startPostfix("inet:127.0.0.1:8891")
-	h.eventually(labStartTimeout, "OpenDKIM with its tables", func() error {
+	h.eventually(labStartTimeout, "OpenDKIM to load its tables", func() error {
 		c, err := net.Dial("tcp", "127.0.0.1:8891")
 		if err == nil {
 			c.Close()
@@ -330,7 +330,7 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 		return err
 	})
 	if agentLog := zonetest.TailFile(h.agent.LogFile, 40); strings.Contains(agentLog, "level=ERROR") {
-		h.Errorf("the agent has trouble when it comes after OpenDKIM:\n%s", agentLog)
+		h.Errorf("agent logged an error when started after OpenDKIM:\n%s", agentLog)
 	}
 }
 
@@ -375,7 +375,7 @@ func (h *mailHost) startExim() {
 	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
 		if h.Failed() {
-			h.Logf("the end of Exim's log:\n%s", zonetest.TailFile(h.hostPath("/var/log/exim4/mainlog"), 40))
+			h.Logf("tail of Exim's log:\n%s", zonetest.TailFile(h.hostPath("/var/log/exim4/mainlog"), 40))
 		}
 	})
 }

@@ -74,7 +74,7 @@ func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Reques
 	q := r.URL.Query()
 	if q.Get("response_type") != "code" || q.Get("client_id") != "authd" || q.Get("redirect_uri") != p.redirectURI || !slices.Contains(strings.Fields(q.Get("scope")), "openid") ||
 		q.Get("code_challenge_method") != "S256" || q.Get("state") == "" || p.userClaims[q.Get("login_hint")] == nil {
-		p.Errorf("a log-in begins with %v", q)
+		p.Errorf("invalid authorization request: %v", q)
 		http.Error(w, "invalid_request", http.StatusBadRequest)
 		return
 	}

@@ -128,7 +128,7 @@ func fakeCurl(args []string) (code int, err error) {
 				return (&net.Dialer{}).DialContext(ctx, "unix", value)
 			}}
 		default:
-			return 2, fmt.Errorf("the curl of the tests knows no option %s", option)
+			return 2, fmt.Errorf("fake curl does not support option %s", option)
 		}
 	}
 	if body != nil {
@@ -188,7 +188,7 @@ func fakeDig(args []string) (code int, err error) {
 		case option == "+time" && number > 0:
 			client.Timeout = time.Duration(number) * time.Second
 		case strings.ContainsAny(option[:1], "+-"):
-			return 1, fmt.Errorf("the dig of the tests knows no option %s", option)
+			return 1, fmt.Errorf("fake dig does not support option %s", option)
 		case dns.StringToType[option] != 0:
 			qtype = dns.StringToType[option]
 		case strings.HasPrefix(option, "TYPE"):

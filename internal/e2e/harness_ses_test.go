@@ -101,7 +101,7 @@ func (env *sesEnv) startFakeSES() {
 	}
 	env.sesURL = "http://" + loopbackAddr(port)
 	env.startProcess("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), env.callLogPath, strconv.Itoa(env.dnsPort+panelPortOffset), strconv.Itoa(env.dnsPort)))
-	env.waitFor("the stand-in for SES", func() error {
+	env.waitFor("the fake SES to start", func() error {
 		resp, err := http.Get(env.sesURL + "/_ctl")
 		if err == nil {
 			resp.Body.Close()
@@ -192,7 +192,7 @@ func (env *sesEnv) postToSES(path, jsonText string) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		env.Fatalf("%s %s: %s", path, jsonText, resp.Status)
+		env.Fatalf("POST %s %s: status %s, want 200", path, jsonText, resp.Status)
 	}
 }
 
@@ -200,7 +200,7 @@ func (env *sesEnv) postToSES(path, jsonText string) {
 // reports the status FAILED.
 func (env *sesEnv) waitForSESFailure(domain string) {
 	env.Helper()
-	env.waitFor("SES giving up on "+domain, func() error {
+	env.waitFor("SES to give up on "+domain, func() error {
 		resp, err := http.Get(env.sesURL + "/_ids")
 		if err != nil {
 			return err
@@ -211,7 +211,7 @@ func (env *sesEnv) waitForSESFailure(domain string) {
 			return err
 		}
 		if status := identities[domain].Status; status != "FAILED" {
-			return fmt.Errorf("SES says %s", status)
+			return fmt.Errorf("SES status = %s, want FAILED", status)
 		}
 		return nil
 	})
@@ -228,7 +228,7 @@ func (env *sesEnv) countRedundantKeyUploads() (n int) {
 	for line := range bytes.Lines(text) {
 		var call struct{ Same bool }
 		if err := json.Unmarshal(line, &call); err != nil {
-			env.Fatalf("%s: %v", line, err)
+			env.Fatalf("decode call log entry %s: %v", line, err)
 		}
 		if call.Same {
 			n++
@@ -297,7 +297,7 @@ func (env *sesEnv) postToDNSPanel(action string, form url.Values) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		env.Fatalf("%s %s: %s", action, form, resp.Status)
+		env.Fatalf("DNS panel action %s %s: status %s, want 200", action, form, resp.Status)
 	}
 }
 

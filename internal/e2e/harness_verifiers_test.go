@@ -31,7 +31,7 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	h.startRspamd()
 	h.eventually(labStartTimeout, "rspamd", func() error {
 		if !h.signer.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)
 		}
 		_, err := v.scanWithRspamd(nil)
 		return err
@@ -39,7 +39,7 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	rejection := fmt.Sprint(v.verify([]byte("From: a@b.example\r\n\r\nHello\r\n"), "b.example"))
 	for _, name := range []string{"go-msgauth: ", "OpenDKIM: ", "rspamd: "} {
 		if !strings.Contains(rejection, name) {
-			h.Fatalf("not all receivers refuse a message without a signature: %s", rejection)
+			h.Fatalf("not all verifiers rejected an unsigned message: %s", rejection)
 		}
 	}
 	return v

@@ -32,34 +32,34 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 
 	const nodes, secondaries = "ns1.p-dns ns2.p-dns", "face1.p-dns face2.p-dns"
 	w.setParentDelegation(nodes+" "+secondaries, 0)
-	load.checkPhase("public nodes with faces")
+	load.checkPhase("public nodes and secondaries")
 	nodesQueried := func() error {
 		if !w.nodesReceiveQueries() {
-			return errors.New("no resolver asks them")
+			return errors.New("the nodes receive no queries from the resolver")
 		}
 		return nil
 	}
 	w.eventually(labSettleTimeout, "the nodes are public", nodesQueried)
 	w.mustRunCLI("settings", "--hidden-nodes")
-	load.checkPhase("hidden nodes, and the registrar still lists them")
+	load.checkPhase("hidden nodes, still listed in the parent zones")
 	w.setParentDelegation(secondaries, 1)
-	load.checkPhase("hidden nodes, which the registrar has forgotten")
+	load.checkPhase("hidden nodes, removed from the parent zones")
 	w.eventually(labSettleTimeout, "the nodes are hidden", func() error {
 		if w.nodesReceiveQueries() {
-			return errors.New("resolvers ask them")
+			return errors.New("the nodes still receive queries from the resolver")
 		}
 		return nil
 	})
 	w.mustRequest(2, "PUT", "/v1/zones/p-dns.test/records/news/TXT?wait=served", map[string]any{"ttl": 60, "values": []string{"new"}}, nil)
 	w.eventually(labSettleTimeout, "a change reaches resolvers", func() error {
 		if texts, err := lookupTXT("news.p-dns.test"); err != nil || len(texts) != 1 {
-			return fmt.Errorf("%v, error %v", texts, err)
+			return fmt.Errorf("TXT lookup = %v, %v, want one record", texts, err)
 		}
 		return nil
 	})
 
 	w.mustRunCLI("settings", "--no-hidden-nodes")
-	load.checkPhase("public nodes, and the registrar does not list them yet")
+	load.checkPhase("public nodes, not yet listed in the parent zones")
 	w.setParentDelegation(nodes+" "+secondaries, 2)
 	load.checkPhase("public nodes again")
 	w.eventually(labSettleTimeout, "the nodes are public again", nodesQueried)
@@ -129,14 +129,14 @@ func (w *internetEnv) startResolverLoad() *resolverLoad {
 			for _, k := range w.getDomain(1, domain).Keys {
 				if name := k.Selector + "._domainkey." + domain; k.Stage == "active" {
 					if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
-						return fmt.Errorf("%s: %v, error %v", name, texts, err)
+						return fmt.Errorf("TXT lookup of %s = %v, %v, want one record", name, texts, err)
 					}
 					l.questions = append(l.questions, dnsQuestion{name, dns.TypeTXT})
 				}
 			}
 		}
 		if len(l.questions) < 3 {
-			return fmt.Errorf("only %v", l.questions)
+			return fmt.Errorf("questions = %v, want the MX record and two active keys", l.questions)
 		}
 		return nil
 	})
@@ -171,14 +171,14 @@ func (l *resolverLoad) checkPhase(phase string) {
 	time.Sleep(5 * time.Second)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.w.Logf("%s: %d questions, %d failed", phase, l.numQueries, len(l.failures))
+	l.w.Logf("%s: %d queries, %d failed", phase, l.numQueries, len(l.failures))
 	if len(l.failures) > 0 || l.numQueries == 0 {
-		l.w.Fatalf("%s: %d of %d questions failed, such as %s", phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
+		l.w.Fatalf("%s: %d of %d queries failed, want 0 of at least 1; first failure: %s", phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
 	}
 }
 
 func (l *resolverLoad) stopAndCheck() {
 	close(l.done)
 	l.workers.Wait()
-	l.checkPhase("all")
+	l.checkPhase("all phases")
 }

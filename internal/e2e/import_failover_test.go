@@ -68,7 +68,7 @@ func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) 
 		c.decodeJSON(raw, &d)
 		rrsets := c.servedRRsets(node, "/v1/domains/"+d.ID+"/records?served=true")
 		if len(rrsets) < 3 {
-			c.Fatalf("%s (%s): only %d RRsets are served", d.Domain, d.State, len(rrsets))
+			c.Fatalf("%s (%s) has %d served RRsets, want at least 3", d.Domain, d.State, len(rrsets))
 		}
 		all = append(all, rrsets...)
 		domains++
@@ -91,7 +91,7 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 		all, domains = c.allServedRRsets(nodes[0])
 		numQueries, mismatches := compareAllAnswers(all, servers...)
 		if mismatches == nil {
-			c.Logf("%s: %d answers right at %d nodes over UDP and TCP", phase, numQueries, len(nodes))
+			c.Logf("%s: %d correct answers from %d nodes over UDP and TCP", phase, numQueries, len(nodes))
 			return nil
 		}
 		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s", len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
@@ -128,7 +128,7 @@ func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage)
 func (c *cluster) decodeJSON(raw []byte, v any) {
 	c.Helper()
 	if err := json.Unmarshal(raw, v); err != nil {
-		c.Fatalf("%v in %s", err, raw)
+		c.Fatalf("decoding JSON: %v\n%s", err, raw)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 	c.waitForStandbyKeys(domains)
 	all, imported := c.checkAllAnswers("after the import", 1, 2, 3)
 	if imported != domains {
-		l.Fatalf("%d domains were imported, not %d", imported, domains)
+		l.Fatalf("imported %d domains, want %d", imported, domains)
 	}
 	c.checkSampleWithDig(all)
 
@@ -194,11 +194,11 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 		l.Fatalf("importing again: %v\n%s", err, out)
 	}
 	reimported, _ := c.allServedRRsets(3)
-	checkSameAnswers(l, "after a second import, which changes nothing", reimported, all)
+	checkSameAnswers(l, "after repeating the import", reimported, all)
 
 	c.restartAll()
 	if all, _ = c.checkAllAnswers("after a restart of all nodes", 1, 2, 3); len(all) != len(reimported) {
-		l.Fatalf("%d RRsets after a restart, not %d", len(all), len(reimported))
+		l.Fatalf("got %d RRsets after a restart, want %d", len(all), len(reimported))
 	}
 
 	// Omit serials, because key rotation may change one between the last check and the kill.
@@ -208,7 +208,7 @@ func TestImportedDomainsServedByEveryNode(t *testing.T) {
 	l.requireAnswers("on one node alone, after all were killed", last, c.dnsAddr(3))
 	c.serveNode(1)
 	c.serveNode(2)
-	c.checkAllAnswers("with all of them back", 1, 2, 3)
+	c.checkAllAnswers("after all nodes are back", 1, 2, 3)
 }
 
 // restartAll stops every node with SIGTERM and starts the cluster again from the
@@ -234,7 +234,7 @@ func (c *cluster) makeFinalWrites() (all []expectedAnswer) {
 		r := c.mustRequest(1+i%numLabNodes, "PUT", "/v1/domains/"+d.ID+"/records/note/TXT?wait=served",
 			map[string]any{"ttl": 300, "values": []string{fmt.Sprintf("write %d", i)}}, nil)
 		if r.header.Get("X-Authd-Index") == "" {
-			c.Fatal("the reply to a write carries no X-Authd-Index")
+			c.Fatal("write response has no X-Authd-Index header")
 		}
 		note, err := newExpectedAnswer("note."+d.Domain, "TXT", 300, []string{fmt.Sprintf("\"write %d\"", i)})
 		if err != nil {
@@ -260,7 +260,7 @@ func (c *cluster) checkSampleWithDig(all []expectedAnswer) {
 	for i, index := range random.Perm(len(all))[:min(digSampleSize, len(all))] {
 		c.requireAnswerWithDig(c.dnsAddr(1+i%numLabNodes), all[index])
 	}
-	c.Logf("dig agrees on a sample of %d", min(digSampleSize, len(all)))
+	c.Logf("dig confirmed a sample of %d answers", min(digSampleSize, len(all)))
 }
 
 // checkSameAnswers fails the test unless got and want hold the same RRsets, in any order.
@@ -279,7 +279,7 @@ func checkSameAnswers(l *lab, phase string, got, want []expectedAnswer) {
 		return
 	}
 	if len(g) != len(w) {
-		l.Fatalf("%s: %d RRsets, not %d", phase, len(g), len(w))
+		l.Fatalf("%s: got %d RRsets, want %d", phase, len(g), len(w))
 	}
 	for i := range g {
 		if g[i] != w[i] {
@@ -318,7 +318,7 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+c.apiURL(target), "AUTHD_TOKEN="+c.token, "AUTHD_CA="+c.caFile())
 	importer := l.startProcess("import", cmd)
 	numImported := 0
-	l.eventually(labSettleTimeout, "an import in its middle", func() error {
+	l.eventually(labSettleTimeout, "the first imported domains", func() error {
 		var page struct {
 			Items []json.RawMessage `json:"items"`
 		}
@@ -327,9 +327,9 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 			return nil
 		}
 		if !importer.IsRunning() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+			return fmt.Errorf("the import exited: %w", zonetest.ErrStopWaiting)
 		}
-		return errors.New("nothing yet")
+		return errors.New("no domain is imported yet")
 	})
 	c.killNode(leader)
 	if viaLeader {
@@ -338,9 +338,9 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	<-importer.Done
 	if numImported >= domains || viaLeader && importer.Err == nil {
 		// On a busy machine, the import may finish before the kill. Start over in that case.
-		l.eventually(labSettleTimeout, "all domains of an import that is done", func() error {
+		l.eventually(labSettleTimeout, "all domains of the finished import", func() error {
 			if n := len(c.listItems(survivors[1], "/v1/domains")); n != domains {
-				return fmt.Errorf("%d of %d are there", n, domains)
+				return fmt.Errorf("got %d domains, want %d", n, domains)
 			}
 			return nil
 		})
@@ -349,8 +349,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		l.killLeaderWhileImporting(viaLeader)
 		return
 	}
-	l.Logf("the leader was killed with at least %d of %d domains imported; the import ended: %v", numImported, domains, importer.Err)
-	l.eventually(2*time.Minute, "an import resumed", func() error {
+	l.Logf("killed the leader with at least %d of %d domains imported; import result: %v", numImported, domains, importer.Err)
+	l.eventually(2*time.Minute, "the repeated import", func() error {
 		out, err := c.runCLI(survivors[1], "domain", "import", customersFile)
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, out)
@@ -358,10 +358,10 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		return err
 	})
 	if _, imported := c.checkAllAnswers("with the leader killed in the middle of the import", survivors...); imported != domains {
-		l.Fatalf("%d domains were imported, not %d", imported, domains)
+		l.Fatalf("imported %d domains, want %d", imported, domains)
 	}
 	c.serveNode(leader)
-	c.checkAllAnswers("once that node is back", 1, 2, 3)
+	c.checkAllAnswers("after the killed node is back", 1, 2, 3)
 }
 
 // TestAnswersUnchangedAfterLeaderKill kills the leader, and checks that the other nodes keep
@@ -376,7 +376,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	c.addDomain("send.shop.example", "delegated")
 	c.addDomain("store.example", "cname")
 	c.waitForStandbyKeys(2)
-	all, _ := c.checkAllAnswers("before", 1, 2, 3)
+	all, _ := c.checkAllAnswers("before the kill", 1, 2, 3)
 	leader := c.waitForLeader(1, 2, 3)
 	survivors := slices.DeleteFunc([]int{1, 2, 3}, func(i int) bool { return i == leader })
 	c.killNode(leader)
@@ -390,14 +390,14 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 			break
 		}
 		if r.status != 503 {
-			l.Fatalf("a write without a leader: %d\n%s", r.status, r.body)
+			l.Fatalf("write without a leader: status %d, want 201 or 503\n%s", r.status, r.body)
 		}
 		if attempt == 1000 {
-			l.Fatal("no new leader takes writes")
+			l.Fatal("no write succeeded in 1000 retries, want a new leader")
 		}
 	}
 	if newLeader := c.waitForLeader(survivors...); newLeader == leader {
-		l.Fatalf("node %d, which was killed, is shown as leader still", leader)
+		l.Fatalf("leader = node %d, which was killed; want another node", leader)
 	}
 	c.checkAllAnswers("after a write to the new leader", survivors...)
 	c.serveNode(leader)

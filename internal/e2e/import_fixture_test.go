@@ -18,7 +18,7 @@ import (
 // thousand varied customers under .test and .example (RFC 2606). The output is deterministic.
 //
 //	go test ./internal/e2e -run TestCustomersFile -update
-var update = flag.Bool("update", false, "write generated files of testdata anew")
+var update = flag.Bool("update", false, "rewrite generated files in testdata")
 
 const (
 	customersFile       = "../../testdata/customers.csv"
@@ -40,21 +40,21 @@ func TestCustomersFileMatchesGenerator(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Fatalf("%s is not what the generator makes: run this test with -update and read the difference", customersFile)
+		t.Fatalf("%s differs from the generator's output; run this test with -update and review the diff", customersFile)
 	}
 }
 
 func TestGeneratedCustomersAreVaried(t *testing.T) {
 	rows := generateCustomers()
 	if len(rows) != numFixtureCustomers {
-		t.Errorf("%d customers, not %d", len(rows), numFixtureCustomers)
+		t.Errorf("generated %d customers, want %d", len(rows), numFixtureCustomers)
 	}
 	count := map[string]int{}
 	domains := map[string]bool{}
 	perTenant := map[string]int{}
 	for _, c := range rows {
 		if domains[c.domain] {
-			t.Errorf("%s is there twice", c.domain)
+			t.Errorf("domain %s appears twice, want once", c.domain)
 		}
 		domains[c.domain] = true
 		perTenant[c.tenant]++
@@ -62,11 +62,11 @@ func TestGeneratedCustomersAreVaried(t *testing.T) {
 		count["pool "+c.pool]++
 		labels := strings.Split(c.domain, ".")
 		if tld := labels[len(labels)-1]; tld != "test" && tld != "example" {
-			t.Errorf("%s is a name somebody may own", c.domain)
+			t.Errorf("domain %s is not under .test or .example", c.domain)
 		}
 		// A unique selector is the longest prefix that authd adds to a domain.
 		if len("2611-abcdef._domainkey."+c.domain) > 253 {
-			t.Errorf("%s leaves no room for a selector", c.domain)
+			t.Errorf("domain %s exceeds 253 bytes with a selector", c.domain)
 		}
 		longest := 0
 		for _, l := range labels {
@@ -88,7 +88,7 @@ func TestGeneratedCustomersAreVaried(t *testing.T) {
 		"idn": 50, "hyphens": 100, "digits first": 10, "very long": 5, "labelled": 200, "several domains": 50,
 	} {
 		if count[category] < wantMin {
-			t.Errorf("%s: %d, fewer than %d", category, count[category], wantMin)
+			t.Errorf("%s: got %d, want at least %d", category, count[category], wantMin)
 		}
 	}
 }
@@ -146,12 +146,12 @@ func TestImportParsesCustomersFile(t *testing.T) {
 	defer f.Close()
 	list, err := importfile.Read(f, importfile.Options{})
 	if err != nil || len(list.BadLines) > 0 || len(list.Items) != numFixtureCustomers {
-		t.Fatalf("%d items, bad lines %v, error %v", len(list.Items), list.BadLines, err)
+		t.Fatalf("importfile.Read returned %d items, bad lines %v, error %v; want %d items and no errors", len(list.Items), list.BadLines, err, numFixtureCustomers)
 	}
 	for i, c := range generateCustomers() {
 		r := list.Items[i]
 		if r.Line != i+2 || r.Tenant != c.tenant || r.Domain != c.domain || r.Mode != c.mode || r.Pool != c.pool {
-			t.Fatalf("line %d is %+v, not %+v", r.Line, r, c)
+			t.Fatalf("line %d = %+v, want %+v", r.Line, r, c)
 		}
 	}
 }

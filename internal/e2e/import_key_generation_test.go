@@ -58,14 +58,14 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	checkDuration := time.Since(start)
 	w.eventually(labSettleTimeout, "the key of a verified customer", func() error {
 		if len(w.fetchSigningKeys(2, cnameDomain)) == 0 {
-			return errors.New("it has none")
+			return errors.New("the domain has no signing key")
 		}
 		return nil
 	})
-	l.Logf("with %d keys to be made, a customer signed after %s; %s of this was the DNS check", waiting, time.Since(start), checkDuration)
+	l.Logf("with %d keys pending, a customer could sign after %s, of which the DNS check took %s", waiting, time.Since(start), checkDuration)
 	remaining := w.countDomainsWithoutKeys()
 	if remaining == 0 {
-		l.Fatal("all keys were made meanwhile, so this shows nothing")
+		l.Fatal("no domain is waiting for a key, want some; the test is inconclusive")
 	}
 	if count == defaultImportSize {
 		return
@@ -74,7 +74,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	time.Sleep(10 * time.Second)
 	generated := remaining - w.countDomainsWithoutKeys()
 	if generated == 0 {
-		l.Fatal("no more keys are made")
+		l.Fatal("no key was generated in 10s, want at least one")
 	}
 	perKey := time.Since(start) / time.Duration(generated)
 	l.Logf("%s for each key: %d take about %s", perKey, count, (perKey * time.Duration(count)).Round(time.Minute))
@@ -89,12 +89,12 @@ func (w *internetEnv) checkBounceHost(d domainResponse) {
 		}
 		for node := 1; node <= numLabNodes; node++ {
 			if reply, err := queryDNS("udp", w.dnsAddr(node), dns.Fqdn(r.Value), dns.TypeMX); err != nil || len(reply.Answer) == 0 {
-				w.Fatalf("node %d does not answer MX of %s: %v %v", node, r.Value, err, reply)
+				w.Fatalf("node %d: MX query for %s: error %v, reply %v; want an answer", node, r.Value, err, reply)
 			}
 		}
 		return
 	}
-	w.Fatalf("%s has no bounce host: %+v", d.Domain, d.Records)
+	w.Fatalf("%s has records %+v, want a bounce host among them", d.Domain, d.Records)
 }
 
 // countDomainsWithoutKeys returns the number of domains that are waiting for their first key.

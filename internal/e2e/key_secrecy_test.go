@@ -32,7 +32,7 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 		part := secret[offset : offset+secretFragmentSize]
 		fragments = append(fragments, secretFragment{desc, part},
 			secretFragment{desc + " in hex", []byte(hex.EncodeToString(part))},
-			secretFragment{desc + " in capital hex", []byte(strings.ToUpper(hex.EncodeToString(part)))})
+			secretFragment{desc + " in upper-case hex", []byte(strings.ToUpper(hex.EncodeToString(part)))})
 		for shift := range 3 {
 			for name, encoding := range map[string]*base64.Encoding{"base64": base64.StdEncoding, "base64url": base64.URLEncoding} {
 				text := encoding.EncodeToString(append(make([]byte, shift), part...))
@@ -72,7 +72,7 @@ func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
 	case ed25519.PrivateKey:
 		fragments = append(fragments, secretFragments("seed", k.Seed())...)
 	default:
-		l.Fatalf("a signing key of type %T", k)
+		l.Fatalf("signing key has type %T, want RSA or Ed25519", k)
 	}
 	return fragments
 }
@@ -131,7 +131,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	}
 	const wantKeys = 2 + 2 + 2 + 2 // two keys per domain, from a rotation or from two algorithms
 	if len(keys) != wantKeys {
-		l.Fatalf("%d different private keys were handed out, not %d", len(keys), wantKeys)
+		l.Fatalf("fetched %d distinct private keys, want %d", len(keys), wantKeys)
 	}
 	backup := filepath.Join(l.dir, "saved.snapshot")
 	if out, err := c.runCLI(1, "backup", "save", backup); err != nil {
@@ -145,7 +145,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 			l.Fatal(err)
 		}
 		if len(findFragmentsInFile(l, controlFile, privateKeyFragments(l, key))) == 0 {
-			l.Fatal("the search does not find a key in PEM")
+			l.Fatal("search found nothing in a file that holds the key, want a match")
 		}
 		if err := os.Remove(controlFile); err != nil {
 			l.Fatal(err)
@@ -164,10 +164,10 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		found = append(found, findFragmentsInFile(l, path, secrets)...)
 	}
 	if logs != numLabNodes {
-		l.Fatalf("%d logs among the files searched, not %d", logs, numLabNodes)
+		l.Fatalf("searched %d Raft logs, want %d", logs, numLabNodes)
 	}
 	if len(found) > 0 {
-		l.Fatalf("private keys in clear:\n%s", strings.Join(found, "\n"))
+		l.Fatalf("found plaintext private keys, want none:\n%s", strings.Join(found, "\n"))
 	}
-	t.Logf("no part of %d private keys in %d files, searched for %d forms", len(keys), len(files), len(secrets))
+	t.Logf("found no fragment of %d private keys in %d files (%d fragments searched)", len(keys), len(files), len(secrets))
 }

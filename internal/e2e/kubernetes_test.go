@@ -78,7 +78,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binary, "../../cmd/authd")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("building authd: %v\n%s", err, out)
 	}
 	var nodes, apis []string
 	for i := range k.statefulSet.Spec.Replicas {
@@ -101,7 +101,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 		k.waitPodsReady()
 	}
 	if out, err := k.execInPod("authd-0", "tenant", "list"); err != nil || !strings.Contains(out, "acme") {
-		t.Errorf("after all pods were made anew, the tenants are %q: %v", out, err)
+		t.Errorf("tenant list after recreating all pods = %q, %v, want acme", out, err)
 	}
 }
 
@@ -123,7 +123,7 @@ func (k *fakeKubelet) loadManifest(path string) {
 		}
 	}
 	if k.statefulSet.Spec.Replicas != 3 || len(k.statefulSet.Spec.Template.Spec.Containers) != 1 {
-		k.Fatalf("%s has no set of three nodes: %+v", path, k.statefulSet)
+		k.Fatalf("%s has StatefulSet %+v, want 3 replicas with one container", path, k.statefulSet)
 	}
 }
 
@@ -236,11 +236,11 @@ func (k *fakeKubelet) waitPodsReady() {
 	for name, address := range k.addresses {
 		k.eventually(labStartTimeout, name, func() error {
 			if !k.running[name].IsRunning() {
-				return fmt.Errorf("the pod ended: %w", zonetest.ErrStopWaiting)
+				return fmt.Errorf("the pod exited: %w", zonetest.ErrStopWaiting)
 			}
 			probe := k.statefulSet.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet
 			if out, err := exec.Command("curl", "-skf", "https://"+address+":8301"+probe.Path).CombinedOutput(); err != nil {
-				return fmt.Errorf("the readiness probe: %w: %s", err, out)
+				return fmt.Errorf("readiness probe: %w: %s", err, out)
 			}
 			_, err := zonetest.Query(address+":53", "x.test.", 6)
 			return err

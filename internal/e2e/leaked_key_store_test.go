@@ -60,12 +60,12 @@ func TestLeakedKeyStoreRotation(t *testing.T) {
 		r = api.BulkRotation{}
 		c.mustRequest(1, "GET", "/v1/rotations/"+id, nil, &r)
 		if time.Since(r.StartedAt) > leakRotationTimeout {
-			t.Fatalf("after %s: %+v", leakRotationTimeout, r)
+			t.Fatalf("bulk rotation is still running after %s, want it finished: %+v", leakRotationTimeout, r)
 		}
 	}
-	t.Logf("it took %s", r.EndedAt.Sub(r.StartedAt))
+	t.Logf("bulk rotation took %s", r.EndedAt.Sub(r.StartedAt))
 	if r.Switched != domains {
-		t.Errorf("%d of %d domains have a new key", r.Switched, domains)
+		t.Errorf("%d domains have a new key, want %d", r.Switched, domains)
 	}
 }
 
@@ -86,7 +86,7 @@ func useProductionKeyStock(t *testing.T, path string) {
 		lines = append(lines, line)
 	}
 	if !found {
-		t.Fatalf("no stock in %s", path)
+		t.Fatalf("%s has no stock setting", path)
 	}
 	if err := os.WriteFile(path, []byte(strings.Join(lines, "")), 0o644); err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func (c *cluster) restartDev() {
 	c.eventually(labStartTimeout, "authd dev printing ready again", func() error {
 		text, err := os.ReadFile(c.dev.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
-			err = fmt.Errorf("no such line yet")
+			err = fmt.Errorf("no ready line in the log yet")
 		}
 		return err
 	})

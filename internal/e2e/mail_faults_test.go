@@ -38,7 +38,7 @@ func (s *mailSender) sendExpectUnsigned(from string) error {
 		return err
 	}
 	if r, _ := s.inbox.lookupMessage(id); len(r.keys) > 0 {
-		return fmt.Errorf("%s is signed with %v", id, r.keys)
+		return fmt.Errorf("%s is signed with %v, want no signature", id, r.keys)
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func (m *mailLab) checkTenantSuspension() {
 				return err
 			}
 			if r, _ := m.inbox.lookupMessage(id); !signedByOwnDomain(r) {
-				return fmt.Errorf("%s of a suspended tenant is signed with %v", id, r.keys)
+				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain", id, r.keys)
 			}
 		}
 		if err := s.sendViaSendmail(m.nestedDomain); err != nil {
@@ -179,14 +179,14 @@ func (m *mailLab) checkStaleSignersReported() {
 	for _, s := range stale {
 		m.mustRunCLI("token", "revoke", s.tokenID)
 	}
-	m.eventually(labSettleTimeout, "a stolen key that is replaced", func() error {
+	m.eventually(labSettleTimeout, "emergency rotation of the stolen key", func() error {
 		_, err := m.runCLI(2, "rotate", c.domain, "--emergency", "--reason", "lab", "--old", "revoke")
 		return err
 	})
 	m.setClockOffset(6*time.Hour + 5*time.Minute)
 	for _, s := range stale {
 		usagePattern := regexp.MustCompile(`(?m) ` + s.tokenID + ` \(not valid\).* [1-9][0-9]* since `)
-		m.eventually(labSettleTimeout, "an operator who reads that "+s.name+" signs with the stolen key", func() error {
+		m.eventually(labSettleTimeout, "signer list to report that "+s.name+" signs with the stolen key", func() error {
 			out, err := m.runCLI(2, "signer", "list")
 			if err == nil && !usagePattern.MatchString(out) {
 				err = errors.New(out)
@@ -210,17 +210,17 @@ func (m *mailLab) runAgentChecks() {
 	for _, s := range m.senders {
 		out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput()
 		if err != nil || strings.Contains(string(out), "signed a test message") != (s.name == "milter") {
-			m.Errorf("%s: agent check: %v\n%s", s.name, err, out)
+			m.Errorf("%s: agent check = %v, want success, with a test signature only for the milter\n%s", s.name, err, out)
 		}
 		if s.name != "opendkim" {
 			continue
 		}
 		s.runShell("chmod 777 " + files)
 		if err := s.sendOnceViaSMTP(m.customers[0].from); !isTemporarySMTPError(err) {
-			m.Errorf("OpenDKIM takes keys from a directory that all can write to, and says %v", err)
+			m.Errorf("sending through OpenDKIM with a world-writable key directory = %v, want a temporary failure", err)
 		}
 		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil || !strings.Contains(string(out), files+": everybody on this machine can write to it") {
-			m.Errorf("agent check says of a directory that all can write to: %v\n%s", err, out)
+			m.Errorf("agent check with a world-writable key directory = %v, want an error that names it\n%s", err, out)
 		}
 		s.runShell("chmod 700 " + files)
 	}

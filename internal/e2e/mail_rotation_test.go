@@ -82,7 +82,7 @@ func (c *cluster) signTestMessage(node int, domain string) (message []byte, sele
 	c.Helper()
 	keys := c.fetchSigningKeys(node, domain)
 	if len(keys) != 1 {
-		c.Fatalf("node %d gives %d signing keys for %s, not one", node, len(keys), domain)
+		c.Fatalf("node %d returned %d signing keys for %s, want 1", node, len(keys), domain)
 	}
 	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: someone@example.test\r\nSubject: Your order\r\nDate: Thu, 1 Jan 2026 00:00:00 +0000\r\nMessage-ID: <1@%s>\r\n\r\nThank you.\r\n", domain, domain)
 	message, err := keys[0].sign([]byte(text))
@@ -118,7 +118,7 @@ func requireDKIMPy(t *testing.T) bool {
 	t.Helper()
 	zonetest.RequirePrograms(t, debianPython) // skips with -short, without starting Python
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
-		zonetest.FailUnlessShort(t, "no python3-dkim here (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
+		zonetest.FailUnlessShort(t, "python3-dkim is missing (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
 		return false
 	}
 	return true
@@ -149,7 +149,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 		w.rotateKey(domain, before)
 		message, after := w.signTestMessage(3, domain)
 		if after == before {
-			w.Fatalf("%s: still signing with %s after its rotation", domain, before)
+			w.Fatalf("%s: selector after rotation = %s, want a new one", domain, before)
 		}
 		sent = append(sent, mail{domain + " signed after", message})
 	}
@@ -165,7 +165,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 			}
 		}
 		if l.verifyDKIM("tampered with", tampered) == nil {
-			l.Fatal("a message that was tampered with verifies")
+			l.Fatal("tampered message verified, want an error")
 		}
 		resolver.SignalAndWait(syscall.SIGKILL)
 	}
@@ -194,9 +194,9 @@ var twoKeysReadyPattern = regexp.MustCompile(`(?m)^authd_keys_ready ([2-9]|[1-9]
 // negative TTL. If the domain gets no standby key at once, it is deleted and added again.
 func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainResponse) {
 	c.Helper()
-	c.eventually(labSettleTimeout, "a domain of "+domain+" with its standby", func() error {
+	c.eventually(labSettleTimeout, "the domain "+domain+" with a standby key", func() error {
 		if text := string(c.mustRequest(1, "GET", "/metrics", nil, nil).body); !twoKeysReadyPattern.MatchString(text) {
-			return errors.New("the node is still making its first keys") // a later standby key would have to wait for caches
+			return errors.New("the node is still generating its first keys") // a later standby key would have to wait for caches
 		}
 		d = domainResponse{}
 		c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
@@ -204,12 +204,12 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 			return nil
 		}
 		c.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=lab", nil, nil)
-		return errors.New("no key was ready for it")
+		return errors.New("the domain was created without a standby key")
 	})
 	c.eventually(labSettleTimeout, "the standby of "+domain+" ready", func() error {
 		for _, k := range c.getDomain(1, domain).Keys {
 			if k.Stage == "standby" && k.ReadyAt == "" {
-				return errors.New("it is not confirmed yet")
+				return errors.New("propagation of the standby key is not confirmed yet")
 			}
 		}
 		return nil

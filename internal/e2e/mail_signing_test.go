@@ -195,10 +195,10 @@ func (m *mailLab) numSent() (n int) {
 // verified yet.
 func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 	m.Helper()
-	m.eventually(labStartTimeout, "mail servers that answer", func() error {
+	m.eventually(labStartTimeout, "all mail servers to defer mail from an unverified domain", func() error {
 		for _, s := range m.senders {
 			if err := s.sendOnceViaSMTP(c.from); !isTemporarySMTPError(err) {
-				return fmt.Errorf("%s says %v", s.name, err)
+				return fmt.Errorf("%s returned %v, want a temporary failure", s.name, err)
 			}
 		}
 		return nil
@@ -210,13 +210,13 @@ func (m *mailLab) checkUnverifiedMailDeferred(c *mailCustomer) {
 func (m *mailLab) makeStandbysReady(offset time.Duration) {
 	m.Helper()
 	for _, c := range m.customers {
-		m.eventually(labSettleTimeout, "the next key of "+c.domain, func() error {
+		m.eventually(labSettleTimeout, "the standby key of "+c.domain, func() error {
 			for _, k := range m.getDomain(2, c.domain).Keys {
 				if k.Stage == "standby" && k.ReadyAt != "" {
 					return nil
 				}
 			}
-			return errors.New("no node is known to answer it")
+			return errors.New("no standby key is confirmed yet")
 		})
 	}
 	m.setClockOffset(offset)
@@ -263,10 +263,10 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	if !slices.Contains(c.rotateFlags, "revoke_when_switched") {
 		return
 	}
-	m.eventually(labSettleTimeout, "the old key revoked, because all mail servers have the next one", func() error {
+	m.eventually(labSettleTimeout, "revocation of the old key after all mail servers have switched", func() error {
 		for _, k := range m.getDomain(2, c.domain).Keys {
 			if oldKeys[k.Selector+"."+c.domain] && k.Stage != "revoked" {
-				return fmt.Errorf("%s is %s", k.Selector, k.Stage)
+				return fmt.Errorf("key %s is %s, want revoked", k.Selector, k.Stage)
 			}
 		}
 		return nil
@@ -297,7 +297,7 @@ func (m *mailLab) checkDeliveredMail() {
 		for _, id := range s.sent {
 			m.eventually(labSettleTimeout, "the message "+id, func() error {
 				if _, ok := m.inbox.lookupMessage(id); !ok {
-					return errors.New("it has not arrived")
+					return errors.New("the message has not arrived")
 				}
 				return nil
 			})
@@ -307,7 +307,7 @@ func (m *mailLab) checkDeliveredMail() {
 	for _, s := range m.senders {
 		for _, id := range s.mustNotArrive {
 			if r, ok := m.inbox.lookupMessage(id); ok {
-				m.Errorf("%s of a suspended tenant arrived, signed with %v", id, r.keys)
+				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery", id, r.keys)
 			}
 		}
 	}
@@ -320,13 +320,13 @@ func (m *mailLab) checkDeliveredMail() {
 			switch {
 			case r.err == nil && len(r.keys) != signaturesPerMessage[s.name]:
 				bad++
-				m.Errorf("%s is signed with %v", id, r.keys)
+				m.Errorf("%s is signed with %v, want %d signatures", id, r.keys, signaturesPerMessage[s.name])
 			case r.err == nil:
 			case m.signedWithJustRevokedKey(r):
 				revoked++
 			default:
 				bad++
-				m.Errorf("%s, signed with %v: %v", id, r.keys, r.err)
+				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.keys, r.err)
 			}
 		}
 		if last, _ := m.inbox.lookupMessage(s.sent[len(s.sent)-1]); len(last.keys) == 1 { // the dkimpy check handles only a single RSA signature

@@ -59,7 +59,7 @@ func TestMailSigningSoak(t *testing.T) {
 	summary := m.injectFaultsUntil(deadline)
 	sending.Wait()
 	m.checkMailStreams(streams)
-	m.Logf("meanwhile: %s", summary)
+	m.Logf("injected: %s", summary)
 }
 
 // The nodes' clocks advance by soakRoundDuration in each round of faults, so that standby keys
@@ -98,10 +98,10 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 		s.replaceAgentToken()
 		m.mustRequest(other, "DELETE", "/v1/tokens/"+old+"?wait=served", nil, nil)
 		s.restartPostfix()
-		m.Logf("%s: round %d is over, with %d rotations so far", time.Now().Format(time.TimeOnly), rounds+1, rotated)
+		m.Logf("%s: finished round %d, with %d rotations so far", time.Now().Format(time.TimeOnly), rounds+1, rotated)
 	}
 	if rotated < len(m.customers) {
-		m.Errorf("only %d rotations", rotated)
+		m.Errorf("rotated %d keys, want at least %d", rotated, len(m.customers))
 	}
 	return fmt.Sprintf("%d rotations, and %d times each: a killed node, a killed agent, a new token, a restart of Postfix", rotated, rounds)
 }
@@ -218,7 +218,7 @@ func (s *mailStream) sendUntil(deadline time.Time) {
 		err := s.deliver(s, "bounces@"+sent.customer.from, []byte(text))
 		switch {
 		case err == nil && sent.forged && s.name != "sendmail": // sendmail accepts every message
-			s.err = fmt.Errorf("the mail server took %q", text)
+			s.err = fmt.Errorf("the mail server accepted the forged message %q, want a rejection", text)
 		case isPermanentSMTPError(err) && !sent.forged:
 			s.err = fmt.Errorf("%.300q: %w", text, err)
 		case err != nil && !isPermanentSMTPError(err):
@@ -326,7 +326,7 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 	})
 	m.inbox.verifications.Wait()
 	var table strings.Builder
-	table.WriteString("| Way | Messages | Unsigned | Invalid | Signed for another tenant | Later | Longest wait | Refused |\n|---|---|---|---|---|---|---|---|\n")
+	table.WriteString("| Stream | Messages | Unsigned | Invalid | Signed for another tenant | Deferred | Longest wait | Forged |\n|---|---|---|---|---|---|---|---|\n")
 	for _, s := range streams {
 		arrived, numForged, unsigned, invalid, wrongSigner := 0, 0, 0, 0, 0
 		for _, sent := range s.sent {
@@ -348,7 +348,7 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 			default:
 				continue
 			}
-			m.Errorf("%s at %s, signed with %v: %v\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.keys, r.err, r.text)
+			m.Errorf("%s arrived at %s, signed with %v, error %v; want only genuine mail with valid signatures of its own domain\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.keys, r.err, r.text)
 		}
 		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.name, arrived, unsigned, invalid, wrongSigner, s.numDeferred, s.longestOutage.Round(100*time.Millisecond), numForged)
 	}

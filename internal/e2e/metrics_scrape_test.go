@@ -49,7 +49,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 		})
 	}
 	if out, err := c.runCLI(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
-		t.Fatalf("saving a backup, whose absence is an alert: %v\n%s", err, out)
+		t.Fatalf("saving a backup, to clear the missing-backup alert: %v\n%s", err, out)
 	}
 	since := time.Now()
 	l.eventually(labSettleTimeout, "no alert with all nodes up", func() error { return p.checkNoAlertsSince(since) })
@@ -76,12 +76,12 @@ func (p prometheusAPI) checkDashboardHasData() error {
 		for _, target := range panel.Targets {
 			var found struct{ Result []json.RawMessage }
 			if err := p.getData("query?query="+url.QueryEscape(target.Expr), &found); err != nil || len(found.Result) == 0 {
-				errs = append(errs, fmt.Errorf("%s: %s finds nothing: %v", panel.Title, target.Expr, err))
+				errs = append(errs, fmt.Errorf("panel %s: query %s returned no data, want some (error: %v)", panel.Title, target.Expr, err))
 			}
 		}
 	}
 	if len(dashboard.Panels) < 15 {
-		errs = append(errs, fmt.Errorf("only %d panels", len(dashboard.Panels)))
+		errs = append(errs, fmt.Errorf("dashboard has %d panels, want at least 15", len(dashboard.Panels)))
 	}
 	return errors.Join(errs...)
 }
@@ -98,7 +98,7 @@ func (c *cluster) checkHTTPVersion(node, major int) error {
 	}
 	defer reply.Body.Close()
 	if reply.ProtoMajor != major || reply.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s %s", reply.Proto, reply.Status)
+		return fmt.Errorf("GET /health = %s %s, want HTTP/%d 200 OK", reply.Proto, reply.Status, major)
 	}
 	return nil
 }
@@ -164,12 +164,12 @@ func (p prometheusAPI) checkScrapedSince(url string, since time.Time) error {
 	for _, target := range reply.ActiveTargets {
 		if strings.HasPrefix(target.ScrapeURL, url) {
 			if target.Health != "up" || !target.LastScrape.After(since) {
-				return fmt.Errorf("%s at %s: %s", target.Health, target.LastScrape, target.LastError)
+				return fmt.Errorf("target is %s, last scraped at %s (last error: %s); want a new successful scrape", target.Health, target.LastScrape, target.LastError)
 			}
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is no target", url)
+	return fmt.Errorf("%s is not a scrape target", url)
 }
 
 // checkNoAlertsSince returns an error unless every alerting rule was evaluated after since and none
@@ -195,12 +195,12 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 			// rest of the machine, so its first minute of usage does not predict a day.
 			idle := rule.State == "inactive" || rule.Name == "AuthdSoon" && rule.State == "pending" || rule.Name == "AuthdDiskFills"
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
-				errs = append(errs, fmt.Errorf("%s is %s (%s %s)", rule.Name, rule.State, rule.Health, rule.LastError))
+				errs = append(errs, fmt.Errorf("alert %s is %s (health %s, last error: %s), want inactive and freshly evaluated", rule.Name, rule.State, rule.Health, rule.LastError))
 			}
 		}
 	}
 	if rules < 15 {
-		errs = append(errs, fmt.Errorf("only %d rules are loaded", rules))
+		errs = append(errs, fmt.Errorf("loaded %d rules, want at least 15", rules))
 	}
 	return errors.Join(errs...)
 }

@@ -61,17 +61,17 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;click:url42=c.u42.p-dns.example,42.pem,s1\n")
 	w.mustRunCLI("domain", "import", file, "--wait")
 	if d := w.getDomain(2, cnameDomain); d.State != "verified" {
-		l.Fatalf("a domain that moved in with its key is %s", d.State)
+		l.Fatalf("domain imported with its key is %s, want verified", d.State)
 	}
 	w.mustRunCLI("domain", "import", file, "--compare-with", legacyAddr, "--compare-node", w.dnsAddr(3))
 	if out, err := w.runCLI(1, "domain", "import", file, "--compare-with", "127.0.0.21:5353", "--compare-node", w.dnsAddr(3)); err == nil ||
 		!strings.Contains(out, "REFUSED") {
-		l.Fatalf("comparing with a server that refuses the zone: %v\n%s", err, out)
+		l.Fatalf("comparing with a server that refuses the zone = %v, want an error with REFUSED\n%s", err, out)
 	}
 
 	message, selector := w.signTestMessage(1, cnameDomain)
 	if selector != "s1" {
-		l.Fatalf("mail is signed with %s, not with s1", selector)
+		l.Fatalf("selector = %s, want s1", selector)
 	}
 	checkVerifies("at the old name server", message)
 	for i, f := range w.platformBackends {
@@ -92,7 +92,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	})
 	next, selector := w.signTestMessage(3, cnameDomain)
 	if selector != "s2" {
-		l.Fatalf("after the rotation, mail is signed with %s, not with s2", selector)
+		l.Fatalf("selector after rotation = %s, want s2", selector)
 	}
 	checkVerifies("after the rotation", next)
 	checkVerifies("signed before the rotation", message)
@@ -155,6 +155,6 @@ func (w *internetEnv) waitStandbyConfirmed(selector string) {
 				return nil
 			}
 		}
-		return errors.New("it is not confirmed yet")
+		return errors.New("propagation of the standby key is not confirmed yet")
 	})
 }

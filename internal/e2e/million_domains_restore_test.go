@@ -51,8 +51,8 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 		m.Fatalf("restoring a backup: %v\n%s", err, out)
 	}
 	m.addRow("backup restore, 8 clients writing", "", took.Round(100*time.Millisecond).String())
-	m.addRow("processors that took, of the leader", "", (m.cpuTime(leader) - before).Round(100*time.Millisecond).String())
-	m.addRow("VmRSS of the leader, most meanwhile", "", formatGiB(peak))
+	m.addRow("leader CPU time during the restore", "", (m.cpuTime(leader) - before).Round(100*time.Millisecond).String())
+	m.addRow("peak VmRSS of the leader during the restore", "", formatGiB(peak))
 	replacedAt := m.stateReplacedAt(leader)
 	var maxTransferGap, maxEndGap time.Duration
 	for i, c := range commits[1:] {
@@ -63,8 +63,8 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 			maxTransferGap = max(maxTransferGap, gap)
 		}
 	}
-	m.addRow("longest gap between commits while it is read and sent", "", maxTransferGap.Round(time.Millisecond).String())
-	m.addRow("longest gap between commits at its end", "1 s", maxEndGap.Round(time.Millisecond).String())
+	m.addRow("longest gap between commits while the backup is read and sent", "", maxTransferGap.Round(time.Millisecond).String())
+	m.addRow("longest gap between commits at the end of the restore", "1 s", maxEndGap.Round(time.Millisecond).String())
 }
 
 // stateReplacedAt returns the time at which node i logged that a restore replaced its state.
@@ -83,6 +83,6 @@ func (m *scaleBench) stateReplacedAt(i int) time.Time {
 			return at
 		}
 	}
-	m.Fatalf("node %d says nothing of a restore", i)
+	m.Fatalf("log of node %d does not mention a restore", i)
 	return time.Time{}
 }

@@ -97,7 +97,7 @@ func (b *scaleBench) populate() {
 	fill := exec.Command(data, "-bare", "-behind", "node-3", "-dir", b.workDir, "-cluster", b.dir,
 		"-n", strconv.Itoa(b.numDomains*7/10), "-m", strconv.Itoa(b.numDomains*3/10))
 	if text, err := fill.CombinedOutput(); err != nil {
-		b.Fatalf("making the fleet: %v\n%s", err, text)
+		b.Fatalf("generating domains: %v\n%s", err, text)
 	}
 	text, err := os.ReadFile(filepath.Join(b.workDir, "names"))
 	if err != nil {
@@ -119,7 +119,7 @@ func (b *scaleBench) startNodeAndReport(i int) string {
 	b.Helper()
 	before := b.peersCPUTime(i)
 	took := b.startNode(i)
-	return fmt.Sprintf("%s, %s of processors; peers %s", took, b.cpuTime(i), b.peersCPUTime(i)-before)
+	return fmt.Sprintf("%s, %s of CPU time; peers %s", took, b.cpuTime(i), b.peersCPUTime(i)-before)
 }
 
 // peersCPUTime returns the total CPU time of the running nodes other than i.
@@ -142,7 +142,7 @@ func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
 	client := dns.Client{Timeout: 100 * time.Millisecond}
 	for n := 0; time.Since(start) < 10*time.Minute; n++ {
 		if !b.procs[i].IsRunning() {
-			b.Fatalf("node %d ended: %v", i, b.procs[i].Err)
+			b.Fatalf("node %d exited: %v", i, b.procs[i].Err)
 		}
 		q := new(dns.Msg).SetQuestion(b.queryNames[n%len(b.queryNames)], dns.TypeTXT)
 		r, _, err := client.Exchange(q, b.dnsAddr(i))
@@ -151,11 +151,11 @@ func (b *scaleBench) startNodeWithBinary(binary string, i int) time.Duration {
 			continue
 		}
 		if r.Rcode != dns.RcodeSuccess || len(r.Answer) != 1 {
-			b.Fatalf("node %d answers %s with %s", i, q.Question[0].Name, r)
+			b.Fatalf("node %d answered %s with\n%s\nwant NOERROR and one record", i, q.Question[0].Name, r)
 		}
 		return time.Since(start).Round(10 * time.Millisecond)
 	}
-	b.Fatalf("node %d does not answer", i)
+	b.Fatalf("node %d did not answer within 10 minutes", i)
 	return 0
 }
 
@@ -226,7 +226,7 @@ func (b *scaleBench) memoryKiB(i int, field string) int {
 			return n
 		}
 	}
-	b.Fatalf("no %s", field)
+	b.Fatalf("process status has no field %s", field)
 	return 0
 }
 
@@ -238,7 +238,7 @@ func (b *scaleBench) cpuTime(i int) time.Duration {
 	user, err1 := strconv.Atoi(fields[11])
 	system, err2 := strconv.Atoi(fields[12])
 	if err1 != nil || err2 != nil {
-		b.Fatal(err1, err2)
+		b.Fatalf("parsing utime and stime: %v, %v", err1, err2)
 	}
 	return time.Duration(user+system) * time.Second / 100
 }

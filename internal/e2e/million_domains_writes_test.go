@@ -57,7 +57,7 @@ func (m *scaleBench) measureSnapshotUnderWrites() {
 		}
 	}
 	if len(idle) == 0 || len(busy) == 0 {
-		m.Fatalf("%d commits beside no snapshot and %d during the leader's: too few to compare", len(idle), len(busy))
+		m.Fatalf("got %d commits outside snapshots and %d during the leader's, want at least 1 of each", len(idle), len(busy))
 	}
 	m.addRow("the leader's snapshot, 8 clients writing, takes", "", last.to.Sub(last.from).Round(10*time.Millisecond).String())
 	m.addRow("VmRSS, most during it", "3.5 GiB", formatGiB(peak))
@@ -83,7 +83,7 @@ func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSam
 				body := json.RawMessage(fmt.Sprintf(`{"labels":{"n":"%d"}}`, n))
 				r, err := m.tryRequest(node, "PATCH", "/v1/domains/"+m.domainIDs[n%len(m.domainIDs)], body)
 				if err != nil || r.status != 200 {
-					m.Errorf("write %d: %v %v", n, err, r)
+					m.Errorf("write %d: error %v, reply %v; want status 200", n, err, r)
 					return
 				}
 				mu.Lock()
@@ -100,7 +100,7 @@ func (m *scaleBench) writeUntil(node int, done func() bool) (commits []commitSam
 	stop.Store(true)
 	wg.Wait()
 	if !done() {
-		m.Fatal("ten minutes of writes were not enough")
+		m.Fatal("the awaited condition is not met after up to 10 minutes of writes")
 	}
 	slices.SortFunc(commits, func(a, b commitSample) int { return a.at.Compare(b.at) })
 	return commits, peak
@@ -163,7 +163,7 @@ func (m *scaleBench) measureLogReplay() {
 		return m.partialSnapshotSize(1) > 9*m.largestSnapshotSize(1)/10 || time.Since(start) > 5*time.Minute
 	}, &imported)
 	if m.partialSnapshotSize(1) == 0 {
-		m.Fatal("node 1 began no snapshot")
+		m.Fatal("node 1 did not start a snapshot within 5 minutes")
 	}
 	m.procs[1].SignalAndWait(syscall.SIGKILL)
 	m.addRow("first right answer, behind the longest tail", "10 s", m.startNodeAndReport(1))
@@ -194,7 +194,7 @@ func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 					err = json.Unmarshal(r.body, &got)
 				}
 				if err != nil || got.Added != importBatchSize {
-					m.Errorf("import from %d on: %v %.500s", from, err, formatReply(r))
+					m.Errorf("import starting at %d: error %v, reply %.500s; want every domain added", from, err, formatReply(r))
 					return
 				}
 				mu.Lock()
@@ -271,7 +271,7 @@ func (m *scaleBench) describeStartupPhases(i int) string {
 	for _, part := range []string{"read", "replay", "published"} {
 		took, err := time.ParseDuration(logField(line, " "+part+"="))
 		if err != nil {
-			m.Fatalf("reading when node %d had built its state: %v", i, err)
+			m.Fatalf("parsing the startup times of node %d: %v", i, err)
 		}
 		parts = append(parts, part+" "+took.Round(10*time.Millisecond).String())
 	}

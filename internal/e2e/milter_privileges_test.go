@@ -74,9 +74,9 @@ func TestMilterDropsPrivileges(t *testing.T) {
 			log := zonetest.TailFile(p.LogFile, 1000)
 			switch {
 			case !p.IsRunning():
-				return fmt.Errorf("authd start ended: %w\n%s", zonetest.ErrStopWaiting, log)
+				return fmt.Errorf("authd start exited: %w\n%s", zonetest.ErrStopWaiting, log)
 			case !strings.Contains(log, `msg="signing mail"`):
-				return errors.New("it does not listen yet")
+				return errors.New("the milter is not listening yet")
 			}
 			return nil
 		})
@@ -85,7 +85,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	}
 	// waitMilterGone waits until the milter's port is closed.
 	waitMilterGone := func() {
-		h.eventually(labStartTimeout, "the end of the milter", func() error {
+		h.eventually(labStartTimeout, "the milter to exit", func() error {
 			return h.hostCommand("bash", "-c", "! : </dev/tcp/127.0.0.1/8891").Run()
 		})
 	}

@@ -55,7 +55,7 @@ func TestMilterSigningCPUCost(t *testing.T) {
 		}
 	}
 	n := time.Duration(rounds * perRound)
-	m.Logf("processor time of a signature, of %d:\nGo alone: %v", n, (baseline / n).Round(time.Microsecond))
+	m.Logf("CPU time per signature, over %d signatures:\nbare Go: %v", n, (baseline / n).Round(time.Microsecond))
 	for _, s := range m.senders {
 		m.Logf("%s: %v, %.2f times that", s.name, (took[s] / n).Round(time.Microsecond), float64(took[s])/float64(baseline))
 		for _, id := range s.sent {
@@ -63,7 +63,7 @@ func TestMilterSigningCPUCost(t *testing.T) {
 				m.Fatal(err)
 			}
 			if r, _ := m.inbox.lookupMessage(id); len(r.keys) != 1 {
-				m.Errorf("%s is signed with %v", id, r.keys)
+				m.Errorf("%s is signed with %v, want one signature", id, r.keys)
 			}
 		}
 	}

@@ -27,7 +27,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 			return nil
 		}
 		l.Close()
-		return errors.New("nobody listens")
+		return errors.New("the node's DNS port is closed")
 	}
 	if err := checkListening(); err != nil {
 		t.Fatal(err)
@@ -37,19 +37,19 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	}
 	c.waitFor("the removed node to close its listeners", func() error {
 		if checkListening() == nil {
-			return errors.New("it answers still")
+			return errors.New("the node's DNS port is still open")
 		}
 		return nil
 	})
-	c.waitFor("its word that it was removed", func() error {
+	c.waitFor("/ready to report the removal", func() error {
 		if err := c.checkReady(removed); err == nil || !strings.HasPrefix(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not answer: ") {
-			return fmt.Errorf("/ready: %v", err)
+			return fmt.Errorf("GET /ready = %v, want 503 with the removal as the reason", err)
 		}
 		return nil
 	})
 	text, err := os.ReadFile(c.nodePath(removed, "log"))
 	if err != nil || strings.Count(string(text), "this node was removed from the cluster and does not answer DNS") != 1 {
-		t.Errorf("its log does not say so once: %v", err)
+		t.Errorf("node log (read error: %v) does not report the removal exactly once:\n%s", err, text)
 	}
 	for i := 1; i <= numDevNodes; i++ {
 		if i != removed {
@@ -65,7 +65,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	}
 	c.waitFor("the process to end", func() error {
 		if processExists(pid) {
-			return errors.New("it runs")
+			return errors.New("the process is still running")
 		}
 		return nil
 	})

@@ -72,7 +72,7 @@ format = "json"
 	o.checkResponseRateLimit()
 	for line := range strings.Lines(o.readLog()) {
 		if !json.Valid([]byte(line)) {
-			t.Errorf("the log has a line that is no JSON: %s", line)
+			t.Errorf("log line is not valid JSON: %s", line)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func (o *singleNode) checkAuditRetention() {
 		o.Fatal(err)
 	}
 	if len(remaining) != 4 || filepath.Base(remaining[0]) != "audit-0003.jsonl" {
-		o.Errorf("left are the audit files %q", remaining)
+		o.Errorf("remaining audit files = %q, want 4, starting with audit-0003.jsonl", remaining)
 	}
 }
 
@@ -121,14 +121,14 @@ func (o *singleNode) checkOIDCRolesClaim() {
 	o.Helper()
 	ada := o.newConsoleUser()
 	if status, page := ada.logIn("ada"); status != http.StatusOK {
-		o.Errorf("Ada logs in: %d %s", status, page)
+		o.Errorf("login of ada: status %d, want 200\n%s", status, page)
 	}
 	ada.mustGetPage("/domains", http.StatusOK, "ada (ada), by their account")
 	if status, page := o.newConsoleUser().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
-		o.Errorf("Eve logs in: %d %s", status, page)
+		o.Errorf("login of eve: status %d, want 403 for too many groups\n%s", status, page)
 	}
 	if log := o.readLog(); !strings.Contains(log, `left out the claim \"roles\"`) || !strings.Contains(log, "Groups assigned to the application") {
-		o.Error("the log does not say why Eve may not log in")
+		o.Errorf("node log does not explain why eve's login was denied:\n%s", log)
 	}
 }
 
@@ -166,7 +166,7 @@ func (o *singleNode) checkTrustedProxy() {
 		}
 		reply.Body.Close()
 		if reply.StatusCode != want {
-			o.Errorf("%s signs in behind the proxy: %s", client, reply.Status)
+			o.Errorf("login from %s through the proxy: status %s, want %d", client, reply.Status, want)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func (o *singleNode) checkNSID(name string) {
 		n, err = conn.Read(reply)
 	}
 	if err != nil || !strings.Contains(string(reply[:n]), name) {
-		o.Errorf("%v, and it does not say %s: %q", err, name, reply[:n])
+		o.Errorf("NSID query returned %q, %v, want a reply that contains %q", reply[:n], err, name)
 	}
 }
 
@@ -215,10 +215,10 @@ func (o *singleNode) checkResponseRateLimit() {
 			o.Fatal(err)
 		} else if n > 2 && reply[2]&truncated != 0 {
 			if err := querySOA("tcp", loopbackAddr(o.dnsPort), 1); err != nil {
-				o.Errorf("over TCP: %v", err)
+				o.Errorf("query over TCP after truncation: %v, want an answer", err)
 			}
 			return
 		}
 	}
-	o.Error("100 questions in a moment, and all answers were whole")
+	o.Error("no reply to 100 rapid queries was truncated, want rate limiting")
 }

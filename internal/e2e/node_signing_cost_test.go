@@ -40,7 +40,7 @@ func TestNodeSigningCost(t *testing.T) {
 		// dnsload gets priority over the signing clients, as if it ran on another machine.
 		out := l.runProgram("nice", "-n", "-19", dnsload, "-p", fmt.Sprint(labDNSPort+1), "-d", queryFile, "-q", "256", "-c", "16", "-w", "0.5", "-l", fmt.Sprint(duration.Seconds()))
 		if _, err := fmt.Sscanf(out, "qps=%f", &rate); err != nil {
-			l.Fatal(out, err)
+			l.Fatalf("parsing dnsload output %q: %v", out, err)
 		}
 		return rate
 	}
@@ -59,17 +59,17 @@ func TestNodeSigningCost(t *testing.T) {
 		wg.Wait()
 		signRatio, p50, p99 = append(signRatio, maxRate/bare), append(p50, milliseconds(took[len(took)/2])), append(p99, milliseconds(took[len(took)*99/100]))
 		qpsRatio = append(qpsRatio, busy/idle)
-		l.Logf("%.0f signatures a second, %.2f of the %.0f that Go makes. At half of that: p50 %.2f ms, p99 %.2f ms. Answers: %.0f a second, and %.3f of it beside signatures",
+		l.Logf("%.0f signatures/s, %.2f of bare Go's %.0f; at half that rate: p50 %.2f ms, p99 %.2f ms; %.0f queries/s, and %.3f of that while signing",
 			maxRate, signRatio[len(signRatio)-1], bare, p50[len(p50)-1], p99[len(p99)-1], idle, qpsRatio[len(qpsRatio)-1])
 	}
 	for _, samples := range [][]float64{signRatio, p50, p99, qpsRatio} {
 		slices.Sort(samples)
 	}
-	l.Logf("medians: %.2f of Go's signatures; p50 %.2f ms, p99 %.2f ms; %.3f of the answers", signRatio[rounds/2], p50[rounds/2], p99[rounds/2], qpsRatio[rounds/2])
+	l.Logf("medians: %.2f of bare Go's signature rate; p50 %.2f ms, p99 %.2f ms; %.3f of the query rate while signing", signRatio[rounds/2], p50[rounds/2], p99[rounds/2], qpsRatio[rounds/2])
 	if qpsRatio[rounds-1] < 0.5 {
 		// Use the best round, because other tests may compete for the CPU in any of them. The
 		// target on an idle machine is 0.95.
-		l.Error("signatures take the time of answers")
+		l.Errorf("query rate while signing = %.3f of the idle rate in the best round, want at least 0.5", qpsRatio[rounds-1])
 	}
 }
 
@@ -86,10 +86,10 @@ func newSignatureClient(l *lab) *signatureClient {
 	l.Helper()
 	s := &signatureClient{cluster: l.startDev(l.buildAuthd("")), Domain: "news.shop.example"}
 	if out, err := s.runCLI(1, "add", s.Domain, "--tenant", "shop"); err != nil {
-		l.Fatal(out)
+		l.Fatalf("authd add %s: %v\n%s", s.Domain, err, out)
 	}
 	var d domainResponse
-	l.eventually(labSettleTimeout, "a key that signs", func() error {
+	l.eventually(labSettleTimeout, "an active key", func() error {
 		s.mustRequest(1, "GET", "/v1/domains/"+s.Domain, nil, &d)
 		for _, k := range d.Keys {
 			if k.Stage == "active" && k.Algorithm == "rsa2048" {
@@ -97,14 +97,14 @@ func newSignatureClient(l *lab) *signatureClient {
 				return nil
 			}
 		}
-		return fmt.Errorf("%+v", d.Keys)
+		return fmt.Errorf("keys = %+v, want an active rsa2048 key", d.Keys)
 	})
 	var created struct{ Token string }
 	s.mustRequest(1, "POST", "/v1/tokens", map[string]any{"scope": "signer", "keys": "nodes", "checks_from": true}, &created)
 	s.token = created.Token
 	s.killNode(1)
 	s.startProcess("node-1", exec.Command("taskset", "-c", "0", s.binary, "serve", "--config", filepath.Join(s.dir, "node-1.toml")))
-	l.eventually(labStartTimeout, "the node with a processor of its own", s.requestSignature)
+	l.eventually(labStartTimeout, "node 1, pinned to CPU 0", s.requestSignature)
 	return s
 }
 
@@ -136,7 +136,7 @@ func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (
 	}
 	wg.Wait()
 	if firstErr != nil {
-		s.Fatal(firstErr)
+		s.Fatalf("requesting a signature: %v", firstErr)
 	}
 	return took
 }
@@ -161,7 +161,7 @@ func (s *signatureClient) requestSignature() error {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err == nil && (resp.StatusCode != http.StatusOK || !strings.Contains(string(body), "signature")) {
-		err = fmt.Errorf("%s: %s", resp.Status, body)
+		err = fmt.Errorf("POST /v1/signatures = %s: %s, want 200 with a signature", resp.Status, body)
 	}
 	return err
 }

@@ -36,29 +36,29 @@ type startupFault struct {
 // each case the node must answer DNS queries and report an issue. For missing peers, see
 // cluster/virtual_test.go.
 var startupFaults = []startupFault{
-	{name: "nothing", wantCode: ""},
-	{name: "mistake in the configuration", shell: `echo 'nonsense = 1' >>node/authd.toml`, wantCode: "configuration", wantMessage: "nonsense"},
-	{name: "configuration that is no TOML", shell: `echo '[[[' >>node/authd.toml`, wantCode: "configuration", wantMessage: "authd.toml:"},
+	{name: "no fault", wantCode: ""},
+	{name: "unknown configuration key", shell: `echo 'nonsense = 1' >>node/authd.toml`, wantCode: "configuration", wantMessage: "nonsense"},
+	{name: "invalid TOML", shell: `echo '[[[' >>node/authd.toml`, wantCode: "configuration", wantMessage: "authd.toml:"},
 	{name: "no configuration", shell: `rm node/authd.toml`, wantCode: "configuration", wantMessage: "no such file"},
 	{name: "no resolv.conf", shell: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantCode: "configuration", wantMessage: "resolv.conf"},
 	{name: "no certificate", shell: `rm node/cert.pem`, wantCode: "certificate", wantMessage: "link.cert_file"},
 	{name: "broken certificate", shell: `echo >node/cert.pem`, wantCode: "certificate", wantMessage: "link.cert_file"},
-	{name: "no key of the certificate", shell: `rm node/key.pem`, wantCode: "certificate", wantMessage: "link.key_file"},
-	{name: "key that others may read", shell: `chmod 644 node/key.pem`, wantCode: "configuration", wantMessage: "chmod 600"},
+	{name: "no certificate key", shell: `rm node/key.pem`, wantCode: "certificate", wantMessage: "link.key_file"},
+	{name: "world-readable key", shell: `chmod 644 node/key.pem`, wantCode: "configuration", wantMessage: "chmod 600"},
 	{name: "no CA", shell: `rm node/ca.pem`, wantCode: "certificate", wantMessage: "link.ca_file"},
 	{name: "no key-encryption key", shell: `rm node/kek`, wantCode: "kek_file", wantMessage: "kek"},
-	{name: "no certificate of the pages", shell: `rm node/pages.pem`, wantCode: "configuration", wantMessage: "pages.cert_file"},
-	{name: "no secret for log-ins", shell: `rm node/provider.secret`, wantCode: "configuration", wantMessage: "pages.login.client_secret_file"},
-	{name: "no sentences", shell: `rm -r node/words`, wantCode: "configuration", wantMessage: "pages.words"},
-	{name: "no directory for the process id", shell: `rm -r run; touch run`, wantCode: ""},
-	{name: "no directory for the audit", shell: `rm -rf data/audit; touch data/audit`, wantCode: "audit", wantMessage: "audit"},
-	{name: "no directory for key reads", shell: `rm -rf data/reads; touch data/reads`, wantCode: "reads", wantMessage: "reads"},
-	{name: "port of the API in use", busyPort: 28301, wantCode: "configuration", wantMessage: "address already in use"},
-	{name: "port of the pages in use", busyPort: 28311, wantCode: "configuration", wantMessage: "address already in use"},
-	{name: "port for reports in use", busyPort: 20025, wantCode: "configuration", wantMessage: "reports"},
-	{name: "port for nodes in use", busyPort: 27301, wantCode: "link", wantMessage: "address already in use"},
-	{name: "API on an address of another machine", shell: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantCode: "configuration", wantMessage: "api.listen must be an address of this machine"},
-	{name: "DNS also on an address of another machine", shell: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantCode: "configuration", wantMessage: "192.0.2.1:20053"},
+	{name: "no pages certificate", shell: `rm node/pages.pem`, wantCode: "configuration", wantMessage: "pages.cert_file"},
+	{name: "no login secret", shell: `rm node/provider.secret`, wantCode: "configuration", wantMessage: "pages.login.client_secret_file"},
+	{name: "no custom texts", shell: `rm -r node/words`, wantCode: "configuration", wantMessage: "pages.words"},
+	{name: "no PID directory", shell: `rm -r run; touch run`, wantCode: ""},
+	{name: "no audit directory", shell: `rm -rf data/audit; touch data/audit`, wantCode: "audit", wantMessage: "audit"},
+	{name: "no key access directory", shell: `rm -rf data/reads; touch data/reads`, wantCode: "reads", wantMessage: "reads"},
+	{name: "API port in use", busyPort: 28301, wantCode: "configuration", wantMessage: "address already in use"},
+	{name: "pages port in use", busyPort: 28311, wantCode: "configuration", wantMessage: "address already in use"},
+	{name: "reports port in use", busyPort: 20025, wantCode: "configuration", wantMessage: "reports"},
+	{name: "peer port in use", busyPort: 27301, wantCode: "link", wantMessage: "address already in use"},
+	{name: "nonlocal API address", shell: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantCode: "configuration", wantMessage: "api.listen must be an address of this machine"},
+	{name: "one nonlocal DNS address", shell: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantCode: "configuration", wantMessage: "192.0.2.1:20053"},
 	{name: "full disk", shell: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantCode: "disk", wantMessage: "free"},
 }
 
@@ -119,7 +119,7 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 			"mount --bind data data; mount -o remount,bind,ro data; exec "+f.binary+" serve --config node/authd.toml")
 		c.Dir = f.dir
 		if out, err := c.CombinedOutput(); err == nil || !strings.Contains(string(out), "is read-only, and a node must write there") {
-			t.Errorf("%v\n%s", err, out)
+			t.Errorf("authd serve on a read-only disk = %v, want an error that names the cause\n%s", err, out)
 		}
 	})
 }
@@ -154,11 +154,11 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 		check := exec.Command(f.binary, "serve", "--check", "--config", "node/authd.toml")
 		check.Dir, check.Env = f.dir, append(os.Environ(), fmt.Sprintf("MAINPID=%d", f.pid))
 		if out, err := check.CombinedOutput(); err == nil || !strings.Contains(string(out), c.wantMessage) {
-			t.Errorf("%s: the check says %v: %s", c.shell, err, out)
+			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
 		}
 		f.waitForHealth(f.dir, ip, func(h api.Health) string {
 			if text := joinIssueMessages(h); !strings.Contains(text, "older configuration") || !strings.Contains(text, c.wantMessage) {
-				return fmt.Sprintf("%s: the node says %s", c.shell, text)
+				return fmt.Sprintf("after %s: issues = %q, want one about the older configuration that contains %q", c.shell, text, c.wantMessage)
 			}
 			return ""
 		})
@@ -169,7 +169,7 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
 	f.waitForHealth(f.dir, ip, func(h api.Health) string {
 		if text := joinIssueMessages(h); !strings.Contains(text, "has changed since it started: reload") {
-			return "a changed file that nobody reloads: " + text
+			return "want an issue about a changed file that was not reloaded, got: " + text
 		}
 		return ""
 	})
@@ -179,7 +179,7 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 	}
 	f.waitForHealth(f.dir, ip, func(h api.Health) string { // the same process must reply; no successor has started
 		if text := joinIssueMessages(h); !strings.Contains(text, "nonsense") {
-			return "after a reload: " + text
+			return "want an issue about the unknown key after a reload, got: " + text
 		}
 		return ""
 	})
@@ -268,7 +268,7 @@ func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 		log.Close()
 		text, _ := os.ReadFile(log.Name())
 		if full := strings.Contains(string(text), "no space left"); err != nil && !full {
-			f.Errorf("the node ended: %v\n%s", err, text)
+			f.Errorf("node exited with %v, want success\n%s", err, text)
 		}
 	}
 	f.Cleanup(func() {
@@ -293,7 +293,7 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	mounts := ""
 	if fault.needsMount {
 		if os.Getuid() != 0 {
-			zonetest.FailUnlessShort(f.T, "%s needs root, to mount something", fault.name)
+			zonetest.FailUnlessShort(f.T, "%s needs root to mount a file system", fault.name)
 		}
 		mounts = fault.shell
 	} else {
@@ -316,7 +316,7 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 		if fault.wantCode == "" {
 			return firstUnexpectedIssue(h)
 		}
-		return fmt.Sprintf("no check %s says %q: %v", fault.wantCode, fault.wantMessage, h.Issues)
+		return fmt.Sprintf("want an issue %s that contains %q, got %v", fault.wantCode, fault.wantMessage, h.Issues)
 	})
 }
 
@@ -337,7 +337,7 @@ func (f *startupFixture) waitForHealth(dir, ip string, problem func(api.Health) 
 		}
 	}
 	text, _ := os.ReadFile(filepath.Join(dir, "log"))
-	f.Fatalf("%s\n%s", reason, text)
+	f.Fatalf("timed out waiting for the node: %s\n%s", reason, text)
 }
 
 // dnsProblem describes why the node at ip does not answer a DNS query, or returns "" if it does.
@@ -354,7 +354,7 @@ func (f *startupFixture) dnsProblem(ip string) string {
 		return err.Error()
 	}
 	if n, err := conn.Read(reply); err != nil || n < 12 || string(reply[:2]) != "\x12\x34" {
-		return fmt.Sprintf("no answer from DNS: %v", err)
+		return fmt.Sprintf("no DNS reply: %v", err)
 	}
 	return ""
 }

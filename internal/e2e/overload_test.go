@@ -65,7 +65,7 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	request := c.newAdminRequester()
-	t.Run("the API is flooded", func(t *testing.T) {
+	t.Run("API flood", func(t *testing.T) {
 		deadline := time.Now().Add(floodDuration)
 		for range floodStalledConns { // requests whose headers never end
 			conn, err := net.Dial("tcp", loopbackAddr(c.apiPort))
@@ -93,19 +93,19 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 						throttled.Add(1)
 					default:
 						unexpected.Add(1)
-						t.Logf("a write: %d, %v", code, err)
+						t.Logf("write: status %d, error %v; want 201 or 429", code, err)
 					}
 				}
 			})
 		}
 		wg.Wait()
 		if answered := l.stopAndCount(); answered < 100 || written.Load() < floodWriters || unexpected.Load() > 0 {
-			t.Errorf("%d queries answered, %d writes, %d refused, %d neither: the flood shows nothing", answered, written.Load(), throttled.Load(), unexpected.Load())
+			t.Errorf("got %d answered queries and %d successful, %d throttled and %d failed writes; want at least 100 queries, at least %d successful writes and no failures", answered, written.Load(), throttled.Load(), unexpected.Load(), floodWriters)
 		} else {
-			t.Logf("%d queries answered beside %d writes", answered, written.Load())
+			t.Logf("answered %d queries during %d writes", answered, written.Load())
 		}
 	})
-	t.Run("DNS is flooded", func(t *testing.T) { c.checkAPIDuringDNSFlood(t, request) })
+	t.Run("DNS flood", func(t *testing.T) { c.checkAPIDuringDNSFlood(t, request) })
 }
 
 // checkAPIDuringDNSFlood floods node 1 with UDP queries, finally at full speed, and checks that the
@@ -126,11 +126,11 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 	numWrites := 0
 	for deadline := queries.start.Add(floodDuration); time.Now().Before(deadline); numWrites++ {
 		if code, err := request("POST", "/v1/tenants", fmt.Sprintf(`{"id":"dns-%d","name":"x"}`, numWrites)); err != nil || code != http.StatusCreated {
-			t.Errorf("write %d: %d, %v", numWrites, code, err)
+			t.Errorf("write %d: status %d, error %v; want 201", numWrites, code, err)
 			break
 		}
 		if err := errors.Join(c.checkReady(1), querySOA("tcp", c.dnsAddr(1), 7)); err != nil {
-			t.Errorf("/ready, or a query over TCP: %v", err)
+			t.Errorf("/ready or a TCP query failed during the flood: %v", err)
 			break
 		}
 	}
@@ -146,7 +146,7 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Errorf("%d queries after the flood, %d answered, %d dropped by the kernel: %d are unaccounted for\n%s",
+			t.Errorf("after the flood: %d queries sent, %d answered, %d dropped by the kernel; %d are unaccounted for, want 0\n%s",
 				after.sent, after.answered, dropped, after.sent-after.answered-dropped, queries)
 			break
 		}
@@ -155,10 +155,10 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 		}
 	}
 	if sent < 10_000 || numWrites == 0 || before.answered == 0 {
-		t.Errorf("%d datagrams, %d writes, %d of %d queries answered meanwhile: the flood shows nothing\n%s",
+		t.Errorf("flood had %d datagrams, %d writes and %d of %d queries answered; want at least 10000 datagrams, one write and one answer\n%s",
 			sent, numWrites, before.answered, before.sent, queries)
 	}
-	t.Logf("%d writes beside %d datagrams, of which the kernel dropped %d\n%s", numWrites, sent, droppedBefore, queries)
+	t.Logf("%d writes during %d datagrams, of which the kernel dropped %d\n%s", numWrites, sent, droppedBefore, queries)
 }
 
 // startDNSFlood sends UDP queries to node 1, throttled until fullSpeedAt and then as fast as
@@ -276,7 +276,7 @@ func (q *udpProber) totals() (total probeCounts) {
 func (q *udpProber) String() string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	text := "answered of those asked, second by second:"
+	text := "answered/sent, by second:"
 	for _, s := range q.seconds {
 		text += fmt.Sprintf(" %d/%d", s.answered, s.sent)
 	}

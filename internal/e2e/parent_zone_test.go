@@ -36,7 +36,7 @@ func TestParentDelegationCheck(t *testing.T) {
 		status, faults   string
 		wantOutput       string // substring of the output of "authd zone show"
 	}{
-		{"right", correct, "same", "", "p-dns.test: its parent test has the same"},
+		{"correct", correct, "same", "", "p-dns.test: its parent test has the same"},
 		{"stale glue", both + serverRecords("ns1.p-dns", 31) + serverRecords("ns2.p-dns", 99), "differs", "glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent gives 192.0.2.99 2001:db8::99, authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
 		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + serverRecords("ns1.p-dns", 31), "differs", "missing ns2.p-dns.test.",
@@ -44,7 +44,7 @@ func TestParentDelegationCheck(t *testing.T) {
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "differs", "ds p-dns.test.",
 			"p-dns.test: there is a DS record, and the zone is not signed"},
 		{"no delegation", "", "differs", "undelegated p-dns.test.", "the parent does not delegate the zone"},
-		{"silent", "", "unknown", "", "p-dns.test: its parent could not be asked"},
+		{"unreachable", "", "unknown", "", "p-dns.test: its parent could not be asked"},
 	}
 	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
 	w.startRelay(&w.queries, "root", newRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
@@ -59,13 +59,13 @@ func TestParentDelegationCheck(t *testing.T) {
 	w.startResolver()
 	w.restartWithLabResolver()
 	if c := w.checkParentDelegation(); c.Status != "none" || !strings.Contains(c.Detail, "authd dev") {
-		t.Errorf("a cluster to try things with: %+v", c)
+		t.Errorf("parent check with verification off = %+v, want status none and a mention of authd dev", c)
 	}
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	w.waitForReplication(1, 2, 3)
 	for i, p := range parents {
 		addr := fmt.Sprintf("127.0.0.11:%d", 5400+i)
-		if p.name != "silent" {
+		if p.name != "unreachable" {
 			w.startKnot("tld-test-"+fmt.Sprint(i), addr, map[string]string{"test.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation})
 		}
 		tldBackend.set(addr)
@@ -75,11 +75,11 @@ func TestParentDelegationCheck(t *testing.T) {
 			faults = append(faults, d.Kind+" "+d.Name)
 		}
 		if got := strings.Join(slices.Compact(faults), ", "); c.Status != p.status || got != p.faults {
-			t.Errorf("%s: %s, %q: %+v", p.name, c.Status, got, c)
+			t.Errorf("%s: parent check = %s, %q, want %s, %q\n%+v", p.name, c.Status, got, p.status, p.faults, c)
 		}
 		out, err := w.runCLI(2, "zone", "show")
 		if err != nil || !strings.Contains(out, p.wantOutput) {
-			t.Errorf("%s: %v\n%s", p.name, err, out)
+			t.Errorf("%s: authd zone show = %v, want success with %q\n%s", p.name, err, p.wantOutput, out)
 		}
 		t.Logf("%s:\n%s", p.name, out)
 	}

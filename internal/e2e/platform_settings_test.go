@@ -31,31 +31,31 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 		o.Helper()
 		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("show", domain, "--link"))
 		if !strings.HasPrefix(address, o.consoleURL()) {
-			o.Fatalf("the link to a set-up page is %q", address)
+			o.Fatalf("setup link = %q, want prefix %q", address, o.consoleURL())
 		}
 		reply, err := o.newConsoleUser().browser.Get(address)
 		if err != nil {
 			o.Fatal(err)
 		}
 		if policy := reply.Header.Get("Content-Security-Policy"); !strings.Contains(policy, "frame-ancestors https://app.acme.example") {
-			o.Errorf("the tenant's own page can't show the set-up page: %s", policy)
+			o.Errorf("Content-Security-Policy = %s, want the tenant's origin in frame-ancestors", policy)
 		}
 		defer reply.Body.Close()
 		body, err := io.ReadAll(reply.Body)
 		if err != nil || reply.StatusCode != http.StatusOK {
-			o.Fatalf("%s: %v", reply.Status, err)
+			o.Fatalf("GET setup page = %s, %v, want 200 OK", reply.Status, err)
 		}
 		return html.UnescapeString(string(body))
 	}
 	text := fetchSetupPage()
 	for _, want := range []string{"Acme Mail", "help@acme.example", "https://acme.example", "https://app.acme.example/done", base64.StdEncoding.EncodeToString([]byte(image))} {
 		if !strings.Contains(text, want) {
-			o.Errorf("the set-up page lacks %s: %s", want, text)
+			o.Errorf("setup page does not contain %s:\n%s", want, text)
 		}
 	}
 	o.mustRunCLI("settings", "--tenant", tenant, "--name", "Initech", "--contact", "help@initech.example")
 	if text := fetchSetupPage(); !strings.Contains(text, "Initech") || strings.Contains(text, "Acme Mail") {
-		o.Errorf("the tenant's customers don't see the tenant's appearance: %s", text)
+		o.Errorf("setup page shows the wrong brand, want Initech and not Acme Mail:\n%s", text)
 	}
 }
 
@@ -79,7 +79,7 @@ func (o *singleNode) checkFallbackDomain(tenant string) {
 			return
 		}
 		if time.Now().After(deadline) {
-			o.Fatalf("a mail server is offered no name for a customer without records: %v: %s", err, text)
+			o.Fatalf("key request for a domain without records = %q, %v, want the fallback domain %s.notify-platform.example", text, err, tenant)
 		}
 	}
 }

@@ -36,20 +36,20 @@ func (h *connectorEnv) checkPostmarkConnector() {
 	h.waitPostmarkStatus(existing, false)
 
 	if out, err := h.runCheck(); err != nil {
-		h.Errorf("all is well, and the check says %v: %s", err, out)
+		h.Errorf("connector check with a healthy account = %v, want success\n%s", err, out)
 	}
 
 	postmark.SetFaults(vendortest.Faults{AccountClosed: true})
 	h.mustRunCLI("add", added, "--tenant", "acme", "--mode", "delegated", "--pool", "postmark")
 	h.waitPostmarkStatus(added, true)
 	if d := h.showDomain(existing); !d.Mail.Ready() {
-		h.Errorf("Postmark still sends for %s, and authd says %+v", existing, d.Mail)
+		h.Errorf("mail status of %s = %+v, want ready, because Postmark still sends for it", existing, d.Mail)
 	}
 	postmark.SetFaults(vendortest.Faults{})
 	h.waitPostmarkStatus(added, false)
 	for _, domain := range []string{existing, added} {
 		if _, err := postmark.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n")); err != nil {
-			h.Error(err)
+			h.Errorf("sending from %s through Postmark: %v", domain, err)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 	h.Helper()
 	const issueText = "refuses the access key"
 	client := h.newAPIClient()
-	h.eventually(fmt.Sprintf("%s, with an account that is closed: %t", domain, wantIssue), func() error {
+	h.eventually(fmt.Sprintf("status of %s (account closed: %t)", domain, wantIssue), func() error {
 		check, checkErr := h.runCLI("check", domain)
 		signers := h.mustRunCLI("signer", "list")
 		list, err := client.Issues(h.Context())
@@ -83,11 +83,11 @@ func (h *connectorEnv) waitPostmarkStatus(domain string, wantIssue bool) {
 		}
 		for view, text := range map[string]string{"authd check": check, "authd signer list": signers, "/v1/wrong": vendorIssueMessages(list)} {
 			if strings.Contains(text, "postmark "+issueText) != wantIssue {
-				return fmt.Errorf("%s says %s", view, text)
+				return fmt.Errorf("%s shows %q, want access key issue: %t", view, text, wantIssue)
 			}
 		}
 		if (checkErr != nil) != wantIssue {
-			return fmt.Errorf("authd check ends with %v: %s", checkErr, check)
+			return fmt.Errorf("authd check = %v, want failure: %t\n%s", checkErr, wantIssue, check)
 		}
 		return nil
 	})

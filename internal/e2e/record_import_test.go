@@ -140,7 +140,7 @@ func comparableReply(t *testing.T, server, name string, qtype uint16) string {
 	t.Helper()
 	r, err := zonetest.Query(server, name, qtype)
 	if err != nil {
-		t.Fatalf("Ask(%s, %s, %s): %v", server, name, dns.Type(qtype), err)
+		t.Fatalf("Query(%s, %s, %s): %v", server, name, dns.Type(qtype), err)
 	}
 	sections := map[string][]dns.RR{"answer": r.Answer, "authority": r.Ns}
 	if !r.Authoritative {

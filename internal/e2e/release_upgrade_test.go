@@ -2,7 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
-	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -50,7 +50,7 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 			u.waitFor("the newest storage version", func() error {
 				var version api.StorageVersion
 				if text := u.storageVersionRequest(""); json.Unmarshal([]byte(text), &version) != nil || version.StorageVersion < version.Next || len(version.Nodes) != numDevNodes {
-					return errors.New(text)
+					return fmt.Errorf("storage version = %s, want the newest on all nodes", text)
 				}
 				return nil
 			})
@@ -70,10 +70,10 @@ func buildCommit(t *testing.T, path, commit string) {
 	source := t.TempDir()
 	archive := filepath.Join(source, "source.tar")
 	if out, err := exec.Command("git", "-C", "../..", "archive", "--output", archive, commit).CombinedOutput(); err != nil {
-		t.Fatalf("commit %s is not in the history. A shallow clone gets it with \"git fetch --unshallow\". %s", commit, out)
+		t.Fatalf("commit %s is not in the history; in a shallow clone, run \"git fetch --unshallow\"\n%s", commit, out)
 	}
 	if out, err := exec.Command("tar", "-xf", archive, "-C", source).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("extracting the source: %v\n%s", err, out)
 	}
 	build := exec.Command("go", "build", "-ldflags=-w", "-o", path, "./cmd/authd")
 	build.Dir = source

@@ -105,7 +105,7 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 			world.waitForReplication(1, 2, 3)
 			for _, strict := range []string{"no", "yes"} {
 				if maxQueries := w.measureLayout(table, layout, strict); maxQueries > maxColdCacheQueries {
-					t.Errorf("%d questions for one customer, want at most %d", maxQueries, maxColdCacheQueries)
+					t.Errorf("resolver sent %d queries for one customer, want at most %d", maxQueries, maxColdCacheQueries)
 				}
 				if _, allLayouts := coldCacheRounds(); !allLayouts {
 					break
@@ -126,7 +126,7 @@ func (c *cluster) activeKeyName(domain string) (name string) {
 				return nil
 			}
 		}
-		return errors.New("it has no active key")
+		return errors.New("the domain has no active key")
 	})
 	return name
 }
@@ -269,11 +269,11 @@ func (w *coldCacheBench) countUpstreamQueries(layout delegationLayout, customer 
 	name := w.keyNames[customer]
 	r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
 	if err != nil {
-		w.Fatalf("asking unbound for %s: %v", name, err)
+		w.Fatalf("querying unbound for %s: %v", name, err)
 	}
 	c := queryCount{untilAnswer: len(w.log.snapshot()), byServer: map[string]int{}}
 	if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeTXT }) {
-		w.Fatalf("no TXT at %s:\n%s\nasked: %v", name, r, w.log.snapshot())
+		w.Fatalf("reply for %s has no TXT record:\n%s\nupstream queries: %v", name, r, w.log.snapshot())
 	}
 	w.log.waitUntilIdle(200 * time.Millisecond)
 	queries := w.log.snapshot()

@@ -48,7 +48,7 @@ func (i *installEnv) startBackupStore() {
 	if err != nil {
 		i.Fatal(err)
 	}
-	i.eventually(labSettleTimeout, "the store", func() error {
+	i.eventually(labSettleTimeout, "the S3 server", func() error {
 		_, err := i.runOperatorShell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
 		return err
 	})
@@ -57,7 +57,7 @@ cat ` + dir + `/certificate >>/etc/ssl/certs/ca-certificates.crt
 ` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3Key + ` --secret ` + s3Secret + ` --role user
 curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-file ` + dir + `/policy \
     --header "x-amz-content-sha256: $(sha256sum <` + dir + `/policy | cut -d" " -f1)" "` + s3URL + `/authd-backups?policy="`); err != nil {
-		i.Fatalf("%v\n%s", err, out)
+		i.Fatalf("setting up the S3 user and policy: %v\n%s", err, out)
 	}
 }
 
@@ -89,14 +89,14 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	i.runInstallSteps()
 	safeDir := filepath.Join(i.dir, "safe")
 	if out, err := i.runOperatorShell("authd check --records " + secondDomain + "; mkdir " + safeDir + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safeDir); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("checking the domain and copying the keys: %v\n%s", err, out)
 	}
 	for _, domain := range []string{"send.customer.test", secondDomain} {
 		// Wait, so that the backup includes the standby keys.
-		i.eventually(labSettleTimeout, "the next key of "+domain, func() error {
+		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd show " + domain)
 			if !regexp.MustCompile(`(?m)^\S+ +\S+ +standby +\S+ +20`).MatchString(out) {
-				return fmt.Errorf("%s (%v)", out, err)
+				return fmt.Errorf("authd show printed no ready standby key:\n%s (error: %v)", out, err)
 			}
 			return nil
 		})
@@ -109,20 +109,20 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd show -o json ` + secondDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
 dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
 		if err != nil || strings.Count(out, "\n") < 4 {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("querying the customers' records: error %v, want at least 4 lines:\n%s", err, out)
 		}
 		return out
 	}
 	before, keysBefore := answers("192.0.2.11"), i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
 
 	if out, err := i.runOperatorShell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("copying backup.env and the package: %v\n%s", err, out)
 	}
 	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
 		i.runOnNode(address, "systemctl disable --now authd-dns; rm -rf /etc/authd-dns /var/lib/authd-dns")
 	}
 	if out, err := i.runOperatorShell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("wiping the operator's machine: %v\n%s", err, out)
 	}
 	i.sourceDir, i.docPath = safeDir, "the runbook"
 	i.writeFile("safe/env", "")
@@ -135,10 +135,10 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	i.runOnNode("192.0.2.14", i.pendingBlocks[0], "ns1.p-dns.test.", "192.0.2.14")
 
 	if after := answers("192.0.2.14"); after != before {
-		t.Errorf("the new node answers\n%s\nand the old ones answered\n%s", after, before)
+		t.Errorf("answers of the restored node:\n%s\nwant those of the old nodes:\n%s", after, before)
 	}
 	if after := i.runOnNode("192.0.2.14", fetchKeys); after != keysBefore {
-		t.Error("mail servers get other keys than before")
+		t.Errorf("keys fetched from the restored node:\n%s\nwant:\n%s", after, keysBefore)
 	}
 }
 

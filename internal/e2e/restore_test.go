@@ -56,7 +56,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	out, err := exec.Command(binary, "start", "--files", node.dir, "--node", "node-1="+loopbackAddr(node.dnsPort+2000),
 		"--dns", loopbackAddr(node.dnsPort), "--api-port", fmt.Sprint(node.apiPort), "--data-dir", filepath.Join(node.dir, "data")).CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("authd start --files: %v\n%s", err, out)
 	}
 	text, err := os.ReadFile(filepath.Join(node.dir, "admin.token"))
 	if err != nil {
@@ -154,7 +154,7 @@ func (node *singleNode) waitReady() {
 			return
 		}
 	}
-	node.Fatalf("not ready after %s: %v %s", scriptTimeout, err, out)
+	node.Fatalf("node is not ready after %s: %v\n%s", scriptTimeout, err, out)
 }
 
 func (node *singleNode) showDomain(name string) (d api.Domain) {
@@ -184,7 +184,7 @@ func (node *singleNode) querySerial(apex string) uint32 {
 	// The reply must have one answer and no further records, so that the serial starts 20 bytes
 	// before its end (RFC 1035, section 3.3.13).
 	if err != nil || n < 40 || binary.BigEndian.Uint64(reply[4:]) != 1<<48|1<<32 {
-		node.Fatalf("%v, reply %x", err, reply[:n])
+		node.Fatalf("SOA query: error %v, reply %x; want exactly one record", err, reply[:n])
 	}
 	return binary.BigEndian.Uint32(reply[n-20:])
 }
@@ -214,7 +214,7 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	defer reply.Body.Close()
 	body, err := io.ReadAll(reply.Body)
 	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" && reply.StatusCode != http.StatusOK {
-		node.Errorf("%s %s %v", reply.Status, body, err)
+		node.Errorf("POST /v1/cluster/snapshot = %s %s, %v, want 200 or a problem document", reply.Status, body, err)
 	}
 	return reply.StatusCode, string(body)
 }
@@ -239,7 +239,7 @@ func TestFirstBackupIsSealed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusOK {
-			t.Errorf("the first backup cannot be restored: %d %s", status, text)
+			t.Errorf("restoring the first backup: status %d, want 200\n%s", status, text)
 		}
 	}
 }
@@ -268,7 +268,7 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 	first.mustRunCLI("domain", "remove", "gone.example", "--now", "--reason", "a test")
 	backup := filepath.Join(files, "first.snapshot")
 	if out := first.mustRunCLI("backup", "save", backup); !strings.Contains(out, "2 domains") {
-		t.Error(out)
+		t.Errorf("backup save printed %q, want it to mention 2 domains", out)
 	}
 	saved := first.showDomain("send.acme.example")
 	serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
@@ -277,7 +277,7 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	t.Run("what cannot be restored", func(t *testing.T) { checkInvalidBackupsRejected(t, foreign, snapshot, files) })
+	t.Run("invalid backups", func(t *testing.T) { checkInvalidBackupsRejected(t, foreign, snapshot, files) })
 
 	identity := filepath.Join(first.dir, "backup.key")
 	restore := func(node *singleNode) {
@@ -288,27 +288,27 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		t.Helper()
 		d := node.showDomain("send.acme.example")
 		if d.ID != saved.ID || len(d.Keys) == 0 || d.Keys[0].Selector != saved.Keys[0].Selector || d.Keys[0].PublicKey != saved.Keys[0].PublicKey || fmt.Sprint(d.Records) != fmt.Sprint(saved.Records) {
-			t.Errorf("the domain is another: %+v, was %+v", d, saved)
+			t.Errorf("restored domain = %+v, want the ID, first key and records of %+v", d, saved)
 		}
 		for i, serial := range [2]uint32{node.querySerial(customerApexWire), node.querySerial(platformApexWire)} {
 			ahead := int32(serial - atLeast[i]) // RFC 1982
 			if ahead < 0 || mustIncrease && ahead == 0 {
-				t.Errorf("serial %d of %d went from %d to %d", i, len(atLeast), atLeast[i], serial)
+				t.Errorf("serial of zone %d went from %d to %d, want no decrease (increase required: %t)", i, atLeast[i], serial, mustIncrease)
 			}
 		}
 		if out, err := node.runCLI("domain", "restore", deletedID); err == nil {
-			t.Errorf("a token that was given up lives: %s", out)
+			t.Errorf("restoring a permanently deleted domain succeeded, want an error:\n%s", out)
 		}
 		if out := node.mustRunCLI("key", "fetch", "send.acme.example"); !strings.Contains(out, "PRIVATE KEY") {
-			t.Errorf("signers get no key: %s", out)
+			t.Errorf("key fetch printed:\n%s\nwant a private key", out)
 		}
 	}
-	t.Run("a new cluster", func(t *testing.T) {
+	t.Run("empty cluster", func(t *testing.T) {
 		restored.waitReady()
 		restore(restored)
 		check(restored, serials, false)
 	})
-	t.Run("an older cluster", func(t *testing.T) {
+	t.Run("cluster ahead of the backup", func(t *testing.T) {
 		for i := range 5 {
 			first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
 			first.mustRunCLI("zone", "set", "p-dns.test", "--contact", fmt.Sprintf("c%d@p-dns.test", i))
@@ -316,15 +316,15 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		first.mustRunCLI("tenant", "set", "since")
 		before := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		if before == serials {
-			t.Fatal("nothing changed since the backup")
+			t.Fatalf("serials = %v, want them changed since the backup", before)
 		}
 		restore(first)
 		check(first, before, true)
 		if out := first.mustRunCLI("tenant", "list"); strings.Contains(out, "since") {
-			t.Errorf("what was written since is there: %s", out)
+			t.Errorf("tenant list after the restore still has the tenant added after the backup:\n%s", out)
 		}
 	})
-	t.Run("a younger cluster", func(t *testing.T) {
+	t.Run("cluster behind the backup", func(t *testing.T) {
 		first.mustRunCLI("domain", "set", "send.acme.example", "--label", "a=b")
 		serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		backup = saveEncryptedBackup(t, first, foreign)
@@ -349,17 +349,17 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		return node.runCLI("backup", "save", filepath.Join(t.TempDir(), name), "--copy", copy)
 	}
 	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_RECIPIENT is empty") {
-		t.Errorf("without a key, it is saved as it is: %s", out)
+		t.Errorf("backup save without a recipient printed:\n%s\nwant an error about AUTHD_RECIPIENT", out)
 	}
 	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil || !strings.Contains(out, "was not copied: exit status 3") {
-		t.Errorf("a copy that fails: %s", out)
+		t.Errorf("backup save with a failing copy command printed:\n%s\nwant an error with its exit status", out)
 	}
 	if out, err := save("x.snapshot", recipient, `cp "$FILE" `+folder); err != nil {
-		t.Fatal(out)
+		t.Fatalf("backup save: %v\n%s", err, out)
 	}
 	identity := filepath.Join(node.dir, "backup.key")
 	if out := node.mustRunCLI("backup", "check", folder, "--identity", identity, "--kek", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "opens the private keys") {
-		t.Error(out)
+		t.Errorf("backup check printed %q, want key-encryption key version 1 and confirmation that it opens the private keys", out)
 	}
 	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
 	for _, tt := range []struct {
@@ -372,7 +372,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {
 		if out, err := node.runCLI(append([]string{"backup", "check", folder}, tt.args...)...); err == nil || !strings.Contains(out, tt.wantErr) {
-			t.Errorf("with %v: %s", tt.args, out)
+			t.Errorf("backup check %v = %v, want an error that contains %q\n%s", tt.args, err, tt.wantErr, out)
 		}
 	}
 	return folder
@@ -406,19 +406,19 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 		length   int
 		wantErr  string
 	}{
-		{"nothing", nil, 0, "snapshot"},
+		{"empty", nil, 0, "snapshot"},
 		{"truncated", snapshot[:len(snapshot)-7], len(snapshot) - 7, "nothing was changed"},
 		{"truncated to half", snapshot[:len(snapshot)/2], len(snapshot) / 2, "nothing was changed"},
 		{"a byte flipped early", flipped(40), len(snapshot), "nothing was changed"},
 		{"a byte flipped in the middle", flipped(len(snapshot) / 2), len(snapshot), "nothing was changed"},
 		{"a byte flipped at the end", flipped(len(snapshot) - 1), len(snapshot), "nothing was changed"},
-		{"a newer format", newer, len(snapshot), "another release of authd wrote this"},
-		{"no image", bytes.Repeat([]byte("x"), 1000), 1000, "nothing was changed"},
+		{"a newer format", newer, len(snapshot), "written by another release of authd"},
+		{"not a snapshot", bytes.Repeat([]byte("x"), 1000), 1000, "nothing was changed"},
 		{"another key-encryption key", snapshot, len(snapshot), "key-encryption key"},
 	} {
 		status, text := node.postSnapshot(tt.snapshot, tt.length)
 		if status != http.StatusUnprocessableEntity || !strings.Contains(text, tt.wantErr) {
-			t.Errorf("%s: %d %s", tt.name, status, text)
+			t.Errorf("%s: upload = %d %s, want 422 with %q", tt.name, status, text, tt.wantErr)
 		}
 		if tt.length == 0 {
 			continue
@@ -429,19 +429,19 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 		}
 		out, err := node.runCLI("backup", "restore", path)
 		if err == nil {
-			t.Errorf("%s: the command took it: %s", tt.name, out)
+			t.Errorf("%s: backup restore succeeded, want an error:\n%s", tt.name, out)
 		}
 	}
 	if status, text := node.postSnapshot(snapshot[:len(snapshot)/2], len(snapshot)); status == http.StatusOK {
-		t.Errorf("an upload that was cut: %d %s", status, text)
+		t.Errorf("interrupted upload = %d %s, want a failure", status, text)
 	}
 	if after := state(); after != before {
-		t.Errorf("something changed:\n%s\nbefore:\n%s", after, before)
+		t.Errorf("state after the rejected restores:\n%s\nwant it unchanged:\n%s", after, before)
 	}
 	if leftovers, _ := filepath.Glob(filepath.Join(node.dir, "data", "restore-*")); len(leftovers) > 0 {
-		t.Errorf("left behind: %v", leftovers)
+		t.Errorf("temporary files after the rejected restores = %v, want none", leftovers)
 	}
 	if out := node.mustRunCLI("backup", "restore", filepath.Join(files, "another-key-encryption-key"), "--without-keys"); !strings.Contains(out, "restored") {
-		t.Error(out)
+		t.Errorf("backup restore --without-keys printed %q, want it to contain %q", out, "restored")
 	}
 }

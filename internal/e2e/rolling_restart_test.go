@@ -84,7 +84,7 @@ func (c *devCluster) waitForWithin(timeout time.Duration, desc string, check fun
 			return
 		}
 	}
-	c.Fatalf("%s: not after %s: %v", desc, timeout, err)
+	c.Fatalf("waiting for %s: timed out after %s: %v", desc, timeout, err)
 }
 
 func (c *devCluster) checkReady(i int) error {
@@ -149,10 +149,10 @@ func (c *devCluster) waitForSuccessor(i, pid int) {
 	c.Helper()
 	c.waitFor("successor of "+nodeName(i), func() error {
 		if c.nodePID(i) == pid {
-			return errors.New("the old process is the node still")
+			return errors.New("the PID file still names the old process")
 		}
 		if processExists(pid) {
-			return errors.New("the old process has not ended")
+			return errors.New("the old process has not exited")
 		}
 		return c.checkReady(i)
 	})
@@ -185,7 +185,7 @@ func (c *devCluster) startQueryLoad(nodes ...int) *queryLoad {
 func (l *queryLoad) queryLoop(network, addr string) {
 	for id := uint16(1); !l.stopped.Load(); id++ {
 		if err := querySOA(network, addr, id); err != nil {
-			l.t.Errorf("%s %s, query %d of all: %v", network, addr, l.answered.Load(), err)
+			l.t.Errorf("%s query to %s failed after %d answers: %v", network, addr, l.answered.Load(), err)
 			return
 		}
 		l.answered.Add(1)
@@ -231,7 +231,7 @@ func newSOAQuery(id uint16) []byte {
 func validateSOAReply(reply []byte) error {
 	const noError, oneAnswer = 0, 1
 	if len(reply) < 12 || reply[3]&0xf != noError || binary.BigEndian.Uint16(reply[6:]) != oneAnswer {
-		return fmt.Errorf("reply %x", reply)
+		return fmt.Errorf("reply = %x, want NOERROR with one answer", reply)
 	}
 	return nil
 }
@@ -270,7 +270,7 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 				return err
 			}
 			if leader = view.Leader; leader == "" {
-				return errors.New("none")
+				return errors.New("no leader")
 			}
 			return nil
 		})
@@ -288,16 +288,16 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 					return
 				}
 				if err != nil {
-					t.Errorf("after %d answers: %v", answered.Load(), err)
+					t.Errorf("query failed after %d answers: %v, want an answer or ECONNREFUSED", answered.Load(), err)
 					return
 				}
 				answered.Add(1)
 			}
 		})
 	}
-	c.waitFor("queries", func() error {
+	c.waitFor("200 answered queries", func() error {
 		if answered.Load() < 200 {
-			return errors.New("too few")
+			return fmt.Errorf("only %d queries are answered", answered.Load())
 		}
 		return nil
 	})
@@ -305,21 +305,21 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	wg.Wait()
-	c.waitFor("the process gone", func() error {
+	c.waitFor("the process to exit", func() error {
 		if processExists(pid) {
-			return errors.New("it is there")
+			return errors.New("the process is still running")
 		}
 		return nil
 	})
 	if newLeader := waitForLeader(i%numDevNodes + 1); newLeader == leader {
-		t.Errorf("%s leads still", newLeader)
+		t.Errorf("leader after shutdown = %s, want another node", newLeader)
 	}
 	text, err := os.ReadFile(c.nodePath(i, "log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if strings.Contains(string(text), "leadership not handed over") {
-		t.Error("it ended as the leader")
+		t.Error("the leader exited without transferring leadership")
 	}
 	t.Logf("%d answers", answered.Load())
 }
@@ -348,7 +348,7 @@ func TestNodeSurvivesFullDisk(t *testing.T) {
 	runtime.LockOSThread() // Pdeathsig fires when this thread exits
 	defer runtime.UnlockOSThread()
 	out, err := child.CombinedOutput()
-	t.Logf("in a mount namespace of its own:\n%s", out)
+	t.Logf("output from the mount namespace:\n%s", out)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -376,7 +376,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 			_, err = f.Write(block)
 		}
 		if !errors.Is(err, syscall.ENOSPC) {
-			t.Fatal(err)
+			t.Fatalf("filling the disk: %v, want ENOSPC", err)
 		}
 	}
 	pid := c.nodePID(2)
@@ -386,20 +386,20 @@ func runFullDiskScenario(t *testing.T, dir string) {
 		return err
 	}
 	written := 0
-	c.waitFor("node-2 fenced off", func() error {
+	c.waitFor("node-2 to fence itself", func() error {
 		if addTenant(fmt.Sprintf("t%d", written)) == nil {
 			written++
 		}
 		text, err := c.adminRequest(2, http.MethodGet, "/metrics", "")
 		if err == nil && !strings.Contains(text, `authd_wrong{code="fence"`) {
-			err = errors.New("it does not say so")
+			err = errors.New("the metrics report no fence issue")
 		}
 		return err
 	})
 	must(os.Remove(filler))
 	c.waitForSuccessor(2, pid)
 	c.waitFor("a write", func() error { return addTenant("after") })
-	c.waitFor("node-2 taking part again", func() error {
+	c.waitFor("node-2 to rejoin", func() error {
 		_, err := c.adminRequest(2, http.MethodGet, "/v1/tenants/after", "")
 		return err
 	})
@@ -413,9 +413,9 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	restarted := exec.Command(c.binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
 	restarted.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	restarted.Stdout, restarted.Stderr = t.Output(), t.Output()
-	c.waitFor("the killed process gone", func() error {
+	c.waitFor("the killed process to exit", func() error {
 		if processExists(pid) {
-			return errors.New("it is there")
+			return errors.New("the process is still running")
 		}
 		return nil
 	})
@@ -432,7 +432,7 @@ func TestNodeRecoversFromFailedTakeover(t *testing.T) {
 	pid := c.nodePID(2)
 	// Act as a successor that receives the node's sockets and then dies without serving.
 	var conn net.Conn
-	c.waitFor("taking over", func() (err error) {
+	c.waitFor("the takeover socket", func() (err error) {
 		conn, err = net.Dial("unixpacket", c.nodePath(2, "successor"))
 		return err
 	})
@@ -447,19 +447,19 @@ func TestNodeRecoversFromFailedTakeover(t *testing.T) {
 		packet := make([]byte, 4096)
 		n, err := conn.Read(packet)
 		if err := errors.Join(err, json.Unmarshal(packet[:n], &msg)); err != nil {
-			t.Fatalf("after %d sockets: %v", sockets, err)
+			t.Fatalf("reading a takeover message after %d sockets: %v", sockets, err)
 		}
 		if msg.Kind == "socket" {
 			sockets++
 		} else if msg.Kind == "released" && sockets < 2 || msg.Kind == "refused" {
-			t.Fatalf("%s after %d sockets", msg.Kind, sockets)
+			t.Fatalf("got takeover message %s after %d sockets, want released after at least 2", msg.Kind, sockets)
 		}
 	}
 	if msg.PID != pid {
-		t.Errorf("process %d let go, want %d", msg.PID, pid)
+		t.Errorf("released message has PID %d, want %d", msg.PID, pid)
 	}
 	if c.checkReady(2) == nil {
-		t.Error("the API of a node that was let go answers")
+		t.Error("/ready succeeded after the node released its sockets, want an error")
 	}
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
@@ -474,10 +474,10 @@ func TestDuplicateNodeProcessIsRejected(t *testing.T) {
 	pid := c.nodePID(3)
 	out, err := exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, "node-3.toml")).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "process "+strconv.Itoa(pid)) {
-		t.Errorf("%v, and it does not name process %d:\n%s", err, pid, out)
+		t.Errorf("second authd serve = %v, want an error that names process %d:\n%s", err, pid, out)
 	}
 	if c.nodePID(3) != pid {
-		t.Error("it took the pid file away")
+		t.Errorf("PID file = %d after the rejected start, want %d", c.nodePID(3), pid)
 	}
 	// A takeover with an invalid configuration must leave the running node alone.
 	broken := filepath.Join(c.dir, "broken.toml")
@@ -490,10 +490,10 @@ func TestDuplicateNodeProcessIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command(c.binary, "serve", "--take-over", "--config", broken).CombinedOutput(); err == nil {
-		t.Errorf("a wrong configuration took over:\n%s", out)
+		t.Errorf("takeover with an invalid configuration succeeded, want an error:\n%s", out)
 	}
 	c.waitFor("node-3 ready", func() error { return c.checkReady(3) })
 	if c.nodePID(3) != pid {
-		t.Errorf("process %d, want process %d", c.nodePID(3), pid)
+		t.Errorf("PID file = %d after the failed takeover, want %d", c.nodePID(3), pid)
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"authd/api"
 )
 
-var screenshotsFlag = flag.Bool("screenshots", false, "take the pictures in docs/pictures anew")
+var screenshotsFlag = flag.Bool("screenshots", false, "regenerate the screenshots in docs/pictures")
 
 // screenshotDir holds the screenshots for the README and the documentation.
 const screenshotDir = "../../docs/pictures"
@@ -40,7 +40,7 @@ const screenshotFontConfig = `<?xml version="1.0"?>
 // clock offset from one file.
 func TestScreenshots(t *testing.T) {
 	if !*screenshotsFlag {
-		t.Skip("it writes files: make screenshots")
+		t.Skip("writes files; run make screenshots")
 	}
 	dir := t.TempDir()
 	clock := &labClock{file: filepath.Join(dir, "clock")}
@@ -155,7 +155,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T, clock *labClock) {
 	if err := syscall.Kill(s.nodePID(3), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	s.waitFor("two things to do", func() error {
+	s.waitFor("two issues on the overview page", func() error {
 		if _, err := s.admin.VerifyDomain(t.Context(), demoDomain); err != nil {
 			return err
 		}
@@ -184,7 +184,7 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 	if s == nil {
 		return
 	}
-	s.waitFor("time passing", func() error {
+	s.waitFor("the cluster's clock to advance", func() error {
 		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil {
 			// Make a write, because the cluster's time is that of its last change.
 			return err
@@ -201,13 +201,13 @@ func (clock *labClock) advance(t *testing.T, s *browserEnv, d time.Duration) {
 // clock, many domains need one at once.
 func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 	t.Helper()
-	s.waitFor("next keys", func() error {
+	s.waitFor("standby keys", func() error {
 		for d, err := range s.admin.Domains(t.Context(), api.DomainFilter{}) {
 			if err != nil {
 				return err
 			}
 			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.ReadyAt != nil }) {
-				return fmt.Errorf("%s has none", d.Domain)
+				return fmt.Errorf("%s has no confirmed standby key", d.Domain)
 			}
 		}
 		return nil

@@ -162,7 +162,7 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 				ready <- nil
 			}
 		}
-		ready <- fmt.Errorf("authd dev ended:\n%s", stdout.String())
+		ready <- fmt.Errorf("authd dev exited:\n%s", stdout.String())
 	}()
 	t.Cleanup(func() {
 		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
@@ -178,7 +178,7 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 			t.Fatal(err)
 		}
 	case <-time.After(scriptTimeout):
-		t.Fatal("authd dev is not ready")
+		t.Fatalf("authd dev is not ready after %s", scriptTimeout)
 	}
 	return dnsPort, apiPort
 }
@@ -261,7 +261,7 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("%v", err)
 	}
 	if strconv.Itoa(code) != args[0] {
-		ts.Fatalf("ended with code %d", code)
+		ts.Fatalf("exit code = %d, want %s", code, args[0])
 	}
 }
 
@@ -276,7 +276,7 @@ func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 			return
 		}
 		if time.Now().After(deadline) {
-			ts.Fatalf("still after %s: %v", scriptTimeout, err)
+			ts.Fatalf("timed out after %s; last result: %v", scriptTimeout, err)
 		}
 		time.Sleep(delay)
 	}
@@ -290,7 +290,7 @@ func cmdCapture(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	found := pattern.FindStringSubmatch(ts.ReadFile("stdout"))
 	if len(found) != 2 {
-		ts.Fatalf("%s does not match with one group", args[1])
+		ts.Fatalf("stdout does not match %s with exactly one group", args[1])
 	}
 	ts.Setenv(args[0], found[1])
 }
@@ -318,7 +318,7 @@ func cmdMode(ts *testscript.TestScript, neg bool, args []string) {
 	info, err := os.Stat(ts.MkAbs(args[1]))
 	ts.Check(err)
 	if got := fmt.Sprintf("%04o", info.Mode().Perm()); got != args[0] {
-		ts.Fatalf("%s has mode %s", args[1], got)
+		ts.Fatalf("mode of %s = %s, want %s", args[1], got, args[0])
 	}
 }
 
@@ -391,7 +391,7 @@ func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
 func TestScriptsUseDistinctDomains(t *testing.T) {
 	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no scripts: %v", err)
+		t.Fatalf("found no scripts: %v", err)
 	}
 	addPattern := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
 	owner := map[string]string{}
@@ -405,7 +405,7 @@ func TestScriptsUseDistinctDomains(t *testing.T) {
 		}
 		for _, found := range addPattern.FindAllStringSubmatch(string(text), -1) {
 			if other := owner[found[1]]; other != "" && other != file {
-				t.Errorf("%s and %s both add %s", filepath.Base(other), filepath.Base(file), found[1])
+				t.Errorf("%s and %s both add %s, want distinct domains", filepath.Base(other), filepath.Base(file), found[1])
 			}
 			owner[found[1]] = file
 		}

@@ -60,7 +60,7 @@ func compareReplies(node, secondary string, questions map[dnsQuestion]bool) erro
 	}
 	for q := range questions {
 		if want[q] != got[q] {
-			return fmt.Errorf("%s %s: a node answers\n%s\nand the secondary\n%s\n%w", q.name, dns.TypeToString[q.qtype], want[q], got[q], zonetest.ErrStopWaiting)
+			return fmt.Errorf("%s %s: the node answers\n%s\nbut the secondary answers\n%s\n%w", q.name, dns.TypeToString[q.qtype], want[q], got[q], zonetest.ErrStopWaiting)
 		}
 	}
 	return nil
@@ -89,7 +89,7 @@ func collectReplyBatch(server string, questions []dnsQuestion, replies map[dnsQu
 	for _, q := range questions {
 		r, _, err := c.ExchangeWithConn(new(dns.Msg).SetQuestion(q.name, q.qtype), conn)
 		if err != nil {
-			return fmt.Errorf("asking %s for %s: %w", server, q.name, err)
+			return fmt.Errorf("querying %s for %s: %w", server, q.name, err)
 		}
 		r.Ns = slices.DeleteFunc(r.Ns, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeSOA })
 		replies[q] = fmt.Sprintf("%s aa=%v\n%s\n%s", dns.RcodeToString[r.Rcode], r.Authoritative, canonicalRRset(r.Answer), canonicalRRset(r.Ns))

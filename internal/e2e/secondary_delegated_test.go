@@ -33,7 +33,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	for i, software := range []string{"knot", "bind", "powerdns"} {
 		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--delegated"))
 	}
-	f.waitDelegatedZonesInSync("the first copy")
+	f.waitDelegatedZonesInSync("the initial transfer")
 	f.waitSecondariesServing()
 	f.addCustomersInBothModes("late", steps/2)
 	for range steps {
@@ -43,19 +43,19 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.mustRequest(1, "DELETE", "/v1/domains/"+deleted+"?now=true&reason=lab", nil, nil)
 	f.waitDelegatedZonesInSync("random changes")
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" forgets a customer who left", func() error {
+		f.eventually(labSettleTimeout, s.software+" to drop a deleted zone", func() error {
 			r, err := queryDNS("udp", s.Address+":53", deleted, dns.TypeSOA)
 			if err == nil && r.Rcode != dns.RcodeRefused {
-				err = fmt.Errorf("%s answers %s", s.software, dns.RcodeToString[r.Rcode])
+				err = fmt.Errorf("%s answers %s, want REFUSED", s.software, dns.RcodeToString[r.Rcode])
 			}
 			return err
 		})
 	}
 
 	f.changeDefaultPool()
-	f.waitDelegatedZonesInSync("another pool")
+	f.waitDelegatedZonesInSync("a pool change")
 	leader := f.killLeaderAndWrite()
-	f.waitDelegatedZonesInSync("the leader's death")
+	f.waitDelegatedZonesInSync("killing the leader")
 	f.serveNode(leader)
 	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
 	offline.Stop()
@@ -71,7 +71,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.restoreIntoEmptyCluster()
 	f.waitDelegatedZonesInSync("a restore into an empty cluster")
 	f.makeRandomChange()
-	f.waitDelegatedZonesInSync("a change after it")
+	f.waitDelegatedZonesInSync("a change after the restore")
 	f.checkSecondariesWithoutNodes()
 }
 
@@ -150,7 +150,7 @@ func (f *secondaryLab) delegatedQuestions(s *labSecondary) (map[dnsQuestion]bool
 		zones++
 	}
 	if zones < 20 {
-		return nil, fmt.Errorf("the catalog has %d zones", zones)
+		return nil, fmt.Errorf("the catalog has %d zones, want at least 20", zones)
 	}
 	return questions, nil
 }
@@ -173,7 +173,7 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 		}
 		r, err := queryDNS("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
 		if err != nil || len(r.Answer) < 2 {
-			f.Fatalf("%s: %v, error %v", s.software, r, err)
+			f.Fatalf("%s: NS query = %v, %v, want at least 2 records", s.software, r, err)
 		}
 		for _, ns := range r.Answer {
 			r, err := queryDNS("tcp", s.Address+":53", ns.(*dns.NS).Ns, dns.TypeA)
@@ -182,7 +182,7 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 			}
 			for _, other := range f.secondaries {
 				if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool { a, ok := rr.(*dns.A); return ok && a.A.String() == other.Address }) {
-					f.Errorf("%s gives a customer's name server the addresses %v, without that of %s", s.software, r.Answer, other.software)
+					f.Errorf("%s resolves a customer's name server to %v, want the address of %s included", s.software, r.Answer, other.software)
 				}
 			}
 		}
@@ -221,6 +221,6 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 			f.serveNode(i)
 		}
 	}
-	f.Fatal("the delegated zones go on changing")
+	f.Fatal("the delegated zones changed during each of 5 attempts, want them stable")
 	return nil, nil
 }

@@ -36,7 +36,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 
 	signer := f.secondaries[0]
 	if out, err := f.runCLI(1, "server", "set", signer.name, signer.Address, signer.Address6, "--signs"); err != nil {
-		f.Fatalf("%v\n%s", err, out)
+		f.Fatalf("authd server set --signs: %v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
 		s.Reconfigure(f.secondaryConfig(s))
@@ -67,7 +67,7 @@ func (f *secondaryLab) enableIPv6() {
 		}
 		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.dnsAddr(i)), fmt.Sprintf("%q, \"[::1]:%s\"", f.dnsAddr(i), port), 1)
 		if edited == string(text) {
-			f.Fatalf("%s does not listen at %s:\n%s", path, f.dnsAddr(i), text)
+			f.Fatalf("%s does not contain the listen address %s:\n%s", path, f.dnsAddr(i), text)
 		}
 		f.writeFile(filepath.Join(filepath.Base(f.dir), filepath.Base(path)), edited)
 	}
@@ -117,7 +117,7 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 				// Compare only the RCODE, because a signing secondary has its own SOA record.
 				want, _, _ := strings.Cut(nodeReplies[q], " ")
 				if got, _, _ := strings.Cut(secondaryReplies[q], " "); want != got {
-					return fmt.Errorf("%s: a node says %s, and the secondary %s", q.name, want, got)
+					return fmt.Errorf("%s: the node returns %s, but the secondary returns %s", q.name, want, got)
 				}
 			}
 			return nil
@@ -141,7 +141,7 @@ func (f *secondaryLab) checkWithFamilyBlocked(family, network, addrPrefix string
 	f.Helper()
 	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
 	f.addCustomersAndCompare("without-"+family+"-", 2)
-	f.eventually(labSettleTimeout, "authd server list names the silent addresses", func() error {
+	f.eventually(labSettleTimeout, "authd server list to name the unreachable addresses", func() error {
 		list, err := f.runCLI(1, "server", "list")
 		if err == nil && strings.Count(list, ": no answer at "+addrPrefix) != len(f.secondaries) {
 			err = errors.New(list)
@@ -163,7 +163,7 @@ func checkHasRRSIG(server, name string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("no signature in\n%s", r)
+	return fmt.Errorf("reply has no RRSIG record:\n%s", r)
 }
 
 // checkPowerFailure kills the nodes and all secondaries at once, and restarts only the secondaries.
@@ -178,7 +178,7 @@ func (f *secondaryLab) checkPowerFailure() {
 	f.eventually(labSettleTimeout, "NSD writing the zone to its disk", func() error {
 		text, err := os.ReadFile(filepath.Join(f.lab.dir, "nsd-"+nsd.Address, "zones", "p-dns.test.authd"))
 		if err == nil && !strings.Contains(string(text), fmt.Sprint(serial)) {
-			err = errors.New("an old copy is there")
+			err = errors.New("the zone file has an old serial")
 		}
 		return err
 	})

@@ -26,7 +26,7 @@ const maxSecondaryLatency = 5 * time.Second
 func TestChangesReachSecondariesQuickly(t *testing.T) {
 	changes, err := strconv.Atoi(os.Getenv("AUTHD_SECONDARY_CHANGES"))
 	if err != nil {
-		t.Skip("it takes minutes: set AUTHD_SECONDARY_CHANGES, for example to 100")
+		t.Skip("takes minutes; set AUTHD_SECONDARY_CHANGES, for example to 100")
 	}
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
@@ -34,7 +34,7 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 		return
 	}
 	f := startWithSecondaries(l)
-	f.waitPlatformZonesInSync("the first copy")
+	f.waitPlatformZonesInSync("the initial transfer")
 	took := make([][]time.Duration, len(f.secondaries))
 	for n := range changes {
 		time.Sleep(time.Duration(f.random.IntN(1000)) * time.Millisecond) // avoid synchronizing with any server's timer
@@ -61,7 +61,7 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 		p99 := took[i][(changes*99+99)/100-1]
 		t.Logf("%s: median %s, p99 %s, longest %s", s.software, took[i][changes/2].Round(time.Millisecond), p99.Round(time.Millisecond), took[i][changes-1].Round(time.Millisecond))
 		if p99 > maxSecondaryLatency {
-			t.Errorf("%s: p99 is %s", s.software, p99)
+			t.Errorf("%s: p99 latency = %s, want at most %s", s.software, p99, maxSecondaryLatency)
 		}
 	}
 }

@@ -38,7 +38,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	time.Sleep(10 * time.Second)
 	idle := m.totalCPUTime()
 	time.Sleep(10 * time.Second)
-	m.addRow("processors of the three nodes, idle, in 10 s", "", (m.totalCPUTime() - idle).String())
+	m.addRow("CPU time of the three idle nodes in 10 s", "", (m.totalCPUTime() - idle).String())
 
 	zones := make([]string, total)
 	for i := range zones {
@@ -50,7 +50,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	m.procs[9] = knot.Process
 	m.procDirs[knot.Process] = m.findProcDir("-c", filepath.Join(l.dir, "knot-192.0.2.61", "server.conf"))
 	f.waitZonesTransferred(knot, zones, nil)
-	m.addRow("the first copy of all zones", "", fmt.Sprintf("%s; processors: nodes %s, Knot %s", time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)))
+	m.addRow("initial transfer of all zones", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s", time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)))
 	m.addRow("memory of Knot, and of a node", "", formatGiB(m.memoryKiB(9, "VmRSS"))+", "+formatGiB(m.memoryKiB(1, "VmRSS")))
 
 	start = time.Now()
@@ -72,10 +72,10 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
 	}, nil)
 	f.waitZonesTransferred(knot, zones, old)
-	m.addRow("an emergency of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; processors: nodes %s, Knot %s",
+	m.addRow("emergency rotation of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
 		time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)-knotBefore))
 	latencies.stop()
-	m.addRow("p99 of a node's answers, idle and since", "", fmt.Sprintf("%s, %s", p99(latencies.idle), p99(latencies.busy)))
+	m.addRow("p99 query latency of a node, idle and during transfers", "", fmt.Sprintf("%s, %s", p99(latencies.idle), p99(latencies.busy)))
 	t.Logf("%d zones\n\n| What | Aim | Measured |\n|---|---|---|\n%s", total, m.table.String())
 }
 
@@ -93,7 +93,7 @@ func (m *scaleBench) totalCPUTime() (sum time.Duration) {
 func (f *secondaryLab) waitZonesTransferred(s *labSecondary, zones []string, old map[string]uint32) {
 	f.Helper()
 	pending := zones
-	f.eventually(30*time.Minute, fmt.Sprintf("%s has copied %d zones", s.name, len(zones)), func() error {
+	f.eventually(30*time.Minute, fmt.Sprintf("%s to transfer %d zones", s.name, len(zones)), func() error {
 		for len(pending) > 0 {
 			want, err := zonetest.QuerySerial(f.dnsAddr(1), pending[0])
 			if err != nil {

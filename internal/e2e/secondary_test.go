@@ -69,7 +69,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	}
 	steps := numSecondarySteps(t, 200)
 	f := startWithSecondaries(l)
-	f.waitPlatformZonesInSync("the first copy")
+	f.waitPlatformZonesInSync("the initial transfer")
 	f.waitSecondariesServing()
 	f.checkSeparateNotifyAddress()
 	f.checkUnsignedAXFRLoggedOnce()
@@ -81,21 +81,21 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	}
 
 	f.changeDefaultPool()
-	f.waitPlatformZonesInSync("another pool")
+	f.waitPlatformZonesInSync("a pool change")
 
 	leader := f.killLeaderAndWrite()
-	f.waitPlatformZonesInSync("the leader's death")
+	f.waitPlatformZonesInSync("killing the leader")
 	f.serveNode(leader)
 
 	f.restoreIntoEmptyCluster()
 	f.waitPlatformZonesInSync("a restore into an empty cluster")
 	f.makeRandomChange()
-	f.waitPlatformZonesInSync("a change after it")
+	f.waitPlatformZonesInSync("a change after the restore")
 
 	f.recoverFromNode1()
 	f.waitPlatformZonesInSync("a recovery from one node")
 	f.makeRandomChange()
-	f.waitPlatformZonesInSync("a change after it")
+	f.waitPlatformZonesInSync("a change after the recovery")
 
 	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
 	offline.Stop()
@@ -127,7 +127,7 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 			return nil
 		}
 		out, err := f.runCLI(1, "node", "lead", "node-3")
-		return fmt.Errorf("node %d leads (%v) %s", leader, err, out)
+		return fmt.Errorf("node %d is the leader, want node 3 (transfer: %v %s)", leader, err, out)
 	})
 	f.killNode(leader)
 	for range 10 {
@@ -176,7 +176,7 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 	config, err := f.runCLI(1, "server", "show", name, "--for", software)
 	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {
-		f.Fatalf("the configuration of %s: %v\n%s", name, err, config)
+		f.Fatalf("authd server show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
 	}
 	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
 }
@@ -186,7 +186,7 @@ func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
 	config, err := f.runCLI(1, "server", "show", s.name, "--for", s.software)
 	if err != nil {
-		f.Fatalf("%v\n%s", err, config)
+		f.Fatalf("authd server show %s: %v\n%s", s.name, err, config)
 	}
 	return config
 }
@@ -199,7 +199,7 @@ func (f *secondaryLab) runningNodes() (nodes []int) {
 		}
 	}
 	if len(nodes) == 0 {
-		f.Fatal("no node runs")
+		f.Fatal("no node is running")
 	}
 	return nodes
 }
@@ -273,14 +273,14 @@ func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 			f.eventually(labSettleTimeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error { return f.compareZone(node, s, apex) })
 		}
 	}
-	f.Logf("%s equal after %s: %s", time.Now().Format("15:04:05"), after, time.Since(start).Round(time.Millisecond))
+	f.Logf("%s in sync after %s: %s", time.Now().Format("15:04:05"), after, time.Since(start).Round(time.Millisecond))
 }
 
 // compareZone returns an error if the copy of a zone at s differs from the zone at a node. The
 // error wraps [zonetest.ErrStopWaiting] if retrying cannot help.
 func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error {
 	if !s.IsRunning() {
-		return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
+		return fmt.Errorf("the secondary exited: %w", zonetest.ErrStopWaiting)
 	}
 	want, err := zonetest.QuerySerial(f.dnsAddr(node), apex)
 	serial, err2 := zonetest.QuerySerial(s.Address+":53", apex)
@@ -296,12 +296,12 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 		}
 	}
 	if serial != want {
-		return fmt.Errorf("it has serial %d, node %d has %d", serial, node, want)
+		return fmt.Errorf("the secondary has serial %d, node %d has %d", serial, node, want)
 	}
 	if maps.Equal(nodeRecords, secondaryRecords) {
 		err := f.compareSampledNames(node, s, apex, nodeRecords)
 		if current, serialErr := zonetest.QuerySerial(f.dnsAddr(node), apex); err != nil && (current != want || serialErr != nil) {
-			return fmt.Errorf("the zone changed from serial %d to %d while both were asked (%v)", want, current, serialErr)
+			return fmt.Errorf("the serial changed from %d to %d during the comparison (%v)", want, current, serialErr)
 		}
 		return err
 	}
@@ -313,7 +313,7 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	}
 	for r := range secondaryRecords {
 		if !nodeRecords[r] {
-			diffs = append(diffs, "too many: "+r)
+			diffs = append(diffs, "extra: "+r)
 		}
 	}
 	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
@@ -326,12 +326,12 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 	s := f.secondaries[0]
 	f.runProgram("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
 	if out, err := f.runCLI(1, "server", "set", s.name, s.Address, "--notify", "192.0.2.99"); err != nil {
-		f.Fatalf("%v\n%s", err, out)
+		f.Fatalf("authd server set --notify: %v\n%s", err, out)
 	}
 	f.makeRandomChange()
-	f.waitPlatformZonesInSync("a change that " + s.software + " heard of elsewhere")
+	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)
 	if rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out"); strings.Contains(rules, "counter packets 0 ") {
-		f.Errorf("nobody told the other address:\n%s", rules)
+		f.Errorf("the notify address received 0 packets, want at least 1:\n%s", rules)
 	}
 }
 
@@ -342,7 +342,7 @@ func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 	for range 5 {
 		r, err := queryDNS("tcp", f.dnsAddr(1), transferredZones[0], dns.TypeAXFR)
 		if err != nil || r.Rcode != dns.RcodeRefused {
-			f.Fatalf("a stranger got %v, error %v", r, err)
+			f.Fatalf("unsigned AXFR = %v, %v, want REFUSED", r, err)
 		}
 	}
 	log, err := os.ReadFile(filepath.Join(f.dir, "node-1", "log"))
@@ -350,7 +350,7 @@ func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 		f.Fatal(err)
 	}
 	if n := strings.Count(string(log), "zone transfer refused"); n != 1 {
-		f.Errorf("the log has %d lines of one stranger", n)
+		f.Errorf("log has %d lines about the refused transfers, want 1", n)
 	}
 }
 

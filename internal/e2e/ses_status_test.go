@@ -38,7 +38,7 @@ const firstSESDomain, secondSESDomain = "first.example", "second.example"
 // sesSteps run in order, and each builds on the previous ones.
 var sesSteps = []sesStep{
 	{
-		"nobody has started a connector", func(a *sesEnv) { a.addVerifiedDomain(firstSESDomain) },
+		"no connector is running", func(a *sesEnv) { a.addVerifiedDomain(firstSESDomain) },
 		map[string]mailStatus{firstSESDomain: {api.MailFailed, "no_connector", "no connector has reported"}},
 		"no connector", false,
 	},
@@ -53,7 +53,7 @@ var sesSteps = []sesStep{
 		"", false,
 	},
 	{
-		"both connectors have been off for ten minutes", func(a *sesEnv) {
+		"both connectors have been down for ten minutes", func(a *sesEnv) {
 			stopProcess(a.connectors["ses"])
 			stopProcess(a.connectors["ses-2"])
 			a.advanceClock(10 * time.Minute)
@@ -62,7 +62,7 @@ var sesSteps = []sesStep{
 		"silent since", false,
 	},
 	{
-		"one connector is gone for good, and the other one lost its disk", func(a *sesEnv) {
+		"one connector is removed, and the other lost its disk", func(a *sesEnv) {
 			a.mustRunCLI("signer", "forget", "ses-2")
 			a.wipeConnectorState("ses")
 			a.restartConnector("ses")
@@ -101,7 +101,7 @@ var sesSteps = []sesStep{
 		"", true,
 	},
 	{
-		"one customer's records have been away for four days", func(a *sesEnv) {
+		"one customer's records have been missing for four days", func(a *sesEnv) {
 			a.deleteCustomerRecords(firstSESDomain)
 			a.advanceClock(4 * 24 * time.Hour)
 			a.runDNSCheck(firstSESDomain)
@@ -132,9 +132,9 @@ func TestSESStatusAgreesAcrossViews(t *testing.T) {
 		for _, domain := range slices.Sorted(maps.Keys(step.wantMail)) {
 			a.checkViewsAgree(&step, domain)
 		}
-		a.waitFor(step.name+": the list of what is wrong", func() error { return a.checkVendorIssues(&step) })
+		a.waitFor(step.name+": the issue list", func() error { return a.checkVendorIssues(&step) })
 		if got := a.countRedundantKeyUploads() - before; got > 0 && !step.allowKeyResend {
-			t.Errorf("%s: SES got %d keys that it had already, and signs nothing while it looks for their records", step.name, got)
+			t.Errorf("%s: SES was sent %d keys that it already had, want 0, because it stops signing while it verifies a key", step.name, got)
 		}
 		t.Logf("%5.1f s: %s", time.Since(start).Seconds(), step.name)
 	}
@@ -162,7 +162,7 @@ func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 			return err // the status changed while the other views were read
 		}
 		if mismatch != nil {
-			a.Errorf("%s: the API says of %s that it is %s. Others say something else: %v", step.name, domain, want.state, mismatch)
+			a.Errorf("%s: the API reports %s as %s, but other views disagree: %v", step.name, domain, want.state, mismatch)
 		}
 		return nil
 	})
@@ -176,7 +176,7 @@ func (want mailStatus) compare(state string, problem *api.Diagnosis, message str
 		code, message = problem.Code, problem.Message
 	}
 	if state != want.state || code != want.code || !strings.Contains(message, want.message) {
-		return fmt.Errorf("%s %s: %q, and not %s %s: %q", state, code, message, want.state, want.code, want.message)
+		return fmt.Errorf("status = %s %s: %q, want %s %s: %q", state, code, message, want.state, want.code, want.message)
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (a *sesEnv) checkCLIView(domain string, want mailStatus) error {
 		return errors.Join(decodeErr, err)
 	}
 	if (err == nil) != (want.state == api.MailReady) {
-		return fmt.Errorf("authd check ends with %v", err)
+		return fmt.Errorf("authd check = %v, which does not match the state %s", err, want.state)
 	}
 	message := want.message
 	for _, s := range explanation.Steps {
@@ -212,14 +212,14 @@ func (a *sesEnv) checkSetupPageView(domain string, want mailStatus) error {
 	}
 	ready, needsRecords := want.state == api.MailReady, want.code == "record_missing"
 	if page.CanSend != ready || page.Domain.SetupDone == needsRecords {
-		return fmt.Errorf("the set-up page has sends: %v, done: %v", page.CanSend, page.Domain.SetupDone)
+		return fmt.Errorf("setup page has CanSend = %v, SetupDone = %v, want %v, %v", page.CanSend, page.Domain.SetupDone, ready, !needsRecords)
 	}
 	text, err := readPageText(http.DefaultClient.Get(a.pagesURL(1) + "/s/" + a.setupSecrets[domain]))
 	if err != nil {
 		return err
 	}
 	if claimsReady := strings.Contains(text, "can send mail as"); claimsReady != ready || strings.Contains(text, "All set.") == needsRecords || strings.Contains(text, "Amazon") {
-		return fmt.Errorf("the set-up page reads %s", text)
+		return fmt.Errorf("setup page text = %q, want can send: %t, all set: %t, and no mention of Amazon", text, ready, !needsRecords)
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (a *sesEnv) checkConsoleView(d *api.Domain) error {
 	for _, part := range utcTimePattern.Split(message, -1) {
 		// Skip timestamps, which the console shows in the browser's time zone.
 		if live != d.Mail.Ready() || !strings.Contains(text, part) {
-			return fmt.Errorf("the console lacks %q: %s", part, text)
+			return fmt.Errorf("console page = %q, want live: %t and the text %q", text, d.Mail.Ready(), part)
 		}
 	}
 	return nil
@@ -278,7 +278,7 @@ func (a *sesEnv) checkVendorIssues(step *sesStep) error {
 	}
 	got := vendorIssueMessages(list)
 	if (got == "") != (step.wantIssue == "") || !strings.Contains(got, step.wantIssue) {
-		return fmt.Errorf("/v1/wrong says %q, without %q", got, step.wantIssue)
+		return fmt.Errorf("vendor issues = %q, want %q", got, step.wantIssue)
 	}
 	return nil
 }

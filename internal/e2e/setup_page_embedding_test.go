@@ -64,11 +64,11 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	p.navigate("/")
 	p.waitForJS("the frame's height", `parseInt(frame.style.height) > 400`)
 	if evalJS[bool](p, `heard.includes("authd:done")`) {
-		t.Error("the page around heard that all is set, before it was")
+		t.Error("parent page received authd:done before setup was complete")
 	}
 	before := evalJS[int](p, `parseInt(frame.style.height)`)
 	s.postToPanel(t, "all?"+url.Values{"domain": {domain}}.Encode())
-	p.waitForJS("the word that all is set", `heard.includes("authd:done")`)
+	p.waitForJS("the authd:done message", `heard.includes("authd:done")`)
 	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
 	// The final button closes the dialog without navigating the parent page.
@@ -77,12 +77,12 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 	p.waitForJS("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
 	evalJS[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // long enough for a navigation to happen
 	if !evalJS[bool](p, `typeof heard === "object"`) {
-		t.Error("the page around was left")
+		t.Error("closing the dialog navigated away from the parent page, want it to stay")
 	}
 	// In about one run in sixty, Chromium reports a height of 0 to the page in the closed dialog.
 	// The page must not pass that on.
 	if height := evalJS[int](p, `parseInt(frame.style.height)`); height < 400 {
-		t.Errorf("the hidden page said that it is %d pixels high, and the dialog would open again with that", height)
+		t.Errorf("frame height after closing = %d, want at least 400, because the dialog reopens with it", height)
 	}
 
 	// If the parent page does not listen for messages, the button navigates to the return URL.

@@ -82,11 +82,11 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 
 `
 	if code != cli.ExitPartial || !strings.HasPrefix(out, want) || !strings.Contains(errOut, "line 5: domain: missing\n") {
-		t.Errorf("exit status %d\n%s%s", code, out, errOut)
+		t.Errorf("survey: exit status %d, stdout:\n%s\nstderr:\n%s\nwant status %d, an error for line 5, and stdout starting with:\n%s", code, out, errOut, cli.ExitPartial, want)
 	}
 	text, err := os.ReadFile(written)
 	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
-		t.Errorf("%v\n%s", err, text)
+		t.Errorf("survey wrote %q, %v, want %q", text, err, want)
 	}
 
 	// Without --targets, the survey writes no names from DNS, and warns about that.
@@ -101,13 +101,13 @@ func TestSurveyClassifiesCustomers(t *testing.T) {
 
 	// The survey must not overwrite its own input.
 	if code, _, errOut := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(errOut, "is there already") {
-		t.Errorf("exit status %d: %s", code, errOut)
+		t.Errorf("survey --write onto its input: exit status %d, stderr %q; want %d and an error that the file exists", code, errOut, cli.ExitFailure)
 	}
 	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
-		t.Errorf("exit status %d\n%s", code, out)
+		t.Errorf("survey -o json: exit status %d, want %d and the CNAME target in points_to\n%s", code, cli.ExitPartial, out)
 	}
 	if code, _, errOut := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(errOut, "192.0.2.53") {
-		t.Errorf("exit status %d: %s", code, errOut)
+		t.Errorf("survey with an invalid resolver: exit status %d, stderr %q; want %d and an example address", code, errOut, cli.ExitUsage)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestScriptDocSurveyExample(t *testing.T) {
 		}
 	}
 	if len(blocks) != 3 {
-		t.Fatalf("docs/script.md shows %q", blocks)
+		t.Fatalf("step 1 of docs/script.md has the code blocks %q, want 3", blocks)
 	}
 	const keyFiles = "/etc/opendkim/keys"
 	dir := t.TempDir()
@@ -151,10 +151,10 @@ func TestScriptDocSurveyExample(t *testing.T) {
 	var out, errOut strings.Builder
 	command := strings.Fields(strings.NewReplacer(keyFiles, dir, "'", "").Replace(blocks[1]))[1:]
 	if code := cli.Run(t.Context(), append(command, "--resolver", resolverAddr), strings.NewReader(""), &out, &errOut); code != 0 {
-		t.Fatalf("exit status %d: %s%s", code, out.String(), errOut.String())
+		t.Fatalf("survey: exit status %d, want 0\n%s%s", code, out.String(), errOut.String())
 	}
 	written, err := os.ReadFile("import.csv")
 	if got := strings.ReplaceAll(string(written), dir, keyFiles); err != nil || got != blocks[2] {
-		t.Errorf("%v\n%s\ndocs/script.md shows\n%s", err, got, blocks[2])
+		t.Errorf("import.csv (read error: %v):\n%s\nwant, as in docs/script.md:\n%s", err, got, blocks[2])
 	}
 }

@@ -48,7 +48,7 @@ type fairnessFixture struct {
 func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	attackDuration, err := time.ParseDuration(os.Getenv("AUTHD_STRANGERS"))
 	if err != nil {
-		t.Skip("takes minutes: set AUTHD_STRANGERS to how long the strangers go on, such as 1h")
+		t.Skip("takes minutes; set AUTHD_STRANGERS to the duration of the attack, such as 1h")
 	}
 	const accounts = 200
 	baselineDuration := attackDuration / 12
@@ -61,7 +61,7 @@ func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	f.setVerification(true)
 	stopAttack := startAttack(attackers)
 	during := c.runWorkload(attackDuration)
-	t.Logf("%d accounts did this, by the answer: %v", accounts, stopAttack())
+	t.Logf("requests of %d attackers, by operation and status: %v", accounts, stopAttack())
 	var totals [2]time.Duration
 	for _, op := range c.opOrder {
 		baseline, attacked := median(before[op]), median(during[op])
@@ -72,7 +72,7 @@ func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	t.Logf("all together: %s, then %s: %.2f times as long", totals[0].Round(time.Millisecond), totals[1].Round(time.Millisecond), float64(totals[1])/float64(totals[0]))
 	const noise = 2 * time.Second // other tests share the processors
 	if totals[1] > 2*totals[0]+noise {
-		t.Error("the customer's changes take more than twice as long")
+		t.Errorf("the customer's workload took %s during the attack, want at most twice %s plus %s", totals[1], totals[0], noise)
 	}
 }
 
@@ -173,7 +173,7 @@ reload = [%q]
 	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\ndir = \"ses\"\nregion = \"eu-central-1\"\naccount_key_file = \"amazon.key\"\nendpoint = %q\n", f.sesURL), 0o600)
 	f.mustRunCLI("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	f.mustRunCLI("token", "create", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(f.workDir, "ses.token"))
-	f.retryUntilOK("the stand-in for SES", func() error {
+	f.retryUntilOK("the fake SES", func() error {
 		reply, err := http.Post(f.sesURL+"/_ctl", "application/json", strings.NewReader(`{"find": 1}`))
 		if err == nil {
 			reply.Body.Close()
@@ -213,12 +213,12 @@ func (f *fairnessFixture) retryUntilOK(op string, fn func() error) {
 			return
 		}
 		if !logged && time.Since(start) > 10*time.Second {
-			f.Logf("%s takes long: %v", op, err)
+			f.Logf("%s is slow: %v", op, err)
 			logged = true
 		}
 		time.Sleep(scriptPollInterval)
 	}
-	f.Fatalf("%s: %v", op, err)
+	f.Fatalf("timed out waiting for %s: %v", op, err)
 }
 
 // addAccount adds a tenant with one domain, publishes the domain's records, and returns a token for
@@ -241,7 +241,7 @@ func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string)
 	})
 	f.dnsProvider.addRequiredRecords(f.T, &d.Domain)
 	if d.State != "verified" {
-		f.Fatalf("%s is %s, and all records count as found", domain, d.State)
+		f.Fatalf("%s is %s, want verified while verification is off", domain, d.State)
 	}
 	return string(created.Token)
 }
@@ -324,7 +324,7 @@ func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(select
 	c.retryUntilOK("a key of "+domain, func() error {
 		d, err := c.client.Domain(c.Context(), domain)
 		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" && isDeployed(k.Selector) }) {
-			err = fmt.Errorf("it has the keys %+v", d.Keys)
+			err = fmt.Errorf("keys = %+v, want a deployed active key", d.Keys)
 		}
 		return err
 	})
@@ -362,7 +362,7 @@ func (c *verifiedCustomer) usePagesAndMailbox() {
 				}
 				defer reply.Body.Close()
 				if _, err := io.Copy(io.Discard, reply.Body); err != nil || reply.StatusCode != want {
-					return fmt.Errorf("%s: %w", reply.Status, err)
+					return fmt.Errorf("status %s, want %d (read error: %w)", reply.Status, want, err)
 				}
 				return nil
 			})
@@ -371,8 +371,8 @@ func (c *verifiedCustomer) usePagesAndMailbox() {
 	page("staff log in", http.StatusSeeOther, func() (*http.Response, error) {
 		return c.browser.PostForm(c.consoleURL()+"/login", url.Values{"token": {c.token}})
 	})
-	page("the set-up page opens", http.StatusOK, func() (*http.Response, error) { return c.browser.Get(c.consoleURL() + "/s/" + c.linkSecret) })
-	c.measure("the mailbox takes mail", func() {
+	page("the setup page opens", http.StatusOK, func() (*http.Response, error) { return c.browser.Get(c.consoleURL() + "/s/" + c.linkSecret) })
+	c.measure("the mailbox accepts mail", func() {
 		c.retryUntilOK("the mailbox", func() error { return probeReportMailbox(c.Context(), c.mailboxAddr, "127.200.0.1") })
 	})
 }
@@ -392,7 +392,7 @@ func probeReportMailbox(ctx context.Context, mailbox, from string) error {
 			fmt.Fprint(conn, command+"\r\n")
 		}
 		if line, err := in.ReadString('\n'); err != nil || line[0] != '2' {
-			return fmt.Errorf("after %q: %q, %w", command, line, err)
+			return fmt.Errorf("reply to %q = %q, %w, want 2xx", command, line, err)
 		}
 	}
 	return nil

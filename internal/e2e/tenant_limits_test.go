@@ -18,7 +18,7 @@ import (
 
 // limitTestDuration is how long one tenant writes alone, and then alongside a greedy one. The test
 // makes no assertion about latency; the figures that it logs are in bench/RESULTS.md.
-var limitTestDuration = flag.Duration("limit-time", 2*time.Second, "how long TestOneTenantAtItsLimitLeavesRoomForAnother measures each time")
+var limitTestDuration = flag.Duration("limit-time", 2*time.Second, "duration of each measurement in TestThrottledTenantDoesNotBlockAnother")
 
 const (
 	numGreedyWriters    = 16 // clients that change records, spread over all nodes
@@ -88,7 +88,7 @@ func (tc *tenantClient) measureWrites(t *testing.T) (took []time.Duration) {
 			continue // on a busy machine, an election can happen at any time
 		}
 		if err != nil || code != http.StatusOK {
-			t.Fatalf("write %d: %d, %v", len(took)+1, code, err)
+			t.Fatalf("write %d: status %d, error %v; want 200", len(took)+1, code, err)
 		}
 		took = append(took, time.Since(start))
 	}
@@ -139,11 +139,11 @@ func (tc *tenantClient) saturateLimits(honorRetryAfter bool) (finish func() map[
 	}
 	closeStreams := tc.openEventStreams()
 	return func() map[int]int64 {
-		tc.waitFor("a change too many", func() error { // a slow machine takes longer to reach the limit
+		tc.waitFor("a throttled request", func() error { // a slow machine takes longer to reach the limit
 			mu.Lock()
 			defer mu.Unlock()
 			if codes[http.StatusTooManyRequests] == 0 {
-				return fmt.Errorf("by status: %v", codes)
+				return fmt.Errorf("responses by status = %v, want a 429", codes)
 			}
 			return nil
 		})
@@ -207,16 +207,16 @@ func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 		time.Sleep(burstDrainDuration)
 		took := modest.measureWrites(t)
 		codes := finish()
-		report(fmt.Sprintf("beside one that waits: %t", honorRetryAfter), took)
-		t.Logf("the other had, by status (streams: and 1000): %v", codes)
+		report(fmt.Sprintf("greedy tenant backs off: %t", honorRetryAfter), took)
+		t.Logf("responses to the greedy tenant by status (plus 1000 for streams): %v", codes)
 		for _, code := range []int{http.StatusTooManyRequests, 1000 + http.StatusOK} {
 			// The stream limit is far above numGreedyStreams.
 			if codes[code] == 0 {
-				t.Errorf("nothing ended with %d: the tenant was not at its limit", code)
+				t.Errorf("the greedy tenant got no response with status %d, want at least one", code)
 			}
 		}
 		if codes[0] > 0 {
-			t.Errorf("%d requests had no reply", codes[0])
+			t.Errorf("%d requests got no response, want 0", codes[0])
 		}
 	}
 }

@@ -77,17 +77,17 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
 	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
 	if out, err := w.runCLI(1, "domain", "recover", file); err == nil || !strings.Contains(out, "authd zone set p-dns.example") || len(w.listItems(1, "/v1/domains")) > 0 {
-		t.Fatalf("without one of the platform's zones: %v\n%s", err, out)
+		t.Fatalf("domain recover with a platform zone missing = %v, want an error that names the zone, and no domains added\n%s", err, out)
 	}
 	w.configurePublicPlatform()
 
 	start := time.Now()
 	out, err := w.runCLI(1, "domain", "recover", file)
 	if want := fmt.Sprintf("\n%d domains recovered, 0 there already\n", count); err == nil || !strings.Contains("\n"+out, want) {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}
 	if strings.Count(out, "the ID of another domain") != impostors+1 || !strings.Contains(out, "the list must have its targets or its key") {
-		t.Errorf("not all lines are named that can't be recovered:\n%s", out)
+		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key", out, impostors+1)
 	}
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))
 	w.waitAllRecovered(ids)
@@ -144,7 +144,7 @@ func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 			var d domainResponse
 			w.decodeJSON(raw, &d)
 			if d.ID != ids[d.Domain] {
-				w.Fatalf("%s has the ID %s, and had %s", d.Domain, d.ID, ids[d.Domain])
+				w.Fatalf("ID of %s = %s, want %s", d.Domain, d.ID, ids[d.Domain])
 			}
 			for _, k := range d.Keys {
 				if d.State == "verified" && k.Stage == "active" {
@@ -153,7 +153,7 @@ func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 			}
 		}
 		if verified < len(ids) {
-			return fmt.Errorf("%d of %d are", verified, len(ids))
+			return fmt.Errorf("%d domains are verified with an active key, want %d", verified, len(ids))
 		}
 		return nil
 	})

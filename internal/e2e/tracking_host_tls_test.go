@@ -68,18 +68,18 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 		return err
 	})
 	if subject != trackingHost {
-		t.Errorf("the certificate is for %q", subject)
+		t.Errorf("certificate is for %q, want %q", subject, trackingHost)
 	}
 	for _, host := range []string{"links.stranger.test", "www." + trackingHost, cnameDomain} {
 		if subject, err := visitTrackingHost(roots, host); err == nil {
-			t.Errorf("%s has a certificate for %q", host, subject)
+			t.Errorf("%s got a certificate for %q, want none", host, subject)
 		}
 	}
 	w.checkTLSAskDuringNodeKill(trackingHost)
 
 	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
 	if r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
-		t.Errorf("the removed customer's host: %v %v", r, err)
+		t.Errorf("TLS ask for a deleted domain's host = %v, %v, want status 403", r, err)
 	}
 }
 
@@ -106,7 +106,7 @@ func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 		}
 		defer r.Body.Close()
 		if text, err := io.ReadAll(r.Body); err != nil || !roots.AppendCertsFromPEM(text) {
-			return fmt.Errorf("%s: %q, %w", r.Status, text, err)
+			return fmt.Errorf("response = %s: %q, %w, want a PEM certificate", r.Status, text, err)
 		}
 		return nil
 	})
@@ -130,7 +130,7 @@ func (w *internetEnv) startCaddy() {
 		"	on_demand_tls {":             "	admin off\n	acme_ca https://127.0.0.1:14000/dir\n	acme_ca_root " + filepath.Join(w.lab.dir, "pebble.pem") + "\n	on_demand_tls {",
 	} {
 		if strings.Count(config, from) != 1 {
-			w.Fatalf("deploy/Caddyfile does not have %q once", from)
+			w.Fatalf("deploy/Caddyfile contains %q %d times, want exactly once", from, strings.Count(config, from))
 		}
 		config = strings.Replace(config, from, to, 1)
 	}
@@ -154,7 +154,7 @@ func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err e
 	}
 	defer r.Body.Close()
 	if text, err := io.ReadAll(r.Body); err != nil || string(text) != "counted" {
-		return "", fmt.Errorf("%s says %q, %w", host, text, err)
+		return "", fmt.Errorf("GET %s = %q, %w, want \"counted\"", host, text, err)
 	}
 	return strings.Join(r.TLS.PeerCertificates[0].DNSNames, " "), nil
 }
@@ -176,9 +176,9 @@ func (w *internetEnv) checkTLSAskDuringNodeKill(trackingHost string) {
 		start := time.Now()
 		r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+host, nil)
 		if took[i] = time.Since(start); err != nil || r.status != want {
-			w.Fatalf("question %d, for %s: %v %v", i, host, r, err)
+			w.Fatalf("TLS ask %d for %s = %v, %v, want status %d", i, host, r, err, want)
 		}
 	}
 	slices.Sort(took)
-	w.Logf("%d questions to one node while another was killed: median %s, p99 %s, longest %s", numRequests, took[numRequests/2], took[numRequests*99/100], took[numRequests-1])
+	w.Logf("%d requests to one node while another was killed: median %s, p99 %s, longest %s", numRequests, took[numRequests/2], took[numRequests*99/100], took[numRequests-1])
 }

@@ -60,7 +60,7 @@ func startUpgradeCluster(t *testing.T, oldName string, buildOld func(path string
 		err = json.Unmarshal([]byte(text), &list)
 	}
 	if err != nil || len(list.Items) == 0 {
-		t.Fatalf("no domain: %v %s", err, text)
+		t.Fatalf("listing domains: error %v, response %s; want at least one domain", err, text)
 	}
 	u.domainID = list.Items[0].ID
 	u.logStep("started")
@@ -104,13 +104,13 @@ func (u *upgradeCluster) reloadWithBinary(binary string, nodes ...int) {
 // makeLeader transfers leadership to node i and waits until it is the leader.
 func (u *upgradeCluster) makeLeader(i int) {
 	u.Helper()
-	u.waitFor(nodeName(i)+" leading", func() error {
+	u.waitFor(nodeName(i)+" to become the leader", func() error {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
 		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader":%q`, nodeName(i))) {
 			return err
 		}
 		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/leader", fmt.Sprintf(`{"id":%q}`, nodeName(i)))
-		return fmt.Errorf("another leads (%w)", err)
+		return fmt.Errorf("another node is the leader (transfer: %w)", err)
 	})
 }
 
@@ -123,17 +123,17 @@ func (u *upgradeCluster) checkWithEachLeader() {
 		u.checkConsistency(i)
 	}
 	u.checkSnapshotsAndAuditsEqual()
-	u.logStep("each node has led")
+	u.logStep("each node has been the leader")
 }
 
 // checkConsistency waits for the consistency check, which the leader also runs hourly, to find the
 // same state on all running nodes.
 func (u *upgradeCluster) checkConsistency(node int) {
 	u.Helper()
-	u.waitFor("equal data", func() error {
+	u.waitFor("a successful consistency check", func() error {
 		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/check", "{}")
 		if err == nil && !strings.Contains(text, `"verdict":"agreed"`) {
-			err = fmt.Errorf("%s", text)
+			err = fmt.Errorf("consistency check = %s, want the verdict agreed", text)
 		}
 		return err
 	})
@@ -155,7 +155,7 @@ func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
 			snapshots = append(snapshots, text)
 		}
 		if len(slices.Compact(snapshots)) > 1 {
-			return errors.New("they differ")
+			return errors.New("the nodes' snapshots differ")
 		}
 		return nil
 	})
@@ -164,12 +164,12 @@ func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
 
 func (u *upgradeCluster) checkAuditLogsEqual() {
 	u.Helper()
-	u.waitFor("equal audits", func() error {
+	u.waitFor("equal audit logs", func() error {
 		var audits []string
 		for _, i := range []int{1, 2} { // node 3 was down, so its audit log has gaps
 			files, err := filepath.Glob(u.nodePath(i, "audit/*"))
 			if err != nil || len(files) != 1 {
-				return fmt.Errorf("%d files (%w)", len(files), err)
+				return fmt.Errorf("found %d audit files, want 1 (%w)", len(files), err)
 			}
 			text, err := os.ReadFile(files[0])
 			if err != nil {
@@ -203,7 +203,7 @@ func firstLineDiff(a, b string) error {
 	for i < min(len(linesA), len(linesB))-1 && linesA[i] == linesB[i] {
 		i++
 	}
-	return fmt.Errorf("of %d and %d lines, line %d differs:\n%s\n%s", len(linesA), len(linesB), i+1, linesA[i], linesB[i])
+	return fmt.Errorf("texts of %d and %d lines differ at line %d:\n%s\n%s", len(linesA), len(linesB), i+1, linesA[i], linesB[i])
 }
 
 // startWriter adds tenants in the background until the returned function is called. Each request
@@ -239,7 +239,7 @@ func (u *upgradeCluster) writeTenantTwice() {
 		if err == nil {
 			accepted++
 		} else if strings.HasPrefix(err.Error(), "409") || strings.HasPrefix(err.Error(), "422") || time.Since(start) > scriptTimeout {
-			u.Errorf("write %s, taken %d times: %v", name, accepted, err)
+			u.Errorf("adding tenant %s failed after %d of 2 accepted requests: %v", name, accepted, err)
 			return
 		}
 	}
@@ -267,7 +267,7 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 		before := u.countInLog(i, "snapshot made")
 		u.waitFor("snapshots of "+nodeName(i), func() error {
 			if n := u.countInLog(i, "snapshot made") - before; n < 2 {
-				return fmt.Errorf("%d", n)
+				return fmt.Errorf("%d new snapshots, want 2", n)
 			}
 			return nil
 		})
@@ -277,10 +277,10 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	u.startUnsupervised(filepath.Join(u.dir, "node-3.toml"), u.nodePath(node, "log"))
 	u.waitFor("node-3 back", func() error { return u.checkReady(node) })
 	if u.countInLog(node, "state replaced by a snapshot") == restoredBefore {
-		u.Errorf("%s caught up without a snapshot: the logs are not cut", nodeName(node))
+		u.Errorf("%s caught up without a snapshot, want the logs compacted", nodeName(node))
 	}
 	u.checkConsistency(leader)
-	u.logStep("%s, which was off, runs %s", nodeName(node), filepath.Base(binary))
+	u.logStep("%s caught up and runs %s", nodeName(node), filepath.Base(binary))
 }
 
 // stopNode sends SIGTERM to node i and waits until it has exited.
@@ -290,9 +290,9 @@ func (u *upgradeCluster) stopNode(i int) {
 	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
 		u.Fatal(err)
 	}
-	u.waitFor("the end of "+nodeName(i), func() error {
+	u.waitFor("the exit of "+nodeName(i), func() error {
 		if processExists(pid) {
-			return errors.New("it runs")
+			return errors.New("the process is still running")
 		}
 		return nil
 	})
@@ -326,7 +326,7 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 			method := map[bool]string{true: http.MethodPost, false: http.MethodPatch}[path == "/v1/tenants"]
 			_, err := u.adminRequest(i, method, path, body)
 			if wantEnabled && err != nil || !wantEnabled && (err == nil || !strings.HasPrefix(err.Error(), "501")) {
-				u.Errorf("%s %s at %s: %v", method, path, nodeName(i), err)
+				u.Errorf("%s %s at %s = %v, want success: %t (otherwise status 501)", method, path, nodeName(i), err, wantEnabled)
 			}
 		}
 	}
@@ -339,7 +339,7 @@ func (u *upgradeCluster) checkRenderingRules(version int) {
 	for i := 1; i <= numDevNodes; i++ {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/domains/"+u.domainID+"/records?served=true", "")
 		if wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]; err != nil || !strings.Contains(text, wantAll) {
-			u.Errorf("%s does not answer with %s (%v): %s", nodeName(i), wantAll, err, text)
+			u.Errorf("%s serves no SPF record with %s (error: %v): %s", nodeName(i), wantAll, err, text)
 		}
 	}
 }
@@ -348,7 +348,7 @@ func (u *upgradeCluster) checkRenderingRules(version int) {
 // patch is empty. It returns the response body.
 func (u *upgradeCluster) storageVersionRequest(patch string) (text string) {
 	u.Helper()
-	u.waitFor("an answer about the storage version", func() (err error) {
+	u.waitFor("the storage version request", func() (err error) {
 		if patch == "" {
 			text, err = u.adminRequest(1, http.MethodGet, "/v1/cluster/storage-version", "")
 		} else {
@@ -429,7 +429,7 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	serve := u.startUnsupervised(filepath.Join(j.dir, "authd.toml"), filepath.Join(j.dir, "log"))
 	u.waitFor(j.id+" answering", func() error { return querySOA("udp", loopbackAddr(j.dnsPort), 1) })
 	u.checkConsistency(1)
-	u.waitFor(j.id+" settled", func() error {
+	u.waitFor(j.id+" to complete its invitation", func() error {
 		if text := u.storageVersionRequest(""); strings.Contains(text, "was invited") {
 			return errors.New(text)
 		}
@@ -481,11 +481,11 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 			"authd() { until "+u.oldBinary+" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
 		if out, err := c.CombinedOutput(); err != nil {
-			u.Errorf("%s\n%v\n%s", block, err, out)
+			u.Errorf("runbook commands:\n%s\nfailed: %v\n%s", block, err, out)
 		}
 		return
 	}
-	u.Errorf("the runbook has no commands with %q about upgrades", substr)
+	u.Errorf("the Upgrade section of the runbook has no commands with %q", substr)
 }
 
 // cliEnv returns the environment for an admin command that talks to node i.
@@ -517,7 +517,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	}
 	u.runCLI(binary, i, "agent", "--once", "--config", filepath.Join(dir, "agent.toml"))
 	if keys, err := filepath.Glob(filepath.Join(dir, "keys/keys/*/*.pem")); len(keys) == 0 {
-		u.Errorf("the agent of %s got no keys from %s (%v)", filepath.Base(binary), nodeName(i), err)
+		u.Errorf("the agent of %s fetched no keys from %s, want at least one (%v)", filepath.Base(binary), nodeName(i), err)
 	}
 	u.logStep("a client and an agent of %s have used %s", filepath.Base(binary), nodeName(i))
 }
@@ -542,7 +542,7 @@ func (u *upgradeCluster) createSetupLink(i int) (secret string) {
 func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
-		u.waitFor("the set-up page at "+nodeName(i), func() error {
+		u.waitFor("the setup page at "+nodeName(i), func() error {
 			_, err := u.requestWithToken(i, secret, "", http.MethodGet, "/v1/setup", "")
 			return err
 		})
@@ -553,8 +553,8 @@ func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 func (u *upgradeCluster) checkNeverFenced() {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
-		if u.countInLog(i, "node is fenced off") > 0 {
-			u.Errorf("%s was fenced off", nodeName(i))
+		if u.countInLog(i, "node is fenced") > 0 {
+			u.Errorf("%s was fenced, want no fenced node", nodeName(i))
 		}
 	}
 }
@@ -621,7 +621,7 @@ func (u *upgradeCluster) raiseVersionWithNode3Down() error {
 	u.waitFor("node-3 back", func() error { return u.checkReady(3) })
 	u.makeLeader(1)
 	u.checkConsistency(1)
-	return errors.New(text)
+	return fmt.Errorf("storage version = %s, want %s", text, raised)
 }
 
 // TestOldBinaryRejectsNewerStorageVersion lets the leader raise the storage version once all nodes
@@ -635,7 +635,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		pid := u.nodePID(i)
 		u.runRunbookBlock(i, "systemctl reload")
 		u.waitForSuccessor(i, pid)
-		u.waitFor(nodeName(i)+" hears the leader", func() error { // a new process briefly knows no leader
+		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
 			if err == nil && !strings.Contains(text, `"leader":"node-`) {
 				err = errors.New(text)
@@ -667,10 +667,10 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkRenderingRules(nextStorageVersion)
 	fifth := u.inviteNode("node-5")
 	if err := u.joinNode(fifth, u.oldBinary); err == nil || !strings.Contains(err.Error(), "install authd") {
-		t.Errorf("the old program joins: %v", err)
+		t.Errorf("joining with the old binary = %v, want an error that names the release to install", err)
 	}
 	if err := u.joinNode(fifth, u.newBinary); err != nil {
-		t.Error(err)
+		t.Errorf("joining with the new binary: %v", err)
 	}
 	u.checkBinaryRejectsData(u.oldBinary)
 	u.checkDowngradeFromBackup(before)
@@ -684,9 +684,9 @@ func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
 	downgraded.waitReady()
 	downgraded.mustRunCLI("backup", "restore", backup)
 	if d := downgraded.showDomain(u.domainID); d.ID != u.domainID {
-		u.Errorf("the old program has domain %+v", d)
+		u.Errorf("domain restored by the old binary = %+v, want ID %s", d, u.domainID)
 	}
-	u.logStep("back with the old program")
+	u.logStep("downgraded to the old binary")
 }
 
 // checkNewerBackupRejected checks that the cluster rejects a backup whose storage version is higher
@@ -711,9 +711,9 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	u.makeLeader(1)
 	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/snapshot", string(text))
 	if err == nil || !strings.Contains(err.Error(), "raise the storage version") {
-		u.Errorf("a backup of a later storage version is restored: %v", err)
+		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to raise the storage version", err)
 	}
-	u.logStep("a later backup is refused")
+	u.logStep("a newer backup was rejected")
 }
 
 // checkOutdatedNodeExits starts node 3 with the old binary and with data from before the storage
@@ -724,7 +724,7 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 	config := filepath.Join(u.dir, "node-3.toml")
 	out, err := exec.Command(u.binary, "serve", "--config", config).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "install authd") {
-		u.Errorf("a node that is too old starts: %v\n%s", err, out)
+		u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s", err, out)
 	}
 
 	// As long as it reaches no peer, the node answers DNS queries.
@@ -743,17 +743,17 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 			u.Fatal(err)
 		}
 	}
-	u.waitFor("the end of the old answers", func() error {
+	u.waitFor("the outdated node to exit", func() error {
 		if pid, err := readPID(u.nodePath(3, "pid")); err == nil {
-			return fmt.Errorf("process %d runs", pid)
+			return fmt.Errorf("process %d is still running", pid)
 		}
 		return nil
 	})
-	u.waitFor("last words that name the release", func() error {
+	u.waitFor("a final log message that names the release", func() error {
 		// The node logs it after removing its PID file.
 		text, err := os.ReadFile(log)
 		if tail := text[max(0, len(text)-500):]; err != nil || !bytes.Contains(tail, []byte("install authd")) {
-			return fmt.Errorf("the log ends so (%v): %s", err, tail)
+			return fmt.Errorf("end of the log (read error: %v): %s", err, tail)
 		}
 		return nil
 	})
@@ -772,11 +772,11 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	} {
 		out, err := exec.Command(binary, args...).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "install authd") {
-			u.Errorf("%s by the old program: %v\n%s", op, err, out)
+			u.Errorf("%s with the old binary = %v, want an error that names the release to install\n%s", op, err, out)
 		}
 	}
 	for i := 1; i <= numDevNodes; i++ {
-		u.waitFor(nodeName(i)+" going on", func() error { return u.checkReady(i) })
+		u.waitFor(nodeName(i)+" to stay ready", func() error { return u.checkReady(i) })
 	}
 	for i := 1; i <= numDevNodes; i++ {
 		u.stopNode(i)
@@ -785,10 +785,10 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 		before := checksumFiles(u.T, filepath.Dir(u.nodePath(i, "log")))
 		out, err := exec.Command(binary, "serve", "--config", filepath.Join(u.dir, nodeName(i)+".toml")).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "install authd") {
-			u.Errorf("a start by the old program: %v\n%s", err, out)
+			u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s", err, out)
 		}
 		if !maps.Equal(before, checksumFiles(u.T, filepath.Dir(u.nodePath(i, "log")))) {
-			u.Errorf("the old program has changed the data of %s", nodeName(i))
+			u.Errorf("the old binary modified the data of %s, want it unchanged", nodeName(i))
 		}
 	}
 	u.replaceBinary(u.newBinary)
@@ -797,7 +797,7 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	}
 	u.waitFor("all nodes back", func() error { return errors.Join(u.checkReady(1), u.checkReady(2), u.checkReady(3)) })
 	u.checkConsistency(1)
-	u.logStep("the old program has left all data alone")
+	u.logStep("the old binary left all data unchanged")
 }
 
 // checksumFiles returns the SHA-256 checksum of each regular file below dir, by path.

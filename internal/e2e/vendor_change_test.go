@@ -115,7 +115,7 @@ func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
 
 	v.mustRunCLI("pool", "set", "own", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.", "--tenants", "acme,zeta")
 	if out, err := v.runDocCommand("pool move ses postmark", "postmark", "own"); err == nil || !strings.Contains(out, "nobody has reported") {
-		t.Fatalf("nobody has connected a mail server, and customers move there: %v\n%s", err, out)
+		t.Fatalf("moving to a pool without a mail server = %v, want an error that no signer has reported\n%s", err, out)
 	}
 	v.connectOwnMailServer()
 	v.moveAllDomains("ses", "own")
@@ -218,7 +218,7 @@ func (v *vendorLab) connectVendor(pool string, from ...string) {
 	v.restartConnector()
 	v.eventually(labSettleTimeout, "a report of the connector of "+account.name, func() error {
 		if _, reported := v.findSigner(account.name); !reported {
-			return errors.New("there is none")
+			return errors.New("the connector has not reported")
 		}
 		return nil
 	})
@@ -253,7 +253,7 @@ func (v *vendorLab) restartConnector() {
 	v.connectorHost.runShell("chown -R authd-dns-connector: /etc/authd-dns-connector; chmod 600 /etc/authd-dns-connector/*")
 	if len(v.domains) >= minDomainsForRealTiming { // the check takes ten seconds for SES
 		if out, err := v.connectorHost.commandAsAgentUser(v.connectorBinary, "check").CombinedOutput(); err != nil {
-			v.Errorf("with %q, the check says %v:\n%s", v.connectedPools, err, out)
+			v.Errorf("connector check with the pools %q = %v, want success:\n%s", v.connectedPools, err, out)
 		}
 	}
 	v.connector = v.startProcess("connector", v.connectorHost.commandAsAgentUser(v.connectorBinary))
@@ -283,7 +283,7 @@ func (v *vendorLab) onboardCustomers() {
 	v.eventually(time.Hour, "all customers can send", func() error {
 		for _, domain := range v.domains {
 			if d := v.fetchMailStatus(domain); d.Mail.State != "ready" {
-				return fmt.Errorf("%s: %+v", domain, d)
+				return fmt.Errorf("status of %s = %+v, want ready", domain, d)
 			}
 		}
 		return nil
@@ -315,7 +315,7 @@ func (v *vendorLab) moveAllDomains(from, to string) {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if n := len(v.lastMessage[to]); n < len(v.domains) {
-			return fmt.Errorf("%d customers have sent one", n)
+			return fmt.Errorf("%d domains have sent a message, want %d", n, len(v.domains))
 		}
 		return nil
 	})
@@ -334,7 +334,7 @@ func (v *vendorLab) disconnectVendor(pool string) {
 			server = resolverAddress
 		}
 		if err := verifyDKIMAt(server, text, domain); err != nil {
-			v.Errorf("the last message of %s before authd forgets %s: %v", domain, pool, err)
+			v.Errorf("verifying the last message of %s before disconnecting %s: %v", domain, pool, err)
 		}
 	}
 	v.fakeServers[pool].Close()
@@ -371,7 +371,7 @@ func (v *vendorLab) rotatePoolKeys(pool string) {
 			message := string(v.lastMessage[pool][domain])
 			v.mu.Unlock()
 			if v.activeKeyName(domain) == old[domain] || !strings.Contains(message, "s="+selector+";") {
-				return fmt.Errorf("%s, whose key is %s, sends\n%s", domain, selector, message)
+				return fmt.Errorf("%s has the active selector %s, want a new one that signs this message:\n%s", domain, selector, message)
 			}
 		}
 		return nil
@@ -408,7 +408,7 @@ func (v *vendorLab) countRequiredDNSEdits() (n int) {
 		isMissing := func(record string) bool { return !strings.Contains("\n"+v.publishedRecords[domain], "\n"+record) }
 		if slices.ContainsFunc(slices.Collect(strings.Lines(required)), isMissing) {
 			n++
-			v.Errorf("%s has to change its DNS. It has\n%s\nand authd wants\n%s", domain, v.publishedRecords[domain], required)
+			v.Errorf("%s needs a DNS change, want none; published:\n%s\nrequired:\n%s", domain, v.publishedRecords[domain], required)
 		}
 	}
 	return n
@@ -466,7 +466,7 @@ func (v *vendorLab) sendThroughVendor(i int, domain string) (pool string, err er
 		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n", domain, recipientAddress, i, time.Now().Format(time.RFC1123Z), i, domain)
 	vendor := v.vendorByPool[pool]
 	if vendor == nil {
-		return pool, errors.New("the platform has no such vendor")
+		return pool, errors.New("no vendor is connected for the pool")
 	}
 	signed, err := vendor.Send(domain, []byte(text))
 	if err != nil {
