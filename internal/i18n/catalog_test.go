@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestEachLanguageHasAllSentences(t *testing.T) {
+func TestEveryLanguageHasAllTemplates(t *testing.T) {
 	c, err := Load("") // which checks the values
 	if err != nil {
 		t.Fatal(err)
@@ -17,13 +17,13 @@ func TestEachLanguageHasAllSentences(t *testing.T) {
 	var tags []string
 	for _, l := range c.Languages {
 		tags = append(tags, l.Tag)
-		for _, code := range slices.Sorted(maps.Keys(English().sentences)) {
-			text, ok := l.sentences[code]
+		for _, code := range slices.Sorted(maps.Keys(English().templates)) {
+			text, ok := l.templates[code]
 			if !ok || strings.TrimSpace(text) == "" {
 				t.Errorf("%s.json lacks %q", l.Tag, code)
 			}
 			// Whoever reads what is wrong wants to read what to do, and to copy the value at the end.
-			if want := English().sentences[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
+			if want := English().templates[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
 				t.Errorf("%s.json: %q has other parts than in English: %q", l.Tag, code, text)
 			}
 		}
@@ -33,12 +33,12 @@ func TestEachLanguageHasAllSentences(t *testing.T) {
 	}
 }
 
-func TestTheBrowserSaysWhichLanguage(t *testing.T) {
+func TestNegotiate(t *testing.T) {
 	c, err := Load("")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, one := range []struct{ asked, header, want string }{
+	for _, tt := range []struct{ requested, header, want string }{
 		{"", "", "en"},
 		{"", "de-CH, de;q=0.9, en;q=0.8", "de"},
 		{"", "nl, en;q=0.5, fr;q=0.7", "fr"},
@@ -48,17 +48,17 @@ func TestTheBrowserSaysWhichLanguage(t *testing.T) {
 		{"", "de;q=a lot, ja", "ja"},
 		{"ja", "de", "ja"},
 		{"klingon", "de", "de"},
-		{"", strings.Repeat("nl,", maxWishes-1) + "de", "de"},
+		{"", strings.Repeat("nl,", maxAcceptLanguages-1) + "de", "de"},
 		{"", strings.Repeat("nl,", 5000) + "de", "en"},
 	} {
-		if got := c.Negotiate(one.asked, one.header).Tag; got != one.want {
-			t.Errorf("asked for %q, with Accept-Language %q: %s, want %s", one.asked, one.header, got, one.want)
+		if got := c.Negotiate(tt.requested, tt.header).Tag; got != tt.want {
+			t.Errorf("asked for %q, with Accept-Language %q: %s, want %s", tt.requested, tt.header, got, tt.want)
 		}
 	}
 }
 
-func TestAPlatformHasItsOwnWords(t *testing.T) {
-	for name, one := range map[string]struct{ file, text, err string }{
+func TestLoadCustomTranslations(t *testing.T) {
+	for name, tt := range map[string]struct{ file, text, err string }{
 		"another sentence":          {"de.json", `{"done":"Geschafft!"}`, ""},
 		"another language":          {"nl.json", `{"language":"Nederlands","done":"Klaar!"}`, ""},
 		"the name in small letters": {"pt-br.json", `{"done":"Geschafft!"}`, ""},
@@ -70,12 +70,12 @@ func TestAPlatformHasItsOwnWords(t *testing.T) {
 		"no JSON":                   {"de.json", `{"done":`, "reading the sentences of the language de"},
 	} {
 		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, one.file), []byte(one.text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, tt.file), []byte(tt.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		c, err := Load(dir)
-		if one.err != "" {
-			if err == nil || !strings.Contains(err.Error(), one.err) || c.Find("de").Text("done") == "" {
+		if tt.err != "" {
+			if err == nil || !strings.Contains(err.Error(), tt.err) || c.Find("de").Text("done") == "" {
 				t.Errorf("%s: %v", name, err)
 			}
 			continue
@@ -83,7 +83,7 @@ func TestAPlatformHasItsOwnWords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l := c.Negotiate(strings.TrimSuffix(one.file, ".json"), "")
+		l := c.Negotiate(strings.TrimSuffix(tt.file, ".json"), "")
 		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" || l.Text("check") == "" {
 			t.Errorf("%s: %q, and %q", name, got, l.Text("check"))
 		}
@@ -97,7 +97,7 @@ func TestAPlatformHasItsOwnWords(t *testing.T) {
 }
 
 // A platform's files stay for years, and a release may have other codes and values than the one before.
-func TestOnlyWhatIsWrongInAPlatformsWordsIsLeftOut(t *testing.T) {
+func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"de.json": `{"done":"Geschafft!","let":"{platform} sendet","of-an-older-release":"Hallo"}`,
@@ -117,15 +117,15 @@ func TestOnlyWhatIsWrongInAPlatformsWordsIsLeftOut(t *testing.T) {
 			t.Errorf("%s is missing in: %v", want, err)
 		}
 	}
-	own, err := Load("")
+	builtin, err := Load("")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, one := range []struct{ tag, code, want string }{
-		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", own.Find("de").Template("let")}, {"fr", "done", own.Find("fr").Template("done")},
+	for _, tt := range []struct{ tag, code, want string }{
+		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", builtin.Find("de").Template("let")}, {"fr", "done", builtin.Find("fr").Template("done")},
 	} {
-		if got := c.Find(one.tag).Template(one.code); got != one.want {
-			t.Errorf("%s %s: %q, want %q", one.tag, one.code, got, one.want)
+		if got := c.Find(tt.tag).Template(tt.code); got != tt.want {
+			t.Errorf("%s %s: %q, want %q", tt.tag, tt.code, got, tt.want)
 		}
 	}
 }

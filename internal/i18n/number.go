@@ -12,9 +12,9 @@ func FormatNumber(n int) string {
 }
 
 // Count is "1 domain" or "18,204 domains".
-func FormatCount(n int, one string) string {
+func FormatCount(n int, noun string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + noun
 	}
-	return FormatNumber(n) + " " + one + "s"
+	return FormatNumber(n) + " " + noun + "s"
 }

@@ -13,8 +13,8 @@ func ToSentence(text string) string {
 		return ""
 	}
 	r, size := utf8.DecodeRuneInString(text)
-	first, _, _ := strings.Cut(text, " ")
-	if !strings.ContainsAny(first, "._-/:") { // a name stays as it is
+	firstWord, _, _ := strings.Cut(text, " ")
+	if !strings.ContainsAny(firstWord, "._-/:") { // a name stays as it is
 		text = string(unicode.ToUpper(r)) + text[size:]
 	}
 	if !strings.ContainsAny(text[len(text)-1:], ".!?:") {

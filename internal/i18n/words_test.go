@@ -2,24 +2,24 @@ package i18n
 
 import "testing"
 
-func TestAMessageHasItsValuesWhereTheyBelong(t *testing.T) {
+func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
 	m := NewMessage("ns-value", "wrong", "{value}", "value", "ns1.example") // what a customer wrote is no place for values
 	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
 		t.Errorf("%q", m.Text)
 	}
-	wrong, remedy := English().FormatParts(m)
-	if wrong != "The value {value} is not complete, or from an earlier setup." || remedy != "Change it to ns1.example" {
-		t.Errorf("%q and %q", wrong, remedy)
+	problem, remedy := English().FormatParts(m)
+	if problem != "The value {value} is not complete, or from an earlier setup." || remedy != "Change it to ns1.example" {
+		t.Errorf("%q and %q", problem, remedy)
 	}
 }
 
-func TestACodeThatNobodyKnowsHasTheEnglishSentence(t *testing.T) {
+func TestUnknownCodeFallsBackToText(t *testing.T) {
 	if got := English().Format(Message{Code: "of-tomorrow", Text: "Wait a day."}); got != "Wait a day." {
 		t.Errorf("%q", got)
 	}
 }
 
-func TestNumbersForPeople(t *testing.T) {
+func TestFormatCount(t *testing.T) {
 	for n, want := range map[int]string{0: "0 domains", 1: "1 domain", 999: "999 domains", 1000: "1,000 domains", 1_200_000: "1,200,000 domains", -100: "-100 domains", -18204: "-18,204 domains"} {
 		if got := FormatCount(n, "domain"); got != want {
 			t.Errorf("%d is %q, not %q", n, got, want)
