@@ -14,16 +14,17 @@ import (
 	"strings"
 )
 
-// Catalog has all languages. It doesn't change.
+// A Catalog holds all available languages. It is immutable.
 type Catalog struct {
-	Languages []*Language // English is the first
+	Languages []*Language // English is first
 }
 
-// Load reads the languages that authd has. Files in dir change sentences, and add languages: de.json has the codes that
-// differ. Empty: there is no such directory.
+// Load returns the built-in languages, merged with the JSON files in dir if dir is not empty. A
+// file such as de.json overrides individual templates, or adds a language.
 //
-// The error says all that is wrong in dir. The catalog is good all the same, and lacks only that: a release may have other
-// codes than the one before, and its nodes must start with the same files.
+// The error lists all problems in dir. The catalog is usable even then, and lacks only the invalid
+// templates: a new release may use different codes, and its nodes must still start with the old
+// files.
 func Load(dir string) (*Catalog, error) {
 	c := &Catalog{Languages: []*Language{English()}}
 	if err := c.loadFS(builtinFiles); err != nil || dir == "" {
@@ -61,8 +62,8 @@ func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 	return parseLanguage(tag, text)
 }
 
-// tags are names of languages that browsers know (BCP 47): of the language, perhaps a script, a region and variants. With
-// another name, the script of a page stops.
+// languageTagPattern matches the BCP 47 tags that browsers accept: a language with an optional
+// script, region and variants. Any other tag would make the page's script fail.
 var languageTagPattern = regexp.MustCompile(`(?i)^[a-z]{2,3}(-[a-z]{4})?(-([a-z]{2}|[0-9]{3}))?(-([a-z0-9]{5,8}|[0-9][a-z0-9]{3}))*$`)
 
 func checkTag(tag string) error {
@@ -75,11 +76,13 @@ func checkTag(tag string) error {
 	return fmt.Errorf("%s.json: browsers do not know a language of this name: name the file like de.json or pt-BR.json", tag)
 }
 
-// add takes a language's sentences in. Those that it has already stay where the new ones say nothing.
+// merge adds the templates of l to c. For a language that c already has, they override the existing
+// templates with the same codes.
 func (c *Catalog) merge(l *Language) {
 	i := slices.IndexFunc(c.Languages, func(other *Language) bool { return strings.EqualFold(other.Tag, l.Tag) })
 	if i < 0 {
-		merged := map[string]string{"language": l.Tag} // people choose a language by this sentence: it must not say "English"
+		// The language menu shows this template, so it must not fall back to "English".
+		merged := map[string]string{"language": l.Tag}
 		maps.Copy(merged, l.templates)
 		c.Languages = append(c.Languages, &Language{Tag: l.Tag, templates: merged})
 		return
@@ -91,21 +94,23 @@ func (c *Catalog) merge(l *Language) {
 
 var placeholderPattern = regexp.MustCompile(`\{[a-z]+\}`)
 
-// places are the values that a sentence has.
+// placeholders returns the distinct placeholders in template, sorted.
 func placeholders(template string) []string {
 	list := placeholderPattern.FindAllString(template, -1)
 	slices.Sort(list)
 	return slices.Compact(list)
 }
 
-// check leaves out sentences without the values of the English one. The error names them, and codes that nobody uses.
+// dropInvalid removes the templates whose placeholders differ from the English ones. The error
+// lists those templates and any unknown codes.
 func (l *Language) dropInvalid() error {
 	var errs []error
 	for _, code := range slices.Sorted(maps.Keys(l.templates)) {
 		english, ok := English().templates[code]
 		if !ok {
 			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: internal/i18n/en.json has all codes", l.Tag, code))
-		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "lead" { // that may be the platform's own
+		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "lead" {
+			// An operator may replace the placeholder in "lead" with fixed text.
 			errs = append(errs, fmt.Errorf("%s.json: the sentence of %q must have the values %s, and no others", l.Tag, code, strings.Join(want, " ")))
 			delete(l.templates, code)
 		}
@@ -113,7 +118,7 @@ func (l *Language) dropInvalid() error {
 	return errors.Join(errs...)
 }
 
-// Tags name all languages.
+// Tags returns the tags of all languages.
 func (c *Catalog) Tags() (tags []string) {
 	for _, l := range c.Languages {
 		tags = append(tags, l.Tag)
@@ -121,11 +126,12 @@ func (c *Catalog) Tags() (tags []string) {
 	return tags
 }
 
-// maxWishes is how many languages of a header count. People have a few, and strangers may send thousands.
+// maxAcceptLanguages limits the entries of an Accept-Language header that are considered. Browsers
+// send a few, but an attacker can send thousands.
 const maxAcceptLanguages = 20
 
-// Choose finds the language that somebody asked for, or else the best one of an Accept-Language header (RFC 9110 section
-// 12.5.4), or else English.
+// Negotiate returns the requested language if c has it, or else the best match for an
+// Accept-Language header (RFC 9110, section 12.5.4), or else English.
 func (c *Catalog) Negotiate(requested, header string) *Language {
 	if l := c.Find(requested); l != nil {
 		return l
@@ -142,7 +148,7 @@ func (c *Catalog) Negotiate(requested, header string) *Language {
 		tag, weight, ok := strings.Cut(part, ";")
 		p := preference{strings.TrimSpace(tag), 1}
 		if ok {
-			p.weight, _ = strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64) // what is no number is 0
+			p.weight, _ = strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64) // an invalid weight counts as 0
 		}
 		preferences = append(preferences, p)
 	}
@@ -155,7 +161,8 @@ func (c *Catalog) Negotiate(requested, header string) *Language {
 	return c.Languages[0]
 }
 
-// Find prefers the very language, such as pt-BR, to another kind of it. Nil: there is none.
+// Find returns the language with the given tag, or else one with the same base language, such as
+// pt-BR for pt-PT. It returns nil if there is neither.
 func (c *Catalog) Find(tag string) *Language {
 	var sameBase *Language
 	base, _, _ := strings.Cut(tag, "-")

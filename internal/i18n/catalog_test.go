@@ -10,7 +10,7 @@ import (
 )
 
 func TestEveryLanguageHasAllTemplates(t *testing.T) {
-	c, err := Load("") // which checks the values
+	c, err := Load("") // Load checks the placeholders
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,7 +22,8 @@ func TestEveryLanguageHasAllTemplates(t *testing.T) {
 			if !ok || strings.TrimSpace(text) == "" {
 				t.Errorf("%s.json lacks %q", l.Tag, code)
 			}
-			// Whoever reads what is wrong wants to read what to do, and to copy the value at the end.
+			// A translation must keep the split into problem and remedy, and a value to copy must
+			// stay at the end.
 			if want := English().templates[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
 				t.Errorf("%s.json: %q has other parts than in English: %q", l.Tag, code, text)
 			}
@@ -96,7 +97,7 @@ func TestLoadCustomTranslations(t *testing.T) {
 	}
 }
 
-// A platform's files stay for years, and a release may have other codes and values than the one before.
+// A platform keeps its files for years, while codes and placeholders may change between releases.
 func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{

@@ -1,6 +1,9 @@
-// Package i18n has what customers read, in their languages: one file for each language, with a code and a sentence
-// a line. Programs get the code and its values, and people get the sentence.
+// Package i18n translates the text that customers read. Each language is a JSON file that maps
+// message codes to sentence templates. Programs pass around a [Message], which holds a code and its
+// values, and a [Language] from the [Catalog] formats it. The package does not translate text for
+// operators.
 //
-// A sentence has its values in braces: "Change the name to {name}". A line end in advice stands between what is wrong
-// and what to do. If a value ends a sentence, people copy that value, so nothing follows it.
+// A template has placeholders in braces: "Change the name to {name}". In advice, a newline
+// separates the problem from the remedy. If a template ends with a placeholder, no punctuation
+// follows it, because customers copy that value.
 package i18n

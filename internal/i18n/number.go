@@ -2,7 +2,7 @@ package i18n
 
 import "strconv"
 
-// Number writes 18204 as 18,204, for English sentences.
+// FormatNumber formats n with English thousands separators, as in "18,204".
 func FormatNumber(n int) string {
 	text := strconv.Itoa(n)
 	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
@@ -11,7 +11,8 @@ func FormatNumber(n int) string {
 	return text
 }
 
-// Count is "1 domain" or "18,204 domains".
+// FormatCount formats n followed by an English noun or its plural, as in "1 domain" or "18,204
+// domains".
 func FormatCount(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun

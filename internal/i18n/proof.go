@@ -2,12 +2,13 @@ package i18n
 
 import "slices"
 
-// deleting are the sentences that ask a customer to delete something of their own.
+// deletionCodes lists the messages that ask customers to delete one of their own records.
 var deletionCodes = [...]string{
 	"key-old", "key-twice", "ns-others", "ns-beside", "taken-bounce-mail", "taken-other", "dmarc-several", "spf-full", "spf-long",
 	"left-over", "delete", "undo-how", "undo-dmarc", "wildcard-taken",
 }
 
-// Deletes says whether a sentence asks a customer to delete something. Anybody can have an account, claim any name, and send its owner to
-// a set-up page. So nobody reads such a sentence before the domain was proven.
+// AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete
+// something. Such messages must not be shown for an unproven domain, because an attacker can claim
+// any name and send its owner to the setup page.
 func AdvisesDeletingRecord(code string) bool { return slices.Contains(deletionCodes[:], code) }

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// Sentence gives a text a capital letter and a full stop.
+// ToSentence capitalizes text and ends it with a period, unless it already ends in punctuation.
 func ToSentence(text string) string {
 	text = strings.TrimSpace(text)
 	if text == "" {
@@ -14,7 +14,7 @@ func ToSentence(text string) string {
 	}
 	r, size := utf8.DecodeRuneInString(text)
 	firstWord, _, _ := strings.Cut(text, " ")
-	if !strings.ContainsAny(firstWord, "._-/:") { // a name stays as it is
+	if !strings.ContainsAny(firstWord, "._-/:") { // do not capitalize a domain name or identifier
 		text = string(unicode.ToUpper(r)) + text[size:]
 	}
 	if !strings.ContainsAny(text[len(text)-1:], ".!?:") {

@@ -11,23 +11,23 @@ import (
 //go:embed *.json
 var builtinFiles embed.FS
 
-// Message is something to tell people.
+// A Message is a translatable text, such as advice about a DNS record.
 type Message struct {
-	// Code says what it is, such as "name-doubled". Empty: there is only the text.
+	// Code identifies the template, such as "name-doubled". If it is empty, only Text is available.
 	Code   string            `cbor:"1,keyasint,omitempty"`
 	Values map[string]string `cbor:"2,keyasint,omitempty"`
-	// Text is the English sentence, for whoever doesn't know the code.
+	// Text is the English text, for readers that do not know the code.
 	Text string `cbor:"3,keyasint,omitempty"`
 }
 
-// Tell makes a message. pairs are the names and texts of its values.
+// NewMessage returns a message with the given code. pairs alternates placeholder names and values.
 func NewMessage(code string, pairs ...string) Message {
 	m := Message{Code: code, Values: pairsToMap(pairs)}
 	m.Text = English().Format(m)
 	return m
 }
 
-// valuesOf makes values of names and texts that take turns; nil: there are none.
+// pairsToMap converts alternating names and values to a map. It returns nil if there are none.
 func pairsToMap(pairs []string) (values map[string]string) {
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if values == nil {
@@ -38,18 +38,19 @@ func pairsToMap(pairs []string) (values map[string]string) {
 	return values
 }
 
-// Language has all sentences in one language.
+// A Language holds the templates of one language.
 type Language struct {
-	// Tag names it as browsers do, such as "pt-BR".
+	// Tag is the BCP 47 language tag, such as "pt-BR".
 	Tag       string
-	templates map[string]string // by their codes
+	templates map[string]string // keyed by code
 }
 
-// English is the language of the console, and of whatever other languages lack.
+// English returns the built-in English templates. The console uses them, and other languages fall
+// back to them.
 var English = sync.OnceValue(func() *Language {
 	text, err := builtinFiles.ReadFile("en.json")
 	if err != nil {
-		panic(err) // it is embedded
+		panic(err) // the file is embedded
 	}
 	l, err := parseLanguage("en", text)
 	if err != nil {
@@ -66,7 +67,8 @@ func parseLanguage(tag string, text []byte) (*Language, error) {
 	return l, nil
 }
 
-// Parts are what is wrong, and what to do. If the sentence has one part, remedy is empty.
+// FormatParts returns the problem and the remedy of m in language l. The remedy is empty if the
+// template has only one part. For an unknown code, the problem is m.Text.
 func (l *Language) FormatParts(m Message) (problem, remedy string) {
 	template := l.Template(m.Code)
 	if template == "" {
@@ -76,7 +78,8 @@ func (l *Language) FormatParts(m Message) (problem, remedy string) {
 	return Expand(problem, m.Values), Expand(remedy, m.Values)
 }
 
-// Sentence is the text with a code, with places for its values. Empty: nobody knows the code.
+// Template returns the template for code, with its placeholders. It falls back to English, and
+// returns "" for an unknown code.
 func (l *Language) Template(code string) string {
 	if text, ok := l.templates[code]; ok {
 		return text
@@ -84,18 +87,19 @@ func (l *Language) Template(code string) string {
 	return English().templates[code]
 }
 
-// Text is a sentence with its values. pairs are their names and texts.
+// Text expands the template for code. pairs alternates placeholder names and values.
 func (l *Language) Text(code string, pairs ...string) string {
 	return Expand(l.Template(code), pairsToMap(pairs))
 }
 
-// Say is the whole message in one line.
+// Format returns the problem and the remedy of m on one line.
 func (l *Language) Format(m Message) string {
 	problem, remedy := l.FormatParts(m)
 	return strings.TrimSpace(problem + " " + remedy)
 }
 
-// Fill puts values in their places. What a value says is never taken for a place.
+// Expand replaces the placeholders in template with values. It does not expand placeholders inside
+// a value.
 func Expand(template string, values map[string]string) string {
 	pairs := make([]string, 0, 2*len(values))
 	for name, text := range values {

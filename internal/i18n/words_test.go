@@ -3,7 +3,7 @@ package i18n
 import "testing"
 
 func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
-	m := NewMessage("ns-value", "wrong", "{value}", "value", "ns1.example") // what a customer wrote is no place for values
+	m := NewMessage("ns-value", "wrong", "{value}", "value", "ns1.example") // a customer's value must not be expanded
 	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
 		t.Errorf("%q", m.Text)
 	}
