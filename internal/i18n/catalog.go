@@ -31,7 +31,7 @@ func Load(dir string) (*Catalog, error) {
 		return c, err
 	}
 	if _, err := os.Stat(dir); err != nil {
-		return c, fmt.Errorf("reading the sentences for customers: %w", err)
+		return c, fmt.Errorf("load translations: %w", err)
 	}
 	return c, c.loadFS(os.DirFS(dir))
 }
@@ -111,7 +111,7 @@ func (l *Language) dropInvalid() error {
 			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: internal/i18n/en.json has all codes", l.Tag, code))
 		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "lead" {
 			// An operator may replace the placeholder in "lead" with fixed text.
-			errs = append(errs, fmt.Errorf("%s.json: the sentence of %q must have the values %s, and no others", l.Tag, code, strings.Join(want, " ")))
+			errs = append(errs, fmt.Errorf("%s.json: template %q must have the placeholders %s, and no others", l.Tag, code, strings.Join(want, " ")))
 			delete(l.templates, code)
 		}
 	}

@@ -25,12 +25,12 @@ func TestEveryLanguageHasAllTemplates(t *testing.T) {
 			// A translation must keep the split into problem and remedy, and a value to copy must
 			// stay at the end.
 			if want := English().templates[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
-				t.Errorf("%s.json: %q has other parts than in English: %q", l.Tag, code, text)
+				t.Errorf("%s.json: template %q = %q, want the same structure as in English", l.Tag, code, text)
 			}
 		}
 	}
 	if want := []string{"en", "de", "es", "fr", "ja", "pt-BR"}; !slices.Equal(tags, want) {
-		t.Errorf("the languages are %q, want %q", tags, want)
+		t.Errorf("languages = %q, want %q", tags, want)
 	}
 }
 
@@ -53,22 +53,22 @@ func TestNegotiate(t *testing.T) {
 		{"", strings.Repeat("nl,", 5000) + "de", "en"},
 	} {
 		if got := c.Negotiate(tt.requested, tt.header).Tag; got != tt.want {
-			t.Errorf("asked for %q, with Accept-Language %q: %s, want %s", tt.requested, tt.header, got, tt.want)
+			t.Errorf("Negotiate(%q, %q) = %s, want %s", tt.requested, tt.header, got, tt.want)
 		}
 	}
 }
 
 func TestLoadCustomTranslations(t *testing.T) {
 	for name, tt := range map[string]struct{ file, text, err string }{
-		"another sentence":          {"de.json", `{"done":"Geschafft!"}`, ""},
-		"another language":          {"nl.json", `{"language":"Nederlands","done":"Klaar!"}`, ""},
-		"the name in small letters": {"pt-br.json", `{"done":"Geschafft!"}`, ""},
-		"a script and a region":     {"sr-Latn-RS.json", `{"done":"Klaar!"}`, ""},
-		"an underscore":             {"pt_BR.json", `{"done":"Pronto!"}`, "pt_BR.json: browsers do not know a language of this name: rename the file to pt-BR.json"},
-		"no language":               {"deutsch.json", `{"done":"Geschafft!"}`, "deutsch.json: browsers do not know a language of this name: name the file like de.json"},
-		"a code with a typo":        {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
-		"a value is missing":        {"de.json", `{"let":"{platform} sendet"}`, "must have the values {domain} {platform}"},
-		"no JSON":                   {"de.json", `{"done":`, "reading the sentences of the language de"},
+		"overridden template":   {"de.json", `{"done":"Geschafft!"}`, ""},
+		"new language":          {"nl.json", `{"language":"Nederlands","done":"Klaar!"}`, ""},
+		"lowercase tag":         {"pt-br.json", `{"done":"Geschafft!"}`, ""},
+		"a script and a region": {"sr-Latn-RS.json", `{"done":"Klaar!"}`, ""},
+		"an underscore":         {"pt_BR.json", `{"done":"Pronto!"}`, "pt_BR.json: browsers do not know a language of this name: rename the file to pt-BR.json"},
+		"invalid tag":           {"deutsch.json", `{"done":"Geschafft!"}`, "deutsch.json: browsers do not know a language of this name: name the file like de.json"},
+		"a code with a typo":    {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
+		"missing placeholder":   {"de.json", `{"let":"{platform} sendet"}`, "must have the placeholders {domain} {platform}"},
+		"invalid JSON":          {"de.json", `{"done":`, "parse translations for language de"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, tt.file), []byte(tt.text), 0o600); err != nil {
@@ -77,7 +77,7 @@ func TestLoadCustomTranslations(t *testing.T) {
 		c, err := Load(dir)
 		if tt.err != "" {
 			if err == nil || !strings.Contains(err.Error(), tt.err) || c.Find("de").Text("done") == "" {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: Load() = %v, want a usable catalog and an error containing %q", name, err, tt.err)
 			}
 			continue
 		}
@@ -86,14 +86,14 @@ func TestLoadCustomTranslations(t *testing.T) {
 		}
 		l := c.Negotiate(strings.TrimSuffix(tt.file, ".json"), "")
 		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" || l.Text("check") == "" {
-			t.Errorf("%s: %q, and %q", name, got, l.Text("check"))
+			t.Errorf("%s: done = %q and check = %q, want the custom text and a fallback", name, got, l.Text("check"))
 		}
 		if l.Text("language") == "English" {
-			t.Errorf("%s: people read that it is English", name)
+			t.Errorf("%s: the language is named English, want its own name or tag", name)
 		}
 	}
 	if c, err := Load(filepath.Join(t.TempDir(), "gone")); err == nil || len(c.Languages) < 2 {
-		t.Errorf("a directory that is not there: %v", err)
+		t.Errorf("Load of a missing directory = %v, want an error and the built-in languages", err)
 	}
 }
 
@@ -111,11 +111,11 @@ func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 	}
 	c, err := Load(dir)
 	if err == nil {
-		t.Fatal("nobody learns what is wrong")
+		t.Fatal("Load succeeded, want an error that lists the invalid templates")
 	}
 	for _, want := range []string{`"of-an-older-release"`, `"let"`, "language fr"} {
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%s is missing in: %v", want, err)
+			t.Errorf("error does not mention %s: %v", want, err)
 		}
 	}
 	builtin, err := Load("")
@@ -126,7 +126,7 @@ func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", builtin.Find("de").Template("let")}, {"fr", "done", builtin.Find("fr").Template("done")},
 	} {
 		if got := c.Find(tt.tag).Template(tt.code); got != tt.want {
-			t.Errorf("%s %s: %q, want %q", tt.tag, tt.code, got, tt.want)
+			t.Errorf("%s: Template(%q) = %q, want %q", tt.tag, tt.code, got, tt.want)
 		}
 	}
 }

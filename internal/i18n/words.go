@@ -62,7 +62,7 @@ var English = sync.OnceValue(func() *Language {
 func parseLanguage(tag string, text []byte) (*Language, error) {
 	l := &Language{Tag: tag}
 	if err := json.Unmarshal(text, &l.templates); err != nil {
-		return nil, fmt.Errorf("reading the sentences of the language %s: %w", tag, err)
+		return nil, fmt.Errorf("parse translations for language %s: %w", tag, err)
 	}
 	return l, nil
 }
