@@ -14,100 +14,100 @@ import (
 )
 
 // csvSheet is a CSV file under way.
-type csvSheet struct {
+type csvParser struct {
 	required  []string // columns
 	separator rune
 	columns   []string // as fields has them; empty: it is ignored
 	unknown   []string // columns of somebody else's
-	key       func(file string) (string, error)
+	readKey   func(file string) (string, error)
 }
 
 // readCSV reads RFC 4180 with a header line, and what spreadsheets make of it: other separators, rows that were
 // emptied, and rows without their last empty cells. A field ends with its line, since none may hold a line break: so a
 // stray quote spoils its own line and swallows no other.
-func readCSV(in io.Reader, required []string, key func(file string) (string, error), take func(row, error) error) (unknown []string, err error) {
-	sheet := csvSheet{required: required, key: key}
-	err = eachRow(in, func(n int, text string) error {
-		if sheet.columns == nil {
-			return sheet.begin(n, text)
+func readCSV(in io.Reader, required []string, readKey func(file string) (string, error), handle func(row, error) error) (unknown []string, err error) {
+	p := csvParser{required: required, readKey: readKey}
+	err = forEachLine(in, func(n int, text string) error {
+		if p.columns == nil {
+			return p.parseHeaderLine(n, text)
 		}
-		cells, fault := sheet.cells(text)
-		if fault == nil && strings.TrimSpace(strings.Join(cells, "")) == "" {
+		cells, rowErr := p.splitLine(text)
+		if rowErr == nil && strings.TrimSpace(strings.Join(cells, "")) == "" {
 			return nil
 		}
 		r := row{line: n}
-		if fault == nil {
-			fault = sheet.fill(&r, cells)
+		if rowErr == nil {
+			rowErr = p.fillRow(&r, cells)
 		}
-		return take(r, fault)
+		return handle(r, rowErr)
 	})
-	if err == nil && sheet.columns == nil {
+	if err == nil && p.columns == nil {
 		err = errors.New("the file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
 	}
-	return sheet.unknown, err
+	return p.unknown, err
 }
 
 // begin reads the header, and the line before it in which Excel names the separator.
-func (s *csvSheet) begin(n int, text string) error {
-	if named, ok := strings.CutPrefix(strings.ToLower(strings.Trim(strings.TrimRight(text, ",;\t "), `"`)), "sep="); ok && len(named) <= 1 {
+func (p *csvParser) parseHeaderLine(n int, text string) error {
+	if sep, ok := strings.CutPrefix(strings.ToLower(strings.Trim(strings.TrimRight(text, ",;\t "), `"`)), "sep="); ok && len(sep) <= 1 {
 		return nil // the header says it, too
 	}
-	s.separator = ','
+	p.separator = ','
 	quoted := false
-	if at := strings.IndexFunc(text, func(c rune) bool {
+	if i := strings.IndexFunc(text, func(c rune) bool {
 		quoted = quoted != (c == '"')
 		return !quoted && strings.ContainsRune(",;\t|", c)
-	}); at >= 0 {
-		s.separator = rune(text[at])
+	}); i >= 0 {
+		p.separator = rune(text[i])
 	}
-	cells, err := s.cells(text)
+	cells, err := p.splitLine(text)
 	if err != nil {
 		return fmt.Errorf("line %d: the header is %w", n, err)
 	}
 	for len(cells) > 1 && strings.TrimSpace(cells[len(cells)-1]) == "" {
 		cells = cells[:len(cells)-1]
 	}
-	s.columns, s.unknown, err = readHeader(n, cells, s.required)
+	p.columns, p.unknown, err = mapColumns(n, cells, p.required)
 	return err
 }
 
 // cells reads the cells of one line.
-func (s *csvSheet) cells(text string) ([]string, error) {
+func (p *csvParser) splitLine(text string) ([]string, error) {
 	if !strings.Contains(text, `"`) {
-		return strings.Split(text, string(s.separator)), nil
+		return strings.Split(text, string(p.separator)), nil
 	}
 	c := csv.NewReader(strings.NewReader(text))
-	c.Comma, c.FieldsPerRecord = s.separator, -1
+	c.Comma, c.FieldsPerRecord = p.separator, -1
 	cells, err := c.Read()
-	if parse, ok := errors.AsType[*csv.ParseError](err); ok {
-		return nil, fmt.Errorf("not CSV: %w", parse.Err)
+	if parseErr, ok := errors.AsType[*csv.ParseError](err); ok {
+		return nil, fmt.Errorf("not CSV: %w", parseErr.Err)
 	}
 	return cells, err
 }
 
 // columnWords are other words for columns.
-var columnWords = map[string]string{
+var columnAliases = map[string]string{
 	"customer": "tenant", "customer_id": "tenant", "account": "tenant", "account_id": "tenant", "tenant_id": "tenant",
 	"domain_name": "domain", "sending_domain": "domain", "tags": "labels",
 }
 
 // readHeader says which columns are ours, and which are unknown. A column whose name begins with # is neither. One that looks like a
 // misspelt column of ours is refused.
-func readHeader(line int, cells, all []string) (columns, unknown []string, err error) {
+func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []string, err error) {
 	names, seen := make([]string, len(cells)), map[string]bool{}
 	for i, cell := range cells {
 		names[i] = strings.NewReplacer(" ", "_", "-", "_").Replace(strings.ToLower(strings.TrimSpace(cell)))
 	}
 	columns = make([]string, len(cells))
 	for i, name := range names {
-		if word := columnWords[name]; word != "" && !slices.Contains(names, word) {
-			name = word
+		if canonical := columnAliases[name]; canonical != "" && !slices.Contains(names, canonical) {
+			name = canonical
 		}
 		switch {
-		case fields[name] == nil:
+		case columnParsers[name] == nil:
 			continue
 		case seen[name]:
-			return nil, nil, fmt.Errorf("line %d: column %q is there twice, the second time as %q: rename one of them", line, name, bounded(cells[i]))
+			return nil, nil, fmt.Errorf("line %d: column %q is there twice, the second time as %q: rename one of them", line, name, truncate(cells[i]))
 		}
 		columns[i], seen[name] = name, true
 	}
@@ -115,16 +115,16 @@ func readHeader(line int, cells, all []string) (columns, unknown []string, err e
 		if cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?")); columns[i] != "" || strings.HasPrefix(cell, "#") {
 			continue
 		}
-		for name := range fields {
-			if !seen[name] && misspelt(names[i], name) {
-				return nil, nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it", line, bounded(cell), name)
+		for name := range columnParsers {
+			if !seen[name] && isMisspelling(names[i], name) {
+				return nil, nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it", line, truncate(cell), name)
 			}
 		}
-		unknown = append(unknown, cmp.Or(bounded(cell), fmt.Sprintf("number %d", i+1)))
+		unknown = append(unknown, cmp.Or(truncate(cell), fmt.Sprintf("number %d", i+1)))
 	}
-	for _, required := range all {
+	for _, required := range requiredColumns {
 		if !seen[required] {
-			return nil, nil, fmt.Errorf("line %d: column %q is missing: the first line must name the columns, such as %s", line, required, strings.Join(all, ","))
+			return nil, nil, fmt.Errorf("line %d: column %q is missing: the first line must name the columns, such as %s", line, required, strings.Join(requiredColumns, ","))
 		}
 	}
 	return columns, unknown, nil
@@ -132,7 +132,7 @@ func readHeader(line int, cells, all []string) (columns, unknown []string, err e
 
 // misspelt says whether a word is a name with one letter too many, one too few, another one, or two in the wrong order. The first
 // letter is right: "code" is a word of its own, and not "mode".
-func misspelt(word, name string) bool {
+func isMisspelling(word, name string) bool {
 	if word == "" || word[0] != name[0] {
 		return false
 	}
@@ -153,19 +153,19 @@ func misspelt(word, name string) bool {
 }
 
 // fill reads the cells of a line into a row. Cells that are missing at its end are empty.
-func (s *csvSheet) fill(r *row, cells []string) error {
+func (p *csvParser) fillRow(r *row, cells []string) error {
 	for i, cell := range cells {
 		cell = strings.TrimSpace(cell)
 		switch {
-		case i < len(s.columns) && s.columns[i] == "":
+		case i < len(p.columns) && p.columns[i] == "":
 		case !utf8.ValidString(cell):
 			return errNotUTF8
-		case i < len(s.columns):
-			if err := fields[s.columns[i]](r, cell, s.key); err != nil {
-				return fmt.Errorf("%s: %w", s.columns[i], err)
+		case i < len(p.columns):
+			if err := columnParsers[p.columns[i]](r, cell, p.readKey); err != nil {
+				return fmt.Errorf("%s: %w", p.columns[i], err)
 			}
 		case cell != "":
-			return fmt.Errorf("%s, but the header has %d: put cells that contain a %q into quotes", i18n.FormatCount(len(cells), "field"), len(s.columns), s.separator)
+			return fmt.Errorf("%s, but the header has %d: put cells that contain a %q into quotes", i18n.FormatCount(len(cells), "field"), len(p.columns), p.separator)
 		}
 	}
 	return nil

@@ -25,22 +25,22 @@ const maxSelectors = 3
 // ReadCustomers reads a CSV file with the columns domain and selector, and perhaps tenant. A cell may have several selectors: s1;s2. The
 // error is for a file that cannot be read at all.
 func ReadCustomers(in io.Reader) (list []Customer, bad []BadLine, err error) {
-	text, err := plainText(bufio.NewReaderSize(in, 1<<16))
+	text, err := decodeToUTF8(bufio.NewReaderSize(in, 1<<16))
 	if err != nil {
 		return nil, nil, err
 	}
 	seen := map[zone.Name]int{}
-	unread := func(string) (string, error) { return "", nil } // a list for the import has key files, too
-	_, err = readCSV(text, []string{"domain", "selector"}, unread, func(r row, fault error) error {
+	ignoreKeyFile := func(string) (string, error) { return "", nil } // a list for the import has key files, too
+	_, err = readCSV(text, []string{"domain", "selector"}, ignoreKeyFile, func(r row, rowErr error) error {
 		var c Customer
-		if fault == nil {
-			c, fault = r.customer()
+		if rowErr == nil {
+			c, rowErr = r.toCustomer()
 		}
-		if first, repeated := seen[c.Domain]; fault == nil && repeated {
-			fault = fmt.Errorf("domain: %s is on line %d already", c.Domain.Host(), first)
+		if first, repeated := seen[c.Domain]; rowErr == nil && repeated {
+			rowErr = fmt.Errorf("domain: %s is on line %d already", c.Domain.Host(), first)
 		}
-		if fault != nil {
-			bad = append(bad, BadLine{r.line, fault.Error()})
+		if rowErr != nil {
+			bad = append(bad, BadLine{r.line, rowErr.Error()})
 			return nil
 		}
 		if len(list) == maxRows {
@@ -53,9 +53,9 @@ func ReadCustomers(in io.Reader) (list []Customer, bad []BadLine, err error) {
 	return list, bad, err
 }
 
-func (r *row) customer() (c Customer, err error) {
+func (r *row) toCustomer() (c Customer, err error) {
 	c = Customer{Line: r.line, Tenant: r.item.Tenant}
-	if c.Domain, err = r.name(); err != nil {
+	if c.Domain, err = r.parseDomain(); err != nil {
 		return c, err
 	}
 	if len(r.item.Keys) == 0 {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestCustomersAreReadAsPeopleListThem(t *testing.T) {
+func TestReadCustomersAcceptsSpreadsheetInput(t *testing.T) {
 	list, bad, err := ReadCustomers(strings.NewReader("\ufeffCompany;Account ID;Sending Domain;Selector;key_file\r\n" +
 		"Acme Ltd;acme;news@Acme.example;mk1;/no/such/file\r\n" + // 2
 		"Hooli;;hooli.example;\"MK1; mk2._domainkey.hooli.example\"\r\n" +
@@ -35,12 +35,12 @@ func TestCustomersAreReadAsPeopleListThem(t *testing.T) {
 			t.Errorf("%+v, not line %d with %q", b, 4+i, want[i])
 		}
 	}
-	for text, has := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"": "such as domain,selector", "acme.example\nhooli.example\n": `column "domain" is missing`, "domain\nacme.example\n": `column "selector" is missing`,
 		"PK\x03\x04\x14\x00": "save the list as CSV", "\x7fELF\x02\x01\x00\x00": `column "domain" is missing`,
 	} {
-		if _, _, err := ReadCustomers(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), has) {
-			t.Errorf("%q: %v, not %q", text, err, has)
+		if _, _, err := ReadCustomers(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, not %q", text, err, wantErr)
 		}
 	}
 }

@@ -29,54 +29,54 @@ type BadLine struct {
 
 // Bounds of a file. What the server takes at once is less: the file is sent in parts.
 const (
-	maxLine = 1 << 20
-	maxRows = 2_000_000
+	maxLineLen = 1 << 20
+	maxRows    = 2_000_000
 )
 
 // fields are the columns of a CSV file, in the order of the help.
-var fields = map[string]func(r *row, cell string, key func(file string) (string, error)) error{
-	"tenant":      plain(func(r *row) *string { return &r.item.Tenant }),
-	"domain":      plain(func(r *row) *string { return &r.item.Domain }),
-	"mode":        plain(func(r *row) *string { return &r.item.Mode }),
-	"pool":        plain(func(r *row) *string { return &r.item.Pool }),
-	"signs_up_to": plain(func(r *row) *string { return &r.item.SigningScope }),
+var columnParsers = map[string]func(r *row, cell string, readKey func(file string) (string, error)) error{
+	"tenant":      stringColumn(func(r *row) *string { return &r.item.Tenant }),
+	"domain":      stringColumn(func(r *row) *string { return &r.item.Domain }),
+	"mode":        stringColumn(func(r *row) *string { return &r.item.Mode }),
+	"pool":        stringColumn(func(r *row) *string { return &r.item.Pool }),
+	"signs_up_to": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
 	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
-		r.item.Labels, err = readLabels(cell)
+		r.item.Labels, err = parseLabels(cell)
 		return err
 	},
 	"targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
-		r.item.Names, r.item.Targets, err = readTargets(cell)
+		r.item.Names, r.item.Targets, err = parseTargets(cell)
 		return err
 	},
-	"key_file": func(r *row, cell string, key func(string) (string, error)) error {
+	"key_file": func(r *row, cell string, readKey func(string) (string, error)) error {
 		if cell == "" {
 			return nil
 		}
-		text, err := key(cell)
+		text, err := readKey(cell)
 		if err != nil {
 			return err
 		}
-		r.key().PrivateKey = api.SecretString(text)
+		r.importedKey().PrivateKey = api.SecretString(text)
 		return nil
 	},
 	"selector": func(r *row, cell string, _ func(string) (string, error)) error {
 		if cell != "" {
-			r.key().Selector = cell
+			r.importedKey().Selector = cell
 		}
 		return nil
 	},
 }
 
 // plain is a column whose cells are taken as they are.
-func plain(in func(*row) *string) func(*row, string, func(string) (string, error)) error {
+func stringColumn(field func(*row) *string) func(*row, string, func(string) (string, error)) error {
 	return func(r *row, cell string, _ func(string) (string, error)) error {
-		*in(r) = cell
+		*field(r) = cell
 		return nil
 	}
 }
 
 // key is the one key that a CSV line can bring.
-func (r *row) key() *api.NewKey {
+func (r *row) importedKey() *api.NewKey {
 	if len(r.item.Keys) == 0 {
 		r.item.Keys = make([]api.NewKey, 1)
 	}
@@ -98,17 +98,17 @@ type List struct {
 
 // Read reads a whole file. The error is for one that cannot be read at all.
 func Read(in io.Reader, o Options) (list List, err error) {
-	buffered, err := plainText(bufio.NewReaderSize(in, 1<<16))
+	buffered, err := decodeToUTF8(bufio.NewReaderSize(in, 1<<16))
 	if err != nil {
 		return list, err
 	}
 	seen := map[string]int{}
-	take := func(r row, fault error) error {
-		if fault == nil {
-			fault = r.check(seen)
+	handle := func(r row, rowErr error) error {
+		if rowErr == nil {
+			rowErr = r.validate(seen)
 		}
-		if fault != nil {
-			list.BadLines = append(list.BadLines, BadLine{r.line, fault.Error()})
+		if rowErr != nil {
+			list.BadLines = append(list.BadLines, BadLine{r.line, rowErr.Error()})
 			return nil
 		}
 		if len(list.Items) == maxRows {
@@ -117,7 +117,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		list.Items = append(list.Items, r.item)
 		return nil
 	}
-	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, take)
+	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, handle)
 	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
 		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
 	}
@@ -125,7 +125,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 }
 
 // plainText is a text as UTF-8 without a byte order mark. Spreadsheets write one, and save "Unicode text" as UTF-16.
-func plainText(in *bufio.Reader) (*bufio.Reader, error) {
+func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
 	head, _ := in.Peek(3) // a shorter file, or one that cannot be read: whoever reads on is told
 	var order binary.ByteOrder = binary.LittleEndian
 	switch {
@@ -151,18 +151,18 @@ func plainText(in *bufio.Reader) (*bufio.Reader, error) {
 }
 
 // check is what can be said of a row without the server.
-func (r *row) check(seen map[string]int) error {
+func (r *row) validate(seen map[string]int) error {
 	if r.item.Tenant == "" {
 		return errors.New("tenant: missing")
 	}
-	name, err := r.name()
+	name, err := r.parseDomain()
 	if err != nil {
 		return err
 	}
 	switch r.item.Mode = strings.ToLower(strings.TrimSpace(r.item.Mode)); r.item.Mode {
 	case "", "delegated", "cname":
 	default:
-		return fmt.Errorf("mode: %q is neither delegated nor cname", bounded(r.item.Mode))
+		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(r.item.Mode))
 	}
 	if len(r.item.Keys) > 0 && r.item.Keys[0].PrivateKey == "" {
 		return errors.New("selector: it has no effect without a key_file; leave it out")
@@ -177,7 +177,7 @@ func (r *row) check(seen map[string]int) error {
 }
 
 // name reads the domain.
-func (r *row) name() (zone.Name, error) {
+func (r *row) parseDomain() (zone.Name, error) {
 	if r.item.Domain == "" {
 		return "", errors.New("domain: missing")
 	}
@@ -195,27 +195,27 @@ func (r *row) name() (zone.Name, error) {
 var errNotUTF8 = errors.New("not UTF-8: save the file as UTF-8")
 
 // eachRow gives the lines that are not empty, without their ends, and their numbers.
-func eachRow(in io.Reader, take func(n int, text string) error) error {
+func forEachLine(in io.Reader, handle func(n int, text string) error) error {
 	lines := bufio.NewScanner(in)
-	lines.Buffer(make([]byte, 1<<16), maxLine)
+	lines.Buffer(make([]byte, 1<<16), maxLineLen)
 	n := 0
 	for lines.Scan() {
 		n++
 		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
 			continue
 		}
-		if err := take(n, lines.Text()); err != nil {
+		if err := handle(n, lines.Text()); err != nil {
 			return err
 		}
 	}
 	if errors.Is(lines.Err(), bufio.ErrTooLong) {
-		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLine)
+		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLineLen)
 	}
 	return lines.Err()
 }
 
 // readLabels reads "tier=gold;region=eu-1".
-func readLabels(cell string) (map[string]string, error) {
+func parseLabels(cell string) (map[string]string, error) {
 	if cell == "" {
 		return nil, nil
 	}
@@ -223,10 +223,10 @@ func readLabels(cell string) (map[string]string, error) {
 	for _, part := range strings.Split(cell, ";") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok || name == "" {
-			return nil, fmt.Errorf("%q is not name=value;name=value", bounded(cell))
+			return nil, fmt.Errorf("%q is not name=value;name=value", truncate(cell))
 		}
-		if _, twice := labels[name]; twice {
-			return nil, fmt.Errorf("%q is there twice", bounded(name))
+		if _, dup := labels[name]; dup {
+			return nil, fmt.Errorf("%q is there twice", truncate(name))
 		}
 		labels[name] = value
 	}
@@ -235,7 +235,7 @@ func readLabels(cell string) (map[string]string, error) {
 
 // readTargets reads the customer's CNAMEs: "s1=…;s2=…;bounce:em42=…;click:url42=…". What is neither the
 // bounce nor the link host is a selector. Selectors may come without targets, "s1=…;s2": then authd chooses new ones.
-func readTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
+func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	if cell == "" {
 		return nil, nil, nil
 	}
@@ -243,42 +243,42 @@ func readTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
-			return nil, nil, fmt.Errorf("%q is not NAME=TARGET;NAME=TARGET", bounded(part))
+			return nil, nil, fmt.Errorf("%q is not NAME=TARGET;NAME=TARGET", truncate(part))
 		}
-		purpose, of, named := strings.Cut(name, ":")
-		if !named {
-			of = purpose
+		purpose, label, hasPrefix := strings.Cut(name, ":")
+		if !hasPrefix {
+			label = purpose
 		}
-		one := func(name, to *string) error {
+		setHost := func(name, to *string) error {
 			if *to != "" {
 				return fmt.Errorf("there are two %s hosts", purpose)
 			}
-			*name, *to = of, target
+			*name, *to = label, target
 			return nil
 		}
 		var err error
 		switch {
-		case !ok && !slices.Contains(names.DKIM, of):
-			names.DKIM, targets.Keys = append(names.DKIM, of), append(targets.Keys, "")
+		case !ok && !slices.Contains(names.DKIM, label):
+			names.DKIM, targets.Keys = append(names.DKIM, label), append(targets.Keys, "")
 		case purpose == "bounce":
-			err = one(&names.Bounce, &targets.Bounce)
+			err = setHost(&names.Bounce, &targets.Bounce)
 		case purpose == "click":
-			err = one(&names.Tracking, &targets.Tracking)
-		case purpose == "dmarc" && !named:
+			err = setHost(&names.Tracking, &targets.Tracking)
+		case purpose == "dmarc" && !hasPrefix:
 			targets.DMARC = target
-		case named:
-			err = fmt.Errorf("%q: only bounce: and click: go before a name", bounded(name))
-		case slices.Contains(names.DKIM, of):
-			err = fmt.Errorf("%q is there twice", bounded(of))
+		case hasPrefix:
+			err = fmt.Errorf("%q: only bounce: and click: go before a name", truncate(name))
+		case slices.Contains(names.DKIM, label):
+			err = fmt.Errorf("%q is there twice", truncate(label))
 		default:
-			names.DKIM, targets.Keys = append(names.DKIM, of), append(targets.Keys, target)
+			names.DKIM, targets.Keys = append(names.DKIM, label), append(targets.Keys, target)
 		}
 		if err != nil {
 			return nil, nil, err
 		}
 	}
 	if len(names.DKIM) == 1 {
-		return nil, nil, fmt.Errorf("%q is the only selector, and the next key needs another one: add a second, even if the customer does not have its record yet", bounded(names.DKIM[0]))
+		return nil, nil, fmt.Errorf("%q is the only selector, and the next key needs another one: add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
 	}
 	if strings.Join(targets.Keys, "") == "" {
 		targets.Keys = nil
@@ -287,10 +287,10 @@ func readTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 }
 
 // bounded is the beginning of an input, for messages.
-func bounded(text string) string {
-	const most = 100
-	if len(text) > most {
-		return text[:most] + "…"
+func truncate(text string) string {
+	const maxLen = 100
+	if len(text) > maxLen {
+		return text[:maxLen] + "…"
 	}
 	return text
 }

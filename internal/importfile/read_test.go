@@ -12,19 +12,19 @@ import (
 )
 
 // noKeys reads files that name none.
-var noKeys = Options{ReadKeyFile: func(file string) (string, error) { return "", errors.New("no file " + file) }}
+var noKeyFiles = Options{ReadKeyFile: func(file string) (string, error) { return "", errors.New("no file " + file) }}
 
-func readAll(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
+func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 	t.Helper()
-	list, err := Read(strings.NewReader(text), noKeys)
+	list, err := Read(strings.NewReader(text), noKeyFiles)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return list.Items, list.BadLines
 }
 
-func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
-	csvRows, bad := readAll(t, "domain,tenant,mode,labels,signs_up_to,targets\n"+
+func TestReadProducesAPIItems(t *testing.T) {
+	csvRows, bad := mustRead(t, "domain,tenant,mode,labels,signs_up_to,targets\n"+
 		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
@@ -44,7 +44,7 @@ func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
 	}
 	for i := range csvRows {
 		csvRows[i].Line, jsonRows[i].Line = 0, 0
-		if a, b := jsonOf(t, csvRows[i]), jsonOf(t, jsonRows[i]); a != b {
+		if a, b := mustMarshal(t, csvRows[i]), mustMarshal(t, jsonRows[i]); a != b {
 			t.Errorf("CSV  %s\nJSON %s", a, b)
 		}
 	}
@@ -53,7 +53,7 @@ func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
 	}
 }
 
-func TestImportTellsEveryBadLine(t *testing.T) {
+func TestReadReportsEveryBadLine(t *testing.T) {
 	text := "tenant,domain,mode,labels,targets\n" +
 		"acme,send.good.example,delegated,,\n" + // 2
 		",send.a.example,,,\n" +
@@ -73,13 +73,13 @@ func TestImportTellsEveryBadLine(t *testing.T) {
 		"acme,j.example,cname,,s1=x.p-dns.test;s1\n" +
 		"acme,k.example,cname,,s1;s1\n" +
 		"acme,\"send.g.example,,,\n"
-	rows, bad := readAll(t, text)
+	rows, bad := mustRead(t, text)
 	if len(rows) != 1 {
 		t.Errorf("%d rows were good, not 1", len(rows))
 	}
 	want := []struct {
-		line int
-		has  string
+		line    int
+		wantErr string
 	}{
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme is on line 2 already"},
@@ -91,15 +91,15 @@ func TestImportTellsEveryBadLine(t *testing.T) {
 		t.Fatalf("%d bad lines, not %d: %v", len(bad), len(want), bad)
 	}
 	for i, w := range want {
-		if bad[i].Line != w.line || !strings.Contains(bad[i].Reason, w.has) {
-			t.Errorf("bad line %+v, not line %d with %q", bad[i], w.line, w.has)
+		if bad[i].Line != w.line || !strings.Contains(bad[i].Reason, w.wantErr) {
+			t.Errorf("bad line %+v, not line %d with %q", bad[i], w.line, w.wantErr)
 		}
 	}
 }
 
 // Spreadsheets write a byte order mark.
-func TestImportTakesAByteOrderMarkAndEachNameOnce(t *testing.T) {
-	rows, bad := readAll(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
+func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
+	rows, bad := mustRead(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
 	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "on line 2 already") {
 		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
 	}
@@ -107,7 +107,7 @@ func TestImportTakesAByteOrderMarkAndEachNameOnce(t *testing.T) {
 
 // Spreadsheets separate cells as their user's country does, keep rows that were emptied, and leave out the last cells of
 // a row if they are empty. Header and names are as people write them.
-func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
+func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 	utf16le := func(text string) string {
 		b := []byte("\xff\xfe")
 		for _, unit := range utf16.Encode([]rune(text)) {
@@ -128,7 +128,7 @@ func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
 		"other words":            "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
 		"a domain as an address": "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
 	} {
-		rows, bad := readAll(t, text)
+		rows, bad := mustRead(t, text)
 		if len(rows) != 1 || len(bad) != 0 {
 			t.Errorf("%s: %d rows, bad lines %v", name, len(rows), bad)
 			continue
@@ -138,14 +138,14 @@ func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
 			t.Errorf("%s: %+v", name, r)
 		}
 	}
-	if _, bad := readAll(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "into quotes") {
+	if _, bad := mustRead(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "into quotes") {
 		t.Errorf("a cell with a separator in it: %v", bad)
 	}
 }
 
 // Behind the byte order mark the first column may be quoted.
-func TestImportTakesAByteOrderMarkBeforeAnything(t *testing.T) {
-	rows, bad := readAll(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
+func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
+	rows, bad := mustRead(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
 	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
 		t.Errorf("%+v, bad lines %+v", rows, bad)
 	}
@@ -153,8 +153,8 @@ func TestImportTakesAByteOrderMarkBeforeAnything(t *testing.T) {
 
 // A quote that nobody closes is told, and the lines behind it are read: with
 // --skip-bad they would be lost without a word.
-func TestImportStrayQuoteSpoilsItsOwnLineAlone(t *testing.T) {
-	rows, bad := readAll(t, "tenant,domain,labels\n"+
+func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
+	rows, bad := mustRead(t, "tenant,domain,labels\n"+
 		"acme,send.a.example,\"tier=gold\n"+
 		"acme,send.b.example,\n"+
 		"acme,send.c.example,tier=\"gold\"\n"+
@@ -168,18 +168,18 @@ func TestImportStrayQuoteSpoilsItsOwnLineAlone(t *testing.T) {
 }
 
 // What is not UTF-8 would reach the server as something else.
-func TestImportRefusesLinesThatAreNotUTF8(t *testing.T) {
-	rows, bad := readAll(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
+func TestReadRejectsInvalidUTF8(t *testing.T) {
+	rows, bad := mustRead(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
 	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
 		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
 	}
 }
 
-func TestImportRefusesAFileItCannotRead(t *testing.T) {
-	for text, has := range map[string]string{
+func TestReadRejectsMalformedFiles(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		"\xff\xfet\x00e\x00": `column "tenant" is missing`,
 		"\"tenant,domain\n":  "line 1: the header is not CSV",
-		"tenant,domain\nacme," + strings.Repeat("x", maxLine): "line 2: longer than",
+		"tenant,domain\nacme," + strings.Repeat("x", maxLineLen): "line 2: longer than",
 		"":                           "empty",
 		"PK\x03\x04\x14\x00":         "save the list as CSV",
 		"tenant,mode\n":              `column "domain" is missing`,
@@ -191,15 +191,15 @@ func TestImportRefusesAFileItCannotRead(t *testing.T) {
 		"tenant,domain,slector\n":    `if it is "selector", correct it`,
 		"tenant,domain,label\n":      `if it is "labels", correct it`,
 	} {
-		_, err := Read(strings.NewReader(text), noKeys)
-		if err == nil || !strings.Contains(err.Error(), has) {
-			t.Errorf("%q: %v, not %q", text, err, has)
+		_, err := Read(strings.NewReader(text), noKeyFiles)
+		if err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%q: %v, not %q", text, err, wantErr)
 		}
 	}
 }
 
 // A platform's list of customers has more than we need. Its other columns are refused by name, until they are marked. Then they spoil no line.
-func TestImportRefusesUnknownColumnsByName(t *testing.T) {
+func TestReadRejectsUnknownColumns(t *testing.T) {
 	for _, c := range []struct{ header, marked, row, unknown string }{
 		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2", "7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
 		{"customer,tenant,domain,domain_name", "#customer,tenant,domain,#domain_name", "Initech Ltd,acme,a.example,x", "customer, domain_name"},
@@ -207,17 +207,17 @@ func TestImportRefusesUnknownColumnsByName(t *testing.T) {
 		{`"Plan, old";tenant;domain`, `"#Plan, old";tenant;domain`, "x;acme;a.example", "Plan, old"},
 		{"tenant,,domain", "tenant,#,domain", "acme,x,a.example", "number 2"},
 	} {
-		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeys); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
+		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeyFiles); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
 			t.Errorf("%s: %v", c.header, err)
 		}
-		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeys)
+		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeyFiles)
 		if err != nil || len(list.BadLines) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
 			t.Errorf("%s: %+v, %v", c.marked, list, err)
 		}
 	}
 }
 
-func TestImportReadsTheKeysThatAFileNames(t *testing.T) {
+func TestReadLoadsKeyFiles(t *testing.T) {
 	text := "tenant,domain,key_file,selector\nacme,send.a.example,a.pem,s2024\nacme,send.b.example,none.pem,s1\nacme,send.c.example,,s1\n"
 	list, err := Read(strings.NewReader(text), Options{ReadKeyFile: func(file string) (string, error) {
 		if file != "a.pem" {
@@ -239,7 +239,7 @@ func FuzzReadImport(f *testing.F) {
 	f.Add("tenant,domain\n\"a\nb\",c\n")
 	f.Add("\ufefftenant,domain,targets\na,b.example,k1=x;k2=y;k3=z\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		list, err := Read(strings.NewReader(text), noKeys)
+		list, err := Read(strings.NewReader(text), noKeyFiles)
 		rows, bad := list.Items, list.BadLines
 		if err != nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
 			t.Fatalf("%d rows and %d bad lines in %q", len(rows), len(bad), text)
@@ -252,7 +252,7 @@ func FuzzReadImport(f *testing.F) {
 	})
 }
 
-func jsonOf(t *testing.T, v any) string {
+func mustMarshal(t *testing.T, v any) string {
 	t.Helper()
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -262,17 +262,17 @@ func jsonOf(t *testing.T, v any) string {
 }
 
 // A name to which many customers' CNAMEs point cannot become the name of one domain, so it stays as it is.
-func TestImportLeavesNamesThatCustomersShare(t *testing.T) {
+func TestRemoveSharedTargets(t *testing.T) {
 	text := "tenant,domain,mode,targets\n" +
 		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;click:click=track.old.test\n" +
 		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;click:click=Track.old.test.\n" +
 		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +
 		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;click:url=u4.old.test\n"
-	list, err := Read(strings.NewReader(text), noKeys)
+	list, err := Read(strings.NewReader(text), noKeyFiles)
 	if err != nil || len(list.BadLines) > 0 {
 		t.Fatalf("%+v, %v", list, err)
 	}
-	if shared := leaveShared(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
+	if shared := removeSharedTargets(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
 		t.Errorf("%v", shared)
 	}
 	var got []string

@@ -32,13 +32,13 @@ type SkippedLine struct {
 }
 
 // findItems is how many domains one request looks for.
-const findItems = 256
+const maxRecoveryBatchItems = 256
 
 // Find looks for the ID of each item in its customer's DNS. It changes nothing. Unproven: the key-encryption key is lost, so
 // no ID proves anything, and the list alone decides.
 func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
 	var found []api.RecoveredID
-	for chunk := range chunks(items, findItems, batchBytes) {
+	for chunk := range batches(items, maxRecoveryBatchItems, maxBatchBytes) {
 		got, err := c.RecoverIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
@@ -49,30 +49,30 @@ func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, un
 		found = append(found, got.Results...)
 		progress(len(found))
 	}
-	return decide(items, found, unproven), nil
+	return assignIDs(items, found, unproven), nil
 }
 
 // decide says which items get the IDs that their customers' DNS has.
-func decide(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
+func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
 	r := RecoveryPlan{MissingResources: map[string]int{}}
-	owners := ownersOf(found, unproven)
+	owners := candidateOwners(found, unproven)
 	for i, item := range items {
 		f := found[i]
 		reason := ""
-		switch brought := item.Targets != nil || len(item.Keys) > 0; {
+		switch hasTargetsOrKeys := item.Targets != nil || len(item.Keys) > 0; {
 		case f.Status == "exists":
 			r.NumExisting++
 			continue
 		case f.Status == "found" && slices.Equal(owners[f.ID], []int{i}):
 			item.ID, item.CopiedNames = f.ID, f.CopiedNames
-			for _, what := range f.Missing {
-				r.MissingResources[what]++
+			for _, resource := range f.Missing {
+				r.MissingResources[resource]++
 			}
 		case f.Status == "found" && slices.Contains(owners[f.ID], i):
-			reason = "has the same ID as " + others(items, owners[f.ID], i) + ": delete the wrong lines"
+			reason = "has the same ID as " + describeOtherLines(items, owners[f.ID], i) + ": delete the wrong lines"
 		case f.Status == "found":
 			reason = "its records have the ID of another domain, or an ID from before the oldest key in the file kek"
-		case f.Status == "none" && brought:
+		case f.Status == "none" && hasTargetsOrKeys:
 		case f.Status == "none" && f.Detail == "":
 			reason = "the customer's DNS has no records for authd"
 		case f.Status == "none":
@@ -93,7 +93,7 @@ func decide(items []api.ImportItem, found []api.RecoveredID, unproven bool) Reco
 
 // ownersOf are the places of those lines whose domain an ID can belong to. An ID that was made for a line's tenant and domain
 // belongs to that line alone.
-func ownersOf(found []api.RecoveredID, unproven bool) map[string][]int {
+func candidateOwners(found []api.RecoveredID, unproven bool) map[string][]int {
 	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
 	best, owners := map[string]int{}, map[string][]int{}
 	for _, f := range found {
@@ -110,17 +110,17 @@ func ownersOf(found []api.RecoveredID, unproven bool) map[string][]int {
 }
 
 // others names the other lines with an ID.
-func others(items []api.ImportItem, places []int, but int) string {
-	const most = 3
+func describeOtherLines(items []api.ImportItem, indexes []int, except int) string {
+	const maxListed = 3
 	var list []string
-	for _, at := range places {
-		if at == but {
+	for _, i := range indexes {
+		if i == except {
 			continue
 		}
-		if len(list) == most {
-			return fmt.Sprintf("%s and %d more", strings.Join(list, ", "), len(places)-1-most)
+		if len(list) == maxListed {
+			return fmt.Sprintf("%s and %d more", strings.Join(list, ", "), len(indexes)-1-maxListed)
 		}
-		list = append(list, fmt.Sprintf("%s of %s (line %d)", items[at].Domain, items[at].Tenant, items[at].Line))
+		list = append(list, fmt.Sprintf("%s of %s (line %d)", items[i].Domain, items[i].Tenant, items[i].Line))
 	}
 	return strings.Join(list, ", ")
 }

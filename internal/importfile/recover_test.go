@@ -10,7 +10,7 @@ import (
 )
 
 // Each case is a list, and what the DNS of each line's customer has: "tenant domain: ID proof".
-func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
+func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		unproven bool
@@ -43,7 +43,7 @@ func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
 			item.Line = i + 1
 			items, found = append(items, item), append(found, f)
 		}
-		r := decide(items, found, c.unproven)
+		r := assignIDs(items, found, c.unproven)
 		var got []string
 		for _, item := range r.Items {
 			got = append(got, item.Domain+" "+item.ID)
@@ -61,11 +61,11 @@ func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
 }
 
 // Where no ID is in DNS, the list must say what was there.
-func TestRecoveryNamesWhatTheListMustHave(t *testing.T) {
+func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}, {Line: 5}, {Line: 6}, {Line: 7}}
 	items[0].Targets = &api.NewTargets{Bounce: "u42.old.test"}
 	items[1].Keys = []api.NewKey{{Selector: "s1"}}
-	r := decide(items, []api.RecoveredID{
+	r := assignIDs(items, []api.RecoveredID{
 		{Status: "none", Detail: "CNAME u42.old.test."}, {Status: "none", Detail: "v=DKIM1; p=AAAA"}, {Status: "none", Detail: "v=DKIM1; p=BBBB"}, {Status: "none"},
 		{Status: "silent", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
 	}, false)
@@ -79,9 +79,9 @@ func TestRecoveryNamesWhatTheListMustHave(t *testing.T) {
 	}
 }
 
-func TestRecoveryNamesWhatThePlatformLacks(t *testing.T) {
+func TestRecoveryListsMissingResources(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}}
-	r := decide(items, []api.RecoveredID{
+	r := assignIDs(items, []api.RecoveredID{
 		{Status: "found", ID: "A", Proves: "tenant", Missing: []string{"nameserver ns3"}}, {Status: "found", ID: "B", Proves: "tenant", Missing: []string{"zone p-dns.example"}},
 		{Status: "found", ID: "C", Proves: "none", Missing: []string{"zone evil.example"}},
 	}, false)

@@ -14,10 +14,10 @@ import (
 // Bounds of the requests. The check takes as much as the server does at once, because lines can be in each other's way; a
 // batch is what progress is told by, and what is sent again after a change of leader.
 const (
-	checkItems = 50_000
-	checkBytes = 32 << 20
-	batchItems = 1000
-	batchBytes = 8 << 20
+	maxDryRunItems = 50_000
+	maxDryRunBytes = 32 << 20
+	maxBatchItems  = 1000
+	maxBatchBytes  = 8 << 20
 )
 
 // Outcome is what became of items, or would become of them.
@@ -32,7 +32,7 @@ type Result struct {
 }
 
 // Exists is how many were there already.
-func (o *Result) NumExisting() int { return len(o.Accepted) - len(o.AddedIndexes) }
+func (res *Result) NumExisting() int { return len(res.Accepted) - len(res.AddedIndexes) }
 
 // Change is a record that a customer must change, and the line of its domain.
 type RecordChange struct {
@@ -52,9 +52,9 @@ type Difference struct {
 }
 
 // Update gives the domains what their lines say. progress gets how many differences are done. Those that can't be changed any more are in the error.
-func ApplyDifferences(ctx context.Context, c *api.Client, differs []Difference, progress func(done int)) error {
+func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, progress func(done int)) error {
 	var failed []error
-	for i, d := range differs {
+	for i, d := range diffs {
 		var p api.DomainPatch
 		switch item := d.item; d.Field {
 		case "mode":
@@ -83,16 +83,16 @@ func ApplyDifferences(ctx context.Context, c *api.Client, differs []Difference, 
 
 // Check asks what would become of all items of a list, and changes nothing but their shared targets. progress gets how many are done.
 func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
-	shared := leaveShared(items)
-	out, err := send(ctx, c, items, progress, true, checkItems, checkBytes)
+	shared := removeSharedTargets(items)
+	out, err := sendBatches(ctx, c, items, progress, true, maxDryRunItems, maxDryRunBytes)
 	out.SharedTargets = shared
 	return out, err
 }
 
 // leaveShared takes the targets out of items that several have, such as one name with the key of all customers. A name can point to the
 // names of one domain only. So it stays as it is, and the customers' CNAMEs go on working.
-func leaveShared(items []api.ImportItem) map[string]int {
-	each := func(visit func(item int, target *string, name string)) {
+func removeSharedTargets(items []api.ImportItem) map[string]int {
+	forEachTarget := func(visit func(item int, target *string, name string)) {
 		for i := range items {
 			t := items[i].Targets
 			if t == nil {
@@ -110,14 +110,14 @@ func leaveShared(items []api.ImportItem) map[string]int {
 		}
 	}
 	last, shared := map[string]int{}, map[string]int{}
-	each(func(item int, _ *string, name string) {
-		if before, there := last[name]; !there || before != item {
+	forEachTarget(func(item int, _ *string, name string) {
+		if prev, ok := last[name]; !ok || prev != item {
 			shared[name]++
 		}
 		last[name] = item
 	})
 	maps.DeleteFunc(shared, func(_ string, items int) bool { return items == 1 })
-	each(func(_ int, target *string, name string) {
+	forEachTarget(func(_ int, target *string, name string) {
 		if shared[name] > 0 {
 			*target = ""
 		}
@@ -128,12 +128,12 @@ func leaveShared(items []api.ImportItem) map[string]int {
 // Add adds the domains in batches. With an error, the outcome is that of the batches before. To send the same items again
 // goes on there.
 func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
-	return send(ctx, c, items, progress, false, batchItems, batchBytes)
+	return sendBatches(ctx, c, items, progress, false, maxBatchItems, maxBatchBytes)
 }
 
-func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, most, bytes int) (out Result, err error) {
+func sendBatches(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, maxItems, maxBytes int) (out Result, err error) {
 	done := 0
-	for chunk := range chunks(items, most, bytes) {
+	for chunk := range batches(items, maxItems, maxBytes) {
 		got, err := c.Import(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
@@ -142,7 +142,7 @@ func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress f
 			return out, err
 		}
 		for i, r := range got.Results {
-			out.take(chunk[i], r)
+			out.addItem(chunk[i], r)
 		}
 		done += len(chunk)
 		progress(done)
@@ -150,25 +150,25 @@ func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress f
 	return out, nil
 }
 
-func (o *Result) take(item api.ImportItem, r api.ImportResult) {
+func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 	for _, change := range r.RecordsToChange {
-		o.Changes = append(o.Changes, RecordChange{item.Line, change})
+		res.Changes = append(res.Changes, RecordChange{item.Line, change})
 	}
 	for _, field := range slices.Sorted(maps.Keys(r.DifferingFields)) {
-		o.Differences = append(o.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.ID, &item})
+		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.ID, &item})
 	}
 	switch r.Status {
 	case "refused":
-		o.BadLines = append(o.BadLines, BadLine{item.Line, refusal(r)})
+		res.BadLines = append(res.BadLines, BadLine{item.Line, rejectionReason(r)})
 		return
 	case "added":
-		o.AddedIndexes = append(o.AddedIndexes, len(o.Accepted))
+		res.AddedIndexes = append(res.AddedIndexes, len(res.Accepted))
 	}
-	o.Accepted = append(o.Accepted, item)
+	res.Accepted = append(res.Accepted, item)
 }
 
 // refusal is the reason of a refused item, with the field where that helps.
-func refusal(r api.ImportResult) string {
+func rejectionReason(r api.ImportResult) string {
 	if r.Problem == nil {
 		return "refused without a reason"
 	}
@@ -179,12 +179,12 @@ func refusal(r api.ImportResult) string {
 }
 
 // chunks cuts items into requests of bounded size.
-func chunks(items []api.ImportItem, most, bytes int) func(yield func([]api.ImportItem) bool) {
+func batches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]api.ImportItem) bool) {
 	return func(yield func([]api.ImportItem) bool) {
 		for len(items) > 0 {
 			n, size := 0, 0
-			for n < len(items) && n < most && (n == 0 || size+sizeOf(&items[n]) <= bytes) {
-				size += sizeOf(&items[n])
+			for n < len(items) && n < maxItems && (n == 0 || size+estimateSize(&items[n]) <= maxBytes) {
+				size += estimateSize(&items[n])
 				n++
 			}
 			if !yield(items[:n]) {
@@ -196,9 +196,9 @@ func chunks(items []api.ImportItem, most, bytes int) func(yield func([]api.Impor
 }
 
 // sizeOf is about how many bytes an item has on the wire.
-func sizeOf(item *api.ImportItem) int {
-	const frame = 200
-	n := frame + len(item.Tenant) + len(item.Domain)
+func estimateSize(item *api.ImportItem) int {
+	const overhead = 200
+	n := overhead + len(item.Tenant) + len(item.Domain)
 	for k, v := range item.Labels {
 		n += len(k) + len(v)
 	}
