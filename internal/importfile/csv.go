@@ -13,18 +13,18 @@ import (
 	"authd/internal/i18n"
 )
 
-// csvSheet is a CSV file under way.
+// A csvParser holds the state for parsing one CSV file.
 type csvParser struct {
-	required  []string // columns
+	required  []string // columns that must be present
 	separator rune
-	columns   []string // as fields has them; empty: it is ignored
-	unknown   []string // columns of somebody else's
+	columns   []string // keys of columnParsers; "" for an ignored column
+	unknown   []string // header cells that match no column
 	readKey   func(file string) (string, error)
 }
 
-// readCSV reads RFC 4180 with a header line, and what spreadsheets make of it: other separators, rows that were
-// emptied, and rows without their last empty cells. A field ends with its line, since none may hold a line break: so a
-// stray quote spoils its own line and swallows no other.
+// readCSV parses RFC 4180 with a header line, calls handle for each row, and returns the unknown
+// columns. It accepts what spreadsheets write: other separators, blank rows, and rows without their
+// trailing empty cells. Fields cannot span lines, so a stray quote affects only its own line.
 func readCSV(in io.Reader, required []string, readKey func(file string) (string, error), handle func(row, error) error) (unknown []string, err error) {
 	p := csvParser{required: required, readKey: readKey}
 	err = forEachLine(in, func(n int, text string) error {
@@ -47,10 +47,10 @@ func readCSV(in io.Reader, required []string, readKey func(file string) (string,
 	return p.unknown, err
 }
 
-// begin reads the header, and the line before it in which Excel names the separator.
+// parseHeaderLine parses the header, or skips the "sep=" line that Excel writes before it.
 func (p *csvParser) parseHeaderLine(n int, text string) error {
 	if sep, ok := strings.CutPrefix(strings.ToLower(strings.Trim(strings.TrimRight(text, ",;\t "), `"`)), "sep="); ok && len(sep) <= 1 {
-		return nil // the header says it, too
+		return nil // the separator is detected from the header
 	}
 	p.separator = ','
 	quoted := false
@@ -71,7 +71,7 @@ func (p *csvParser) parseHeaderLine(n int, text string) error {
 	return err
 }
 
-// cells reads the cells of one line.
+// splitLine splits one line into cells.
 func (p *csvParser) splitLine(text string) ([]string, error) {
 	if !strings.Contains(text, `"`) {
 		return strings.Split(text, string(p.separator)), nil
@@ -85,14 +85,15 @@ func (p *csvParser) splitLine(text string) ([]string, error) {
 	return cells, err
 }
 
-// columnWords are other words for columns.
+// columnAliases maps alternative header names to the canonical ones.
 var columnAliases = map[string]string{
 	"customer": "tenant", "customer_id": "tenant", "account": "tenant", "account_id": "tenant", "tenant_id": "tenant",
 	"domain_name": "domain", "sending_domain": "domain", "tags": "labels",
 }
 
-// readHeader says which columns are ours, and which are unknown. A column whose name begins with # is neither. One that looks like a
-// misspelt column of ours is refused.
+// mapColumns returns the canonical column for each header cell, or "" for none, and lists the
+// unknown cells. Cells that begin with # are ignored. A cell that looks like a misspelling of a
+// known column is an error.
 func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []string, err error) {
 	names, seen := make([]string, len(cells)), map[string]bool{}
 	for i, cell := range cells {
@@ -130,8 +131,8 @@ func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []s
 	return columns, unknown, nil
 }
 
-// misspelt says whether a word is a name with one letter too many, one too few, another one, or two in the wrong order. The first
-// letter is right: "code" is a word of its own, and not "mode".
+// isMisspelling reports whether word differs from name by one insertion, deletion, substitution or
+// transposition. The first letter must match, so that "code" is not taken for "mode".
 func isMisspelling(word, name string) bool {
 	if word == "" || word[0] != name[0] {
 		return false
@@ -152,7 +153,7 @@ func isMisspelling(word, name string) bool {
 	return word[1:] == name[1:] || len(word) > 1 && word[0] == name[1] && word[1] == name[0] && word[2:] == name[2:]
 }
 
-// fill reads the cells of a line into a row. Cells that are missing at its end are empty.
+// fillRow parses the cells of one line into r. Missing trailing cells are treated as empty.
 func (p *csvParser) fillRow(r *row, cells []string) error {
 	for i, cell := range cells {
 		cell = strings.TrimSpace(cell)

@@ -11,26 +11,27 @@ import (
 	"authd/zone"
 )
 
-// Customer is a line of a list that says only which names the customer's DNS may have.
+// A Customer is one line of a survey list: a domain and the DKIM selectors that it may have.
 type Customer struct {
 	Line      int
 	Tenant    string // may be empty
 	Domain    zone.Name
-	Selectors []string // the one that signs is first
+	Selectors []string // the active selector comes first
 }
 
-// maxSelectors is how many the import takes for one algorithm.
+// maxSelectors is the number of selectors that an import accepts per algorithm.
 const maxSelectors = 3
 
-// ReadCustomers reads a CSV file with the columns domain and selector, and perhaps tenant. A cell may have several selectors: s1;s2. The
-// error is for a file that cannot be read at all.
+// ReadCustomers reads a CSV file with the columns domain and selector, and optionally tenant.
+// Several selectors in one cell are separated by semicolons. Invalid lines are returned in bad; an
+// error means that the file as a whole is unusable.
 func ReadCustomers(in io.Reader) (list []Customer, bad []BadLine, err error) {
 	text, err := decodeToUTF8(bufio.NewReaderSize(in, 1<<16))
 	if err != nil {
 		return nil, nil, err
 	}
 	seen := map[zone.Name]int{}
-	ignoreKeyFile := func(string) (string, error) { return "", nil } // a list for the import has key files, too
+	ignoreKeyFile := func(string) (string, error) { return "", nil } // an import list may also name key files
 	_, err = readCSV(text, []string{"domain", "selector"}, ignoreKeyFile, func(r row, rowErr error) error {
 		var c Customer
 		if rowErr == nil {
@@ -62,7 +63,7 @@ func (r *row) toCustomer() (c Customer, err error) {
 		return c, errors.New("selector: missing: it is the s= in the DKIM-Signature header of the customer's mail")
 	}
 	for selector := range strings.SplitSeq(strings.ToLower(r.item.Keys[0].Selector), ";") {
-		selector, _, _ = strings.Cut(strings.TrimSpace(selector), "._domainkey") // as DNS providers show it
+		selector, _, _ = strings.Cut(strings.TrimSpace(selector), "._domainkey") // accept the record name that DNS providers show
 		if _, err := zone.ParseHost(selector + "._domainkey." + c.Domain.Host()); err != nil {
 			return c, fmt.Errorf("selector: %w", err)
 		}

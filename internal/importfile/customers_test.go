@@ -8,13 +8,13 @@ import (
 
 func TestReadCustomersAcceptsSpreadsheetInput(t *testing.T) {
 	list, bad, err := ReadCustomers(strings.NewReader("\ufeffCompany;Account ID;Sending Domain;Selector;key_file\r\n" +
-		"Acme Ltd;acme;news@Acme.example;mk1;/no/such/file\r\n" + // 2
+		"Acme Ltd;acme;news@Acme.example;mk1;/no/such/file\r\n" + // line 2
 		"Hooli;;hooli.example;\"MK1; mk2._domainkey.hooli.example\"\r\n" +
-		"Initech;initech;;mk1\r\n" + // 4
+		"Initech;initech;;mk1\r\n" + // line 4
 		"Umbrella;umbrella;umbrella.example;\r\n" +
-		"Acme again;acme;ACME.example.;mk2\r\n" + // 6
+		"Acme again;acme;ACME.example.;mk2\r\n" + // line 6
 		"Globex;globex;globex.example;mk 1\r\n" +
-		"Wonka;wonka;wonka.example;\"mk1;mk1\"\r\n" + // 8
+		"Wonka;wonka;wonka.example;\"mk1;mk1\"\r\n" + // line 8
 		"Stark;stark;stark.example;\"a;b;c;d\"\r\n"))
 	if err != nil {
 		t.Fatal(err)

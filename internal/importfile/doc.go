@@ -1,5 +1,9 @@
-// Package importfile reads lists of customers' domains as people and spreadsheets write them (read.go, csv.go), and has a cluster
-// add them (send.go). A survey of customers' DNS begins with such a list, too (customers.go).
+// Package importfile parses CSV lists of customers' domains, as people and spreadsheets write them,
+// and imports them through the API.
 //
-// It opens no files.
+// Start with [Read], whose result goes to [DryRun] and [Import]. [PlanRecovery] matches a list with
+// the IDs in customers' DNS after a total loss of data, and [ReadCustomers] reads the simpler list
+// that a DNS survey needs.
+//
+// The package opens no files itself.
 package importfile

@@ -15,25 +15,26 @@ import (
 	"authd/zone"
 )
 
-// row is one domain under way.
+// A row is a line of the file and the domain parsed from it.
 type row struct {
 	line int
 	item api.ImportItem
 }
 
-// Bad is one line that cannot be imported, and why.
+// A BadLine is a line that cannot be imported, with the reason.
 type BadLine struct {
 	Line   int
 	Reason string
 }
 
-// Bounds of a file. What the server takes at once is less: the file is sent in parts.
+// These are the limits for a file. The server accepts less per request, so a file is sent in
+// batches.
 const (
 	maxLineLen = 1 << 20
 	maxRows    = 2_000_000
 )
 
-// fields are the columns of a CSV file, in the order of the help.
+// columnParsers maps each column name to the function that stores a cell of that column in a row.
 var columnParsers = map[string]func(r *row, cell string, readKey func(file string) (string, error)) error{
 	"tenant":      stringColumn(func(r *row) *string { return &r.item.Tenant }),
 	"domain":      stringColumn(func(r *row) *string { return &r.item.Domain }),
@@ -67,7 +68,7 @@ var columnParsers = map[string]func(r *row, cell string, readKey func(file strin
 	},
 }
 
-// plain is a column whose cells are taken as they are.
+// stringColumn returns a column parser that stores the cell unchanged in the given field.
 func stringColumn(field func(*row) *string) func(*row, string, func(string) (string, error)) error {
 	return func(r *row, cell string, _ func(string) (string, error)) error {
 		*field(r) = cell
@@ -75,7 +76,7 @@ func stringColumn(field func(*row) *string) func(*row, string, func(string) (str
 	}
 }
 
-// key is the one key that a CSV line can bring.
+// importedKey returns the row's only key, adding it if necessary.
 func (r *row) importedKey() *api.NewKey {
 	if len(r.item.Keys) == 0 {
 		r.item.Keys = make([]api.NewKey, 1)
@@ -83,20 +84,22 @@ func (r *row) importedKey() *api.NewKey {
 	return &r.item.Keys[0]
 }
 
-// Options say how to read a file.
+// Options configures [Read].
 type Options struct {
-	// Key reads a file that the column key_file names. Required.
+	// ReadKeyFile returns the contents of a file named in the key_file column. It is required if
+	// that column is used.
 	ReadKeyFile func(file string) (string, error)
 }
 
-// List is what a file has.
+// A List is the parsed content of an import file.
 type List struct {
-	Items []api.ImportItem // in their order
-	// Bad are lines that are bad by themselves, or repeat another one.
+	Items []api.ImportItem // in file order
+	// BadLines lists the lines that are invalid or duplicate an earlier line.
 	BadLines []BadLine
 }
 
-// Read reads a whole file. The error is for one that cannot be read at all.
+// Read parses a whole import file. Invalid lines are reported in the result; an error means that
+// the file as a whole is unusable.
 func Read(in io.Reader, o Options) (list List, err error) {
 	buffered, err := decodeToUTF8(bufio.NewReaderSize(in, 1<<16))
 	if err != nil {
@@ -118,18 +121,19 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		return nil
 	}
 	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, handle)
-	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
+	if err == nil && len(unknown) > 0 { // the user may expect these columns to have an effect
 		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
 	}
 	return list, err
 }
 
-// plainText is a text as UTF-8 without a byte order mark. Spreadsheets write one, and save "Unicode text" as UTF-16.
+// decodeToUTF8 returns a reader for the text of in as UTF-8 without a byte order mark. Spreadsheets
+// write such a mark, and save "Unicode text" as UTF-16.
 func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
-	head, _ := in.Peek(3) // a shorter file, or one that cannot be read: whoever reads on is told
+	head, _ := in.Peek(3) // a later read reports any error
 	var order binary.ByteOrder = binary.LittleEndian
 	switch {
-	case bytes.HasPrefix(head, []byte("PK\x03")): // as .xlsx and .ods
+	case bytes.HasPrefix(head, []byte("PK\x03")): // .xlsx and .ods files are zip archives
 		return nil, errors.New("this is a spreadsheet or an archive: save the list as CSV, and use that file")
 	case string(head) == "\ufeff":
 		_, err := in.Discard(len(head))
@@ -150,7 +154,8 @@ func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
 	return bufio.NewReader(strings.NewReader(string(utf16.Decode(units[1:])))), nil
 }
 
-// check is what can be said of a row without the server.
+// validate performs the checks that need no server, and records the row in seen to detect
+// duplicates.
 func (r *row) validate(seen map[string]int) error {
 	if r.item.Tenant == "" {
 		return errors.New("tenant: missing")
@@ -176,7 +181,7 @@ func (r *row) validate(seen map[string]int) error {
 	return nil
 }
 
-// name reads the domain.
+// parseDomain validates and normalizes the row's domain name.
 func (r *row) parseDomain() (zone.Name, error) {
 	if r.item.Domain == "" {
 		return "", errors.New("domain: missing")
@@ -194,7 +199,7 @@ func (r *row) parseDomain() (zone.Name, error) {
 
 var errNotUTF8 = errors.New("not UTF-8: save the file as UTF-8")
 
-// eachRow gives the lines that are not empty, without their ends, and their numbers.
+// forEachLine calls handle with the number and text of each non-blank line.
 func forEachLine(in io.Reader, handle func(n int, text string) error) error {
 	lines := bufio.NewScanner(in)
 	lines.Buffer(make([]byte, 1<<16), maxLineLen)
@@ -214,7 +219,7 @@ func forEachLine(in io.Reader, handle func(n int, text string) error) error {
 	return lines.Err()
 }
 
-// readLabels reads "tier=gold;region=eu-1".
+// parseLabels parses a cell such as "tier=gold;region=eu-1".
 func parseLabels(cell string) (map[string]string, error) {
 	if cell == "" {
 		return nil, nil
@@ -233,8 +238,9 @@ func parseLabels(cell string) (map[string]string, error) {
 	return labels, nil
 }
 
-// readTargets reads the customer's CNAMEs: "s1=…;s2=…;bounce:em42=…;click:url42=…". What is neither the
-// bounce nor the link host is a selector. Selectors may come without targets, "s1=…;s2": then authd chooses new ones.
+// parseTargets parses the customer's existing CNAME records from a cell such as
+// "s1=…;s2=…;bounce:em42=…;click:url42=…". A name other than bounce, click or dmarc is a DKIM
+// selector. A selector may omit its target, as in "s1=…;s2", and authd then chooses a new one.
 func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	if cell == "" {
 		return nil, nil, nil
@@ -286,7 +292,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	return names, targets, nil
 }
 
-// bounded is the beginning of an input, for messages.
+// truncate shortens text for use in an error message.
 func truncate(text string) string {
 	const maxLen = 100
 	if len(text) > maxLen {

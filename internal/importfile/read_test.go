@@ -11,7 +11,7 @@ import (
 	"authd/api"
 )
 
-// noKeys reads files that name none.
+// noKeyFiles is the Options value for lists that name no key files.
 var noKeyFiles = Options{ReadKeyFile: func(file string) (string, error) { return "", errors.New("no file " + file) }}
 
 func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
@@ -55,14 +55,14 @@ func TestReadProducesAPIItems(t *testing.T) {
 
 func TestReadReportsEveryBadLine(t *testing.T) {
 	text := "tenant,domain,mode,labels,targets\n" +
-		"acme,send.good.example,delegated,,\n" + // 2
+		"acme,send.good.example,delegated,,\n" + // line 2
 		",send.a.example,,,\n" +
 		"acme,,,,\n" +
 		"acme,send..example,,,\n" +
 		"acme,bücher .example,,,\n" +
 		"acme,*.a.example,,,\n" +
 		"acme,send.b.example,both,,\n" +
-		"acme,SEND.good.example.,,,\n" + // 9: again
+		"acme,SEND.good.example.,,,\n" + // line 9 duplicates line 2
 		"acme,send.c.example,,oops,\n" +
 		"acme,send.d.example,,a=1;a=2,\n" +
 		"acme,send..e.example\n" +
@@ -105,8 +105,8 @@ func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
 	}
 }
 
-// Spreadsheets separate cells as their user's country does, keep rows that were emptied, and leave out the last cells of
-// a row if they are empty. Header and names are as people write them.
+// Spreadsheets use a separator that depends on the locale, keep blank rows, and omit trailing empty
+// cells. People also vary the spelling of headers and domain names.
 func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 	utf16le := func(text string) string {
 		b := []byte("\xff\xfe")
@@ -143,7 +143,7 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 	}
 }
 
-// Behind the byte order mark the first column may be quoted.
+// The first header cell may be quoted even if it follows a byte order mark.
 func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 	rows, bad := mustRead(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
 	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
@@ -151,8 +151,8 @@ func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 	}
 }
 
-// A quote that nobody closes is told, and the lines behind it are read: with
-// --skip-bad they would be lost without a word.
+// An unclosed quote must be reported without swallowing the following lines, which --skip-bad would
+// otherwise drop silently.
 func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,labels\n"+
 		"acme,send.a.example,\"tier=gold\n"+
@@ -167,7 +167,7 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 	}
 }
 
-// What is not UTF-8 would reach the server as something else.
+// Invalid UTF-8 would be altered on its way to the server.
 func TestReadRejectsInvalidUTF8(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
 	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
@@ -198,7 +198,8 @@ func TestReadRejectsMalformedFiles(t *testing.T) {
 	}
 }
 
-// A platform's list of customers has more than we need. Its other columns are refused by name, until they are marked. Then they spoil no line.
+// A platform's customer list often has extra columns. Read lists them in an error unless they are
+// marked with #, and then ignores their contents.
 func TestReadRejectsUnknownColumns(t *testing.T) {
 	for _, c := range []struct{ header, marked, row, unknown string }{
 		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2", "7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
@@ -261,7 +262,8 @@ func mustMarshal(t *testing.T, v any) string {
 	return string(text)
 }
 
-// A name to which many customers' CNAMEs point cannot become the name of one domain, so it stays as it is.
+// A target that several customers' CNAME records point to cannot be bound to one domain, so it is
+// removed from the items.
 func TestRemoveSharedTargets(t *testing.T) {
 	text := "tenant,domain,mode,targets\n" +
 		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;click:click=track.old.test\n" +

@@ -11,19 +11,22 @@ import (
 	"authd/api"
 )
 
-// Recovery is what can be made again from a list and the customers' DNS, after a loss of all data.
+// A RecoveryPlan describes which domains can be recreated from a list and the customers' DNS after
+// a total loss of data.
 type RecoveryPlan struct {
-	// Items can be added: with the ID from the customer's DNS, or with the targets or keys of the list.
+	// Items lists the domains that can be added, either with the ID from the customer's DNS or with
+	// the targets or keys in the list.
 	Items []api.ImportItem
-	// Exists is how many are there already.
+	// NumExisting is the number of domains that already exist.
 	NumExisting int
-	// Left can't be added, and why.
+	// Skipped lists the domains that cannot be recovered.
 	Skipped []SkippedLine
-	// Lacks is what the platform must have first, and how many domains need it.
+	// MissingResources maps each zone or name server that must be created first to the number of
+	// domains that need it.
 	MissingResources map[string]int
 }
 
-// Left is a line of the list whose domain can't be made again.
+// A SkippedLine is a line of the list whose domain cannot be recovered, with the reason.
 type SkippedLine struct {
 	Line   int    `json:"line"`
 	Tenant string `json:"tenant"`
@@ -31,11 +34,12 @@ type SkippedLine struct {
 	Reason string `json:"reason"`
 }
 
-// findItems is how many domains one request looks for.
+// maxRecoveryBatchItems limits the domains that one request looks up.
 const maxRecoveryBatchItems = 256
 
-// Find looks for the ID of each item in its customer's DNS. It changes nothing. Unproven: the key-encryption key is lost, so
-// no ID proves anything, and the list alone decides.
+// PlanRecovery looks up the ID of each item in its customer's DNS, without changing anything. If
+// unproven is set, it also accepts IDs that cannot be authenticated, as is necessary when the KEK
+// is lost.
 func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
 	var found []api.RecoveredID
 	for chunk := range batches(items, maxRecoveryBatchItems, maxBatchBytes) {
@@ -52,7 +56,7 @@ func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, un
 	return assignIDs(items, found, unproven), nil
 }
 
-// decide says which items get the IDs that their customers' DNS has.
+// assignIDs decides which items receive the IDs that were found in their customers' DNS.
 func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
 	r := RecoveryPlan{MissingResources: map[string]int{}}
 	owners := candidateOwners(found, unproven)
@@ -91,8 +95,8 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) R
 	return r
 }
 
-// ownersOf are the places of those lines whose domain an ID can belong to. An ID that was made for a line's tenant and domain
-// belongs to that line alone.
+// candidateOwners maps each ID to the indexes of the lines with the strongest proof of owning it.
+// An ID that was generated for a line's tenant and domain belongs to that line alone.
 func candidateOwners(found []api.RecoveredID, unproven bool) map[string][]int {
 	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
 	best, owners := map[string]int{}, map[string][]int{}
@@ -109,7 +113,7 @@ func candidateOwners(found []api.RecoveredID, unproven bool) map[string][]int {
 	return owners
 }
 
-// others names the other lines with an ID.
+// describeOtherLines describes the items at indexes, leaving out the one at except.
 func describeOtherLines(items []api.ImportItem, indexes []int, except int) string {
 	const maxListed = 3
 	var list []string
@@ -125,7 +129,8 @@ func describeOtherLines(items []api.ImportItem, indexes []int, except int) strin
 	return strings.Join(list, ", ")
 }
 
-// Missing is what the platform must have first, what most domains need before the rest.
+// SortedMissingResources returns the keys of r.MissingResources, starting with the one that most
+// domains need.
 func (r *RecoveryPlan) SortedMissingResources() []string {
 	return slices.SortedFunc(maps.Keys(r.MissingResources), func(a, b string) int {
 		return cmp.Or(r.MissingResources[b]-r.MissingResources[a], strings.Compare(a, b))

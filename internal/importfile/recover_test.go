@@ -9,14 +9,15 @@ import (
 	"authd/api"
 )
 
-// Each case is a list, and what the DNS of each line's customer has: "tenant domain: ID proof".
+// Each line of a case has the form "tenant domain: ID proof", where the ID and proof level are
+// those found in that domain's DNS.
 func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		unproven bool
 		lines    []string
-		want     []string // lines that are added, with their IDs
-		reasons  []string // of the others, in order
+		want     []string // domains to add, with their IDs
+		reasons  []string // for the skipped lines, in order
 	}{
 		{"a stranger points a name at somebody's ID", false,
 			[]string{"acme a.example: A tenant", "evil evil.example: A none"}, []string{"a.example A"}, []string{"the ID of another domain"}},
@@ -60,7 +61,7 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 	}
 }
 
-// Where no ID is in DNS, the list must say what was there.
+// A domain whose DNS contains no ID can be recovered only if the list has its targets or key.
 func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}, {Line: 5}, {Line: 6}, {Line: 7}}
 	items[0].Targets = &api.NewTargets{Bounce: "u42.old.test"}

@@ -11,8 +11,9 @@ import (
 	"authd/api"
 )
 
-// Bounds of the requests. The check takes as much as the server does at once, because lines can be in each other's way; a
-// batch is what progress is told by, and what is sent again after a change of leader.
+// These limit the size of a request. A dry run sends as much as the server accepts, because lines
+// can conflict with each other. An import uses smaller batches, which are the unit of progress
+// reports and of retries after a leader change.
 const (
 	maxDryRunItems = 50_000
 	maxDryRunBytes = 32 << 20
@@ -20,38 +21,41 @@ const (
 	maxBatchBytes  = 8 << 20
 )
 
-// Outcome is what became of items, or would become of them.
+// A Result is the outcome of an import, or the predicted outcome of a dry run.
 type Result struct {
-	Accepted     []api.ImportItem // what was not refused
-	AddedIndexes []int            // places in Good of those that were not there
+	Accepted     []api.ImportItem // items that were not rejected
+	AddedIndexes []int            // indexes in Accepted of the domains that are new
 	BadLines     []BadLine
 	Changes      []RecordChange
 	Differences  []Difference
-	// Shared are names to which the CNAMEs of several items point, and of how many. See leaveShared.
+	// SharedTargets maps each CNAME target that several items share to the number of those items.
+	// Only [DryRun] sets it.
 	SharedTargets map[string]int
 }
 
-// Exists is how many were there already.
+// NumExisting returns the number of accepted domains that already existed.
 func (res *Result) NumExisting() int { return len(res.Accepted) - len(res.AddedIndexes) }
 
-// Change is a record that a customer must change, and the line of its domain.
+// A RecordChange is a record that a customer must change, with the line number of its domain.
 type RecordChange struct {
 	Line int `json:"line"`
 	api.RecordToChange
 }
 
-// Difference is a domain that was there, and is not what its line says.
+// A Difference is a field in which an existing domain differs from its line in the file.
 type Difference struct {
 	Line         int    `json:"line"`
 	Domain       string `json:"domain"`
 	Field        string `json:"field"`
-	CurrentValue string `json:"has"` // what the domain has
+	CurrentValue string `json:"has"`
 
 	id   string
 	item *api.ImportItem
 }
 
-// Update gives the domains what their lines say. progress gets how many differences are done. Those that can't be changed any more are in the error.
+// ApplyDifferences updates existing domains to match their lines, and calls progress with the
+// number of differences processed. It continues after a failure, such as a field that cannot be
+// changed, and returns all errors joined.
 func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, progress func(done int)) error {
 	var failed []error
 	for i, d := range diffs {
@@ -81,7 +85,9 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 	return errors.Join(failed...)
 }
 
-// Check asks what would become of all items of a list, and changes nothing but their shared targets. progress gets how many are done.
+// DryRun returns the result that importing items would have, without changing anything on the
+// server. It clears the targets that several items share. It calls progress with the number of
+// items checked.
 func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	shared := removeSharedTargets(items)
 	out, err := sendBatches(ctx, c, items, progress, true, maxDryRunItems, maxDryRunBytes)
@@ -89,8 +95,9 @@ func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 	return out, err
 }
 
-// leaveShared takes the targets out of items that several have, such as one name with the key of all customers. A name can point to the
-// names of one domain only. So it stays as it is, and the customers' CNAMEs go on working.
+// removeSharedTargets clears the targets that appear in more than one item, such as one name that
+// holds the key of all customers, and returns how many items had each. A target can be bound to
+// only one domain, so a shared one is left as it is and the customers' CNAME records keep working.
 func removeSharedTargets(items []api.ImportItem) map[string]int {
 	forEachTarget := func(visit func(item int, target *string, name string)) {
 		for i := range items {
@@ -125,8 +132,8 @@ func removeSharedTargets(items []api.ImportItem) map[string]int {
 	return shared
 }
 
-// Add adds the domains in batches. With an error, the outcome is that of the batches before. To send the same items again
-// goes on there.
+// Import adds the domains in batches. On error, the result covers the batches that succeeded, and
+// calling Import again with the same items resumes the import.
 func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	return sendBatches(ctx, c, items, progress, false, maxBatchItems, maxBatchBytes)
 }
@@ -167,7 +174,7 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 	res.Accepted = append(res.Accepted, item)
 }
 
-// refusal is the reason of a refused item, with the field where that helps.
+// rejectionReason returns why an item was rejected, prefixed with the field if one is known.
 func rejectionReason(r api.ImportResult) string {
 	if r.Problem == nil {
 		return "refused without a reason"
@@ -178,7 +185,7 @@ func rejectionReason(r api.ImportResult) string {
 	return r.Problem.Detail
 }
 
-// chunks cuts items into requests of bounded size.
+// batches splits items into slices of at most maxItems items and about maxBytes bytes.
 func batches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]api.ImportItem) bool) {
 	return func(yield func([]api.ImportItem) bool) {
 		for len(items) > 0 {
@@ -195,7 +202,7 @@ func batches(items []api.ImportItem, maxItems, maxBytes int) func(yield func([]a
 	}
 }
 
-// sizeOf is about how many bytes an item has on the wire.
+// estimateSize returns the approximate size of item in a request, in bytes.
 func estimateSize(item *api.ImportItem) int {
 	const overhead = 200
 	n := overhead + len(item.Tenant) + len(item.Domain)
