@@ -42,7 +42,7 @@ func readCSV(in io.Reader, required []string, readKey func(file string) (string,
 		return handle(r, rowErr)
 	})
 	if err == nil && p.columns == nil {
-		err = errors.New("the file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
+		err = errors.New("file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
 	}
 	return p.unknown, err
 }
@@ -108,7 +108,7 @@ func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []s
 		case columnParsers[name] == nil:
 			continue
 		case seen[name]:
-			return nil, nil, fmt.Errorf("line %d: column %q is there twice, the second time as %q: rename one of them", line, name, truncate(cells[i]))
+			return nil, nil, fmt.Errorf("line %d: column %q appears twice, the second time as %q: rename one of them", line, name, truncate(cells[i]))
 		}
 		columns[i], seen[name] = name, true
 	}

@@ -68,7 +68,7 @@ func (r *row) toCustomer() (c Customer, err error) {
 			return c, fmt.Errorf("selector: %w", err)
 		}
 		if slices.Contains(c.Selectors, selector) {
-			return c, fmt.Errorf("selector: %q is there twice", selector)
+			return c, fmt.Errorf("selector: %q appears twice", selector)
 		}
 		c.Selectors = append(c.Selectors, selector)
 	}

@@ -24,15 +24,15 @@ func TestReadCustomersAcceptsSpreadsheetInput(t *testing.T) {
 		got += fmt.Sprintln(c.Line, c.Tenant, c.Domain.Host(), c.Selectors)
 	}
 	if want := "2 acme acme.example [mk1]\n3  hooli.example [mk1 mk2]\n"; got != want {
-		t.Errorf("%s\nwant\n%s", got, want)
+		t.Errorf("ReadCustomers() =\n%s\nwant:\n%s", got, want)
 	}
-	want := []string{"domain: missing", "selector: missing", "acme.example is on line 2 already", "selector: ", `"mk1" is there twice`, "at most 3"}
+	want := []string{"domain: missing", "selector: missing", "acme.example is on line 2 already", "selector: ", `"mk1" appears twice`, "at most 3"}
 	if len(bad) != len(want) {
-		t.Fatalf("bad lines %v", bad)
+		t.Fatalf("bad lines = %v, want %d of them", bad, len(want))
 	}
 	for i, b := range bad {
 		if b.Line != 4+i || !strings.Contains(b.Reason, want[i]) {
-			t.Errorf("%+v, not line %d with %q", b, 4+i, want[i])
+			t.Errorf("bad line = %+v, want line %d with %q", b, 4+i, want[i])
 		}
 	}
 	for text, wantErr := range map[string]string{
@@ -40,7 +40,7 @@ func TestReadCustomersAcceptsSpreadsheetInput(t *testing.T) {
 		"PK\x03\x04\x14\x00": "save the list as CSV", "\x7fELF\x02\x01\x00\x00": `column "domain" is missing`,
 	} {
 		if _, _, err := ReadCustomers(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q: %v, not %q", text, err, wantErr)
+			t.Errorf("ReadCustomers(%q) error = %v, want %q in it", text, err, wantErr)
 		}
 	}
 }

@@ -134,7 +134,7 @@ func decodeToUTF8(in *bufio.Reader) (*bufio.Reader, error) {
 	var order binary.ByteOrder = binary.LittleEndian
 	switch {
 	case bytes.HasPrefix(head, []byte("PK\x03")): // .xlsx and .ods files are zip archives
-		return nil, errors.New("this is a spreadsheet or an archive: save the list as CSV, and use that file")
+		return nil, errors.New("file is a spreadsheet or an archive: save the list as CSV, and use that file")
 	case string(head) == "\ufeff":
 		_, err := in.Discard(len(head))
 		return in, err
@@ -231,7 +231,7 @@ func parseLabels(cell string) (map[string]string, error) {
 			return nil, fmt.Errorf("%q is not name=value;name=value", truncate(cell))
 		}
 		if _, dup := labels[name]; dup {
-			return nil, fmt.Errorf("%q is there twice", truncate(name))
+			return nil, fmt.Errorf("%q appears twice", truncate(name))
 		}
 		labels[name] = value
 	}
@@ -257,7 +257,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 		}
 		setHost := func(name, to *string) error {
 			if *to != "" {
-				return fmt.Errorf("there are two %s hosts", purpose)
+				return fmt.Errorf("more than one %s host", purpose)
 			}
 			*name, *to = label, target
 			return nil
@@ -275,7 +275,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 		case hasPrefix:
 			err = fmt.Errorf("%q: only bounce: and click: go before a name", truncate(name))
 		case slices.Contains(names.DKIM, label):
-			err = fmt.Errorf("%q is there twice", truncate(label))
+			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:
 			names.DKIM, targets.Keys = append(names.DKIM, label), append(targets.Keys, target)
 		}

@@ -30,7 +30,7 @@ func TestReadProducesAPIItems(t *testing.T) {
 		"c.example,acme,cname,,,s1;s2\n"+
 		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
 	if len(bad) > 0 {
-		t.Fatal(bad)
+		t.Fatalf("bad lines = %v, want none", bad)
 	}
 	var jsonRows []api.ImportItem
 	err := json.Unmarshal([]byte(`[
@@ -45,11 +45,11 @@ func TestReadProducesAPIItems(t *testing.T) {
 	for i := range csvRows {
 		csvRows[i].Line, jsonRows[i].Line = 0, 0
 		if a, b := mustMarshal(t, csvRows[i]), mustMarshal(t, jsonRows[i]); a != b {
-			t.Errorf("CSV  %s\nJSON %s", a, b)
+			t.Errorf("item from CSV = %s, want %s", a, b)
 		}
 	}
 	if len(csvRows) != 4 || len(jsonRows) != 4 {
-		t.Errorf("%d and %d rows", len(csvRows), len(jsonRows))
+		t.Errorf("got %d CSV and %d JSON items, want 4 of each", len(csvRows), len(jsonRows))
 	}
 }
 
@@ -75,7 +75,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		"acme,\"send.g.example,,,\n"
 	rows, bad := mustRead(t, text)
 	if len(rows) != 1 {
-		t.Errorf("%d rows were good, not 1", len(rows))
+		t.Errorf("got %d valid items, want 1", len(rows))
 	}
 	want := []struct {
 		line    int
@@ -83,16 +83,16 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 	}{
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme is on line 2 already"},
-		{10, `labels: "oops"`}, {11, `labels: "a" is there twice`}, {12, "domain: "},
+		{10, `labels: "oops"`}, {11, `labels: "a" appears twice`}, {12, "domain: "},
 		{13, `targets: "s1=" is not NAME=TARGET`}, {14, `targets: "what:s1": only bounce: and click:`}, {15, "6 fields, but the header has 5"},
-		{16, `targets: "s1" is the only selector`}, {17, `"s1" is there twice`}, {18, `"s1" is there twice`}, {19, "not CSV"},
+		{16, `targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
-		t.Fatalf("%d bad lines, not %d: %v", len(bad), len(want), bad)
+		t.Fatalf("got %d bad lines, want %d: %v", len(bad), len(want), bad)
 	}
 	for i, w := range want {
 		if bad[i].Line != w.line || !strings.Contains(bad[i].Reason, w.wantErr) {
-			t.Errorf("bad line %+v, not line %d with %q", bad[i], w.line, w.wantErr)
+			t.Errorf("bad line = %+v, want line %d with %q", bad[i], w.line, w.wantErr)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
 	rows, bad := mustRead(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
 	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "on line 2 already") {
-		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
+		t.Errorf("got %d items and bad lines %+v, want 1 item and duplicates on lines 3 and 4", len(rows), bad)
 	}
 }
 
@@ -117,29 +117,29 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 	}
 	for name, text := range map[string]string{
 		"semicolons":             "tenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
-		"the separator's line":   "sep=;\r\ntenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
-		"its line in quotes":     "\"sep=,\"\r\ntenant,domain,mode,labels\r\nacme,a.example,cname,city=Köln;tier=gold\r\n",
+		"sep= line":              "sep=;\r\ntenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
+		"quoted sep= line":       "\"sep=,\"\r\ntenant,domain,mode,labels\r\nacme,a.example,cname,city=Köln;tier=gold\r\n",
 		"tabs":                   "tenant\tdomain\tmode\tlabels\nacme\ta.example\tcname\tcity=Köln;tier=gold\n",
 		"UTF-16 with tabs":       utf16le("tenant\tdomain\tmode\tlabels\r\nacme\ta.example\tcname\tcity=Köln;tier=gold\r\n"),
-		"emptied rows":           "tenant,domain,mode,labels\r\n,,,\r\nacme,a.example,cname,city=Köln;tier=gold\r\n,,,\r\n\" \",,,\r\n",
-		"an emptied column":      "tenant,domain,mode,labels,,\nacme,a.example,cname,city=Köln;tier=gold,,\n",
-		"no last empty cells":    "tenant,domain,mode,labels,key_file,selector\nacme,a.example,cname,city=Köln;tier=gold\n",
+		"blank rows":             "tenant,domain,mode,labels\r\n,,,\r\nacme,a.example,cname,city=Köln;tier=gold\r\n,,,\r\n\" \",,,\r\n",
+		"blank columns":          "tenant,domain,mode,labels,,\nacme,a.example,cname,city=Köln;tier=gold,,\n",
+		"trailing cells omitted": "tenant,domain,mode,labels,key_file,selector\nacme,a.example,cname,city=Köln;tier=gold\n",
 		"capitals":               "Tenant,Domain,Mode,Labels\nacme,A.Example,CNAME,city=Köln;tier=gold\n",
-		"other words":            "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
-		"a domain as an address": "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
+		"column aliases":         "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
+		"domain as URL":          "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
 	} {
 		rows, bad := mustRead(t, text)
 		if len(rows) != 1 || len(bad) != 0 {
-			t.Errorf("%s: %d rows, bad lines %v", name, len(rows), bad)
+			t.Errorf("%s: got %d items and bad lines %v, want 1 item and none", name, len(rows), bad)
 			continue
 		}
 		r := rows[0]
 		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != "cname" || r.Labels["city"] != "Köln" || r.Labels["tier"] != "gold" {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with both labels", name, r)
 		}
 	}
 	if _, bad := mustRead(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "into quotes") {
-		t.Errorf("a cell with a separator in it: %v", bad)
+		t.Errorf("with an unquoted separator in a cell, bad lines = %v, want one that suggests quotes", bad)
 	}
 }
 
@@ -147,7 +147,7 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 	rows, bad := mustRead(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
 	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
-		t.Errorf("%+v, bad lines %+v", rows, bad)
+		t.Errorf("items = %+v, bad lines = %+v, want only send.a.example of acme", rows, bad)
 	}
 }
 
@@ -160,10 +160,10 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 		"acme,send.c.example,tier=\"gold\"\n"+
 		"acme,send.d.example,\"tier=gold\"\n")
 	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 || rows[1].Labels["tier"] != "gold" {
-		t.Errorf("%+v", rows)
+		t.Errorf("items = %+v, want those on lines 3 and 5", rows)
 	}
 	if len(bad) != 2 || bad[0].Line != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "not CSV") {
-		t.Errorf("bad lines %+v", bad)
+		t.Errorf("bad lines = %+v, want CSV errors on lines 2 and 4", bad)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 func TestReadRejectsInvalidUTF8(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
 	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
-		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
+		t.Errorf("got %d items and bad lines %+v, want only a UTF-8 error on line 2", len(rows), bad)
 	}
 }
 
@@ -183,8 +183,8 @@ func TestReadRejectsMalformedFiles(t *testing.T) {
 		"":                           "empty",
 		"PK\x03\x04\x14\x00":         "save the list as CSV",
 		"tenant,mode\n":              `column "domain" is missing`,
-		"tenant,domain,tenant\n":     `column "tenant" is there twice`,
-		"account,domain,customer\n":  `column "tenant" is there twice, the second time as "customer"`,
+		"tenant,domain,tenant\n":     `column "tenant" appears twice`,
+		"account,domain,customer\n":  `column "tenant" appears twice, the second time as "customer"`,
 		"send.a.example,acme\na,b\n": "the first line must name the columns",
 		"tenant,domian\n":            `unknown column "domian": if it is "domain", correct it`,
 		"tenant,domain,Key File1\n":  `if it is "key_file", correct it`,
@@ -193,7 +193,7 @@ func TestReadRejectsMalformedFiles(t *testing.T) {
 	} {
 		_, err := Read(strings.NewReader(text), noKeyFiles)
 		if err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%q: %v, not %q", text, err, wantErr)
+			t.Errorf("Read(%q) error = %v, want %q in it", text, err, wantErr)
 		}
 	}
 }
@@ -209,11 +209,11 @@ func TestReadRejectsUnknownColumns(t *testing.T) {
 		{"tenant,,domain", "tenant,#,domain", "acme,x,a.example", "number 2"},
 	} {
 		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeyFiles); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
-			t.Errorf("%s: %v", c.header, err)
+			t.Errorf("Read(header %s) error = %v, want unknown columns: %s", c.header, err, c.unknown)
 		}
 		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeyFiles)
 		if err != nil || len(list.BadLines) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
-			t.Errorf("%s: %+v, %v", c.marked, list, err)
+			t.Errorf("Read(header %s) = %+v, %v, want only a.example of acme", c.marked, list, err)
 		}
 	}
 }
@@ -228,10 +228,10 @@ func TestReadLoadsKeyFiles(t *testing.T) {
 	}})
 	items, bad := list.Items, list.BadLines
 	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
-		t.Fatalf("items %v, bad lines %v, error %v", items, bad, err)
+		t.Fatalf("got items %v, bad lines %v, error %v, want 1 item and 2 bad lines, the first about none.pem", items, bad, err)
 	}
 	if k := items[0].Keys; len(k) != 1 || k[0].Selector != "s2024" || k[0].PrivateKey != "PEM" {
-		t.Errorf("the keys are %+v", k)
+		t.Errorf("Keys = %+v, want the contents of a.pem with selector s2024", k)
 	}
 }
 
@@ -243,11 +243,11 @@ func FuzzReadImport(f *testing.F) {
 		list, err := Read(strings.NewReader(text), noKeyFiles)
 		rows, bad := list.Items, list.BadLines
 		if err != nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
-			t.Fatalf("%d rows and %d bad lines in %q", len(rows), len(bad), text)
+			t.Fatalf("got %d items and %d bad lines, more than the lines in %q", len(rows), len(bad), text)
 		}
 		for _, r := range rows {
 			if r.Tenant == "" || r.Domain == "" || r.Line < 1 {
-				t.Fatalf("row %+v was taken", r)
+				t.Fatalf("accepted item %+v lacks a tenant, domain or line number", r)
 			}
 		}
 	})
@@ -272,16 +272,16 @@ func TestRemoveSharedTargets(t *testing.T) {
 		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;click:url=u4.old.test\n"
 	list, err := Read(strings.NewReader(text), noKeyFiles)
 	if err != nil || len(list.BadLines) > 0 {
-		t.Fatalf("%+v, %v", list, err)
+		t.Fatalf("Read() = %+v, %v, want no errors", list, err)
 	}
 	if shared := removeSharedTargets(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
-		t.Errorf("%v", shared)
+		t.Errorf("removeSharedTargets() = %v, want track.old.test and s1.a.old.test with 2 items each", shared)
 	}
 	var got []string
 	for _, item := range list.Items {
 		got = append(got, strings.Join(item.Targets.Keys, ";")+" "+item.Targets.Bounce+" "+item.Targets.Tracking)
 	}
 	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ", "s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("remaining targets = %q, want %q", got, want)
 	}
 }

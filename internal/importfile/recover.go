@@ -45,7 +45,7 @@ func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, un
 	for chunk := range batches(items, maxRecoveryBatchItems, maxBatchBytes) {
 		got, err := c.RecoverIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
-			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
+			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
 		}
 		if err != nil {
 			return RecoveryPlan{}, err

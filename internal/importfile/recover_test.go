@@ -19,18 +19,18 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 		want     []string // domains to add, with their IDs
 		reasons  []string // for the skipped lines, in order
 	}{
-		{"a stranger points a name at somebody's ID", false,
+		{"attacker copies another domain's ID", false,
 			[]string{"acme a.example: A tenant", "evil evil.example: A none"}, []string{"a.example A"}, []string{"the ID of another domain"}},
-		{"a stranger claims somebody's name", false,
+		{"attacker claims another tenant's domain", false,
 			[]string{"evil a.example: A name", "acme a.example: A tenant"}, []string{"a.example A"}, []string{"the ID of another domain"}},
-		{"the domain moved to another tenant", false, []string{"globex a.example: A name"}, []string{"a.example A"}, nil},
-		{"it moved, and a stranger claims its name", false,
+		{"domain was transferred", false, []string{"globex a.example: A name"}, []string{"a.example A"}, nil},
+		{"transferred domain is also claimed by an attacker", false,
 			[]string{"evil a.example: A name", "globex a.example: A name"}, nil, []string{"globex (line 2)", "evil (line 1)"}},
 		{"the owner is not on the list", false, []string{"evil evil.example: A none"}, nil, []string{"the ID of another domain"}},
-		{"the key is lost", true, []string{"acme a.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, nil},
-		{"the key is lost, and domains share an ID", true,
+		{"KEK is lost", true, []string{"acme a.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, nil},
+		{"KEK is lost and domains share an ID", true,
 			[]string{"acme a.example: A none", "evil evil.example: A none", "acme b.example: B none"}, []string{"b.example B"}, []string{"evil.example of evil", "a.example of acme"}},
-		{"the key is lost, but not for all", true,
+		{"KEK is lost for some domains", true,
 			[]string{"acme a.example: A tenant", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"the ID of another domain"}},
 	} {
 		var items []api.ImportItem
@@ -50,12 +50,12 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 			got = append(got, item.Domain+" "+item.ID)
 		}
 		if !slices.Equal(got, c.want) || len(r.Skipped) != len(c.reasons) {
-			t.Errorf("%s: added %q, left %+v", c.name, got, r.Skipped)
+			t.Errorf("%s: added %q and skipped %+v, want %q and %d skipped", c.name, got, r.Skipped, c.want, len(c.reasons))
 			continue
 		}
 		for i, want := range c.reasons {
 			if !strings.Contains(r.Skipped[i].Reason, want) {
-				t.Errorf("%s: %+v, want %q", c.name, r.Skipped[i], want)
+				t.Errorf("%s: skipped line = %+v, want %q in its reason", c.name, r.Skipped[i], want)
 			}
 		}
 	}
@@ -71,11 +71,11 @@ func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 		{Status: "silent", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
 	}, false)
 	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 || r.NumExisting != 1 || len(r.Skipped) != 3 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("assignIDs() = %+v, want lines 2 and 3 added, 1 existing and 3 skipped", r)
 	}
 	for i, want := range []string{"the customer's DNS has v=DKIM1; p=BBBB", "no records", "try again later"} {
 		if r.Skipped[i].Line != 4+i || !strings.Contains(r.Skipped[i].Reason, want) {
-			t.Errorf("%+v, want %q", r.Skipped[i], want)
+			t.Errorf("skipped line = %+v, want %q in its reason", r.Skipped[i], want)
 		}
 	}
 }
@@ -87,6 +87,6 @@ func TestRecoveryListsMissingResources(t *testing.T) {
 		{Status: "found", ID: "C", Proves: "none", Missing: []string{"zone evil.example"}},
 	}, false)
 	if got := r.SortedMissingResources(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {
-		t.Errorf("%q: a stranger's records count, or the customers' do not", got)
+		t.Errorf("SortedMissingResources() = %q, want only those of the two authenticated IDs", got)
 	}
 }

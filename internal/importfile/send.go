@@ -72,7 +72,7 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 		case "signs_up_to":
 			p.SigningScope = &item.SigningScope
 		default:
-			failed = append(failed, fmt.Errorf("line %d: %s: it can be set only when a domain is added", d.Line, d.Field))
+			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
 		}
 		if _, err := c.ChangeDomain(ctx, d.id, p); ctx.Err() != nil {
@@ -143,7 +143,7 @@ func sendBatches(ctx context.Context, c *api.Client, items []api.ImportItem, pro
 	for chunk := range batches(items, maxItems, maxBytes) {
 		got, err := c.Import(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
-			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
+			err = fmt.Errorf("server returned %d results for %d lines", len(got.Results), len(chunk))
 		}
 		if err != nil {
 			return out, err
