@@ -32,40 +32,40 @@ func RequiresTenant(domains []api.FromDomainKeys) bool {
 
 // Probe lists the token's domains at every node and writes a line for each node that answers. It
 // returns the last list and a problem for each node that failed. The error is for other failures.
-func ProbeNodes(ctx context.Context, client api.Config, logger *slog.Logger, to io.Writer) (domains []api.FromDomainKeys, all []Problem, err error) {
-	nodes, err := NewFailoverClient(client, logger)
+func ProbeNodes(ctx context.Context, cfg api.Config, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
+	nodes, err := NewFailoverClient(cfg, logger)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer nodes.Close()
-	for _, n := range nodes.all {
-		began := time.Now()
-		list, err := list(ctx, n.api)
+	for _, n := range nodes.members {
+		start := time.Now()
+		items, err := listDomains(ctx, n.api)
 		if err != nil {
-			all = append(all, Problem{Subject: n.address, Err: err})
+			problems = append(problems, Problem{Subject: n.address, Err: err})
 			continue
 		}
-		domains = list
-		if _, err := fmt.Fprintf(to, "%s answers in %s: %d From: domains\n", n.address, time.Since(began).Round(time.Millisecond), len(list)); err != nil {
-			return domains, all, err
+		domains = items
+		if _, err := fmt.Fprintf(w, "%s answers in %s: %d From: domains\n", n.address, time.Since(start).Round(time.Millisecond), len(items)); err != nil {
+			return domains, problems, err
 		}
 	}
-	return domains, all, nil
+	return domains, problems, nil
 }
 
 // list reads all From: domains from one node.
-func list(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
+func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
 	for after := ""; ; {
-		one, cancel := context.WithTimeout(ctx, feedTimeout)
-		part, err := c.SigningChangesAfter(one, after, 0)
+		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
+		page, err := c.SigningChangesAfter(reqCtx, after, 0)
 		cancel()
 		if err != nil {
 			return nil, err
 		}
-		if all = append(all, part.Items...); part.Complete {
+		if all = append(all, page.Items...); page.Complete {
 			return all, nil
 		}
-		after = part.Next
+		after = page.Next
 	}
 }
 

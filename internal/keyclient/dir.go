@@ -44,46 +44,46 @@ func (d *Dir) RunStep(name string, do func() error) error {
 
 // Open opens the directory, creating it if necessary. The caller must close it.
 func (d *Dir) Open() (*os.Root, error) {
-	above, below, err := settled(d.Path)
+	trusted, rest, err := resolveTrustedPrefix(d.Path)
 	if err != nil {
 		return nil, err
 	}
-	root, err := os.OpenRoot(above)
-	if err != nil || below == "." {
+	root, err := os.OpenRoot(trusted)
+	if err != nil || rest == "." {
 		return root, err
 	}
 	defer root.Close()
-	if err := d.directory(root, below); err != nil {
+	if err := d.mkdirAll(root, rest); err != nil {
 		return nil, err
 	}
-	return root.OpenRoot(below)
+	return root.OpenRoot(rest)
 }
 
 // settled follows a path as far as only root and the process's user can change it, and as far as it is there. Below that, no
 // link is followed out of it.
-func settled(path string) (above, below string, err error) {
+func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 	const maxLinks = 40 // as Linux has it
 	split := func(path string) []string {
 		return slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
 	}
-	above = "/"
-	todo := split(path)
-	for links := 0; len(todo) > 0; {
-		here, err := os.Lstat(above)
+	trusted = "/"
+	remaining := split(path)
+	for links := 0; len(remaining) > 0; {
+		parent, err := os.Lstat(trusted)
 		if err != nil {
 			return "", "", err
 		}
-		next := filepath.Join(above, todo[0])
+		next := filepath.Join(trusted, remaining[0])
 		info, err := os.Lstat(next)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			return above, filepath.Join(todo...), nil
+			return trusted, filepath.Join(remaining...), nil
 		case err != nil:
 			return "", "", err
-		case DescribeOtherWriters(here, os.Geteuid()) != "" && !(here.Mode()&fs.ModeSticky != 0 && ownedBy(info, 0, os.Geteuid())):
-			return above, filepath.Join(todo...), nil // somebody could replace what is next; in /tmp, only its owner can
+		case DescribeOtherWriters(parent, os.Geteuid()) != "" && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
+			return trusted, filepath.Join(remaining...), nil // somebody could replace what is next; in /tmp, only its owner can
 		case info.Mode().Type() != fs.ModeSymlink:
-			above, todo = next, todo[1:]
+			trusted, remaining = next, remaining[1:]
 			continue
 		}
 		target, err := os.Readlink(next)
@@ -91,35 +91,35 @@ func settled(path string) (above, below string, err error) {
 			return "", "", errors.Join(err, fmt.Errorf("%s has more than %d links", path, maxLinks))
 		}
 		if filepath.IsAbs(target) {
-			above = "/"
+			trusted = "/"
 		}
-		todo = append(split(target), todo[1:]...)
+		remaining = append(split(target), remaining[1:]...)
 	}
-	return above, ".", nil
+	return trusted, ".", nil
 }
 
 // directory makes a directory that only those can enter who may read the files.
-func (d *Dir) directory(root *os.Root, name string) error {
+func (d *Dir) mkdirAll(root *os.Root, name string) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
-	if err := d.directory(root, filepath.Dir(name)); err != nil {
+	if err := d.mkdirAll(root, filepath.Dir(name)); err != nil {
 		return err
 	}
 	return d.RunStep("mkdir", func() error {
 		if err := root.Mkdir(name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
-		made, err := root.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+		dir, err := root.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
 		if err != nil {
 			return err
 		}
 		mode := d.Mode | d.Mode>>2&0o111 | 0o700 // who may read may enter
-		return errors.Join(made.Chmod(mode), d.own(made), made.Close())
+		return errors.Join(dir.Chmod(mode), d.chown(dir), dir.Close())
 	})
 }
 
-func (d *Dir) own(f *os.File) error {
+func (d *Dir) chown(f *os.File) error {
 	if d.UID < 0 && d.GID < 0 {
 		return nil
 	}
@@ -133,43 +133,43 @@ func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
 		return nil, err
 	}
 	group := info.Sys().(*syscall.Stat_t).Gid
-	if !info.Mode().IsRegular() || info.Mode().Perm() != d.Mode || d.UID >= 0 && !ownedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
+	if !info.Mode().IsRegular() || info.Mode().Perm() != d.Mode || d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
 		return nil, fmt.Errorf("%s has another mode or owner: %s", name, info.Mode())
 	}
 	return root.ReadFile(name)
 }
 
 // Replace writes a file atomically, creating its directory if necessary.
-func (d *Dir) WriteFile(name string, text []byte) error {
+func (d *Dir) WriteFile(name string, data []byte) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	if err := d.directory(root, filepath.Dir(name)); err != nil {
+	if err := d.mkdirAll(root, filepath.Dir(name)); err != nil {
 		return err
 	}
 	var f *os.File
-	whole := filepath.Join(filepath.Dir(name), TempPrefix+rand.Text())
+	tempName := filepath.Join(filepath.Dir(name), TempPrefix+rand.Text())
 	err = d.RunStep("create", func() (err error) {
-		f, err = root.OpenFile(whole, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		f, err = root.OpenFile(tempName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	err = d.RunStep("write", func() error {
-		_, err := f.Write(text)
+		_, err := f.Write(data)
 		if err == nil && d.SyncWrites {
 			err = f.Sync()
 		}
-		return errors.Join(err, f.Chmod(d.Mode), d.own(f))
+		return errors.Join(err, f.Chmod(d.Mode), d.chown(f))
 	})
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = d.RunStep("rename", func() error { return root.Rename(whole, name) })
+		err = d.RunStep("rename", func() error { return root.Rename(tempName, name) })
 	}
 	if err != nil {
-		return errors.Join(err, d.RunStep("remove", func() error { return root.Remove(whole) }))
+		return errors.Join(err, d.RunStep("remove", func() error { return root.Remove(tempName) }))
 	}
 	if d.SyncWrites {
 		return syncDirectory(root, filepath.Dir(name))
@@ -188,7 +188,7 @@ func (d *Dir) Remove(name string) error {
 }
 
 // ownedBy says whether a file belongs to one of some users.
-func ownedBy(info fs.FileInfo, users ...int) bool {
+func isOwnedBy(info fs.FileInfo, users ...int) bool {
 	return slices.Contains(users, int(info.Sys().(*syscall.Stat_t).Uid))
 }
 
@@ -205,14 +205,14 @@ func syncDirectory(root *os.Root, name string) error {
 
 // Writers describes who besides root and the user uid can write to a file, or returns "".
 func DescribeOtherWriters(info fs.FileInfo, uid int) string {
-	s := info.Sys().(*syscall.Stat_t)
+	stat := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Perm()&0o002 != 0:
 		return "everybody on this machine"
-	case int(s.Uid) != 0 && int(s.Uid) != uid:
-		return "the user " + strconv.Itoa(int(s.Uid))
-	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(s.Gid), uid):
-		return "the group " + strconv.Itoa(int(s.Gid))
+	case int(stat.Uid) != 0 && int(stat.Uid) != uid:
+		return "the user " + strconv.Itoa(int(stat.Uid))
+	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(stat.Gid), uid):
+		return "the group " + strconv.Itoa(int(stat.Gid))
 	}
 	return ""
 }
@@ -220,8 +220,8 @@ func DescribeOtherWriters(info fs.FileInfo, uid int) string {
 // IsPrivateGroup reports whether a group has no members but root and one user.
 func IsPrivateGroup(gid, uid int) bool {
 	name := ""
-	if me, err := user.LookupId(strconv.Itoa(uid)); err == nil { // in a container, it may have no name
-		name = me.Username
+	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil { // in a container, it may have no name
+		name = u.Username
 	}
 	for _, path := range [...]string{"/etc/passwd", "/etc/group"} {
 		text, err := os.ReadFile(path)
@@ -230,13 +230,13 @@ func IsPrivateGroup(gid, uid int) bool {
 		}
 		for line := range strings.Lines(string(text)) {
 			// passwd(5): name, password, UID, GID. group(5): name, password, GID, members.
-			s := strings.Split(strings.TrimSpace(line), ":")
-			const fields = 4
+			fields := strings.Split(strings.TrimSpace(line), ":")
+			const minFields = 4
 			switch id := strconv.Itoa(gid); {
-			case len(s) < fields:
-			case path == "/etc/passwd" && s[3] == id && s[2] != "0" && s[2] != strconv.Itoa(uid):
+			case len(fields) < minFields:
+			case path == "/etc/passwd" && fields[3] == id && fields[2] != "0" && fields[2] != strconv.Itoa(uid):
 				return false
-			case path == "/etc/group" && s[2] == id && slices.ContainsFunc(strings.Split(s[3], ","), func(member string) bool {
+			case path == "/etc/group" && fields[2] == id && slices.ContainsFunc(strings.Split(fields[3], ","), func(member string) bool {
 				return member != "" && member != "root" && member != name
 			}):
 				return false

@@ -11,12 +11,12 @@ import (
 
 // The agent is root, and somebody else owns the directory of the files, or one above it. No link of theirs leads root out of
 // what they own.
-func TestNobodyLeadsTheAgentOutOfItsDirectory(t *testing.T) {
+func TestDirRejectsSymlinkEscape(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "root writes into others' directories: run as root")
 		return
 	}
-	const stranger = 12345
+	const otherUID = 12345
 	for name, link := range map[string]string{"a directory of a domain": "theirs/files/keys/a.example", "all keys": "theirs/files/keys", "the whole directory": "theirs/files"} {
 		top := t.TempDir()
 		outside := filepath.Join(top, "outside")
@@ -34,22 +34,22 @@ func TestNobodyLeadsTheAgentOutOfItsDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		for dir := filepath.Dir(path); dir != top; dir = filepath.Dir(dir) {
-			if err := os.Chown(dir, stranger, stranger); err != nil {
+			if err := os.Chown(dir, otherUID, otherUID); err != nil {
 				t.Fatal(err)
 			}
 		}
-		d := &Dir{Path: filepath.Join(top, "theirs/files"), Mode: 0o600, UID: stranger, GID: -1}
+		d := &Dir{Path: filepath.Join(top, "theirs/files"), Mode: 0o600, UID: otherUID, GID: -1}
 		if err := d.WriteFile("keys/a.example/s1.pem", []byte("secret")); err == nil {
 			t.Errorf("%s: root followed a link", name)
 		}
-		if found, err := os.ReadDir(outside); err != nil || len(found) > 0 {
-			t.Errorf("%s: %d files outside, %v", name, len(found), err)
+		if entries, err := os.ReadDir(outside); err != nil || len(entries) > 0 {
+			t.Errorf("%s: %d files outside, %v", name, len(entries), err)
 		}
 	}
 }
 
 // Links that only root can change are part of the machine, such as /var/run.
-func TestLinksOfTheMachineAreFollowed(t *testing.T) {
+func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	top := t.TempDir()
 	if err := os.Mkdir(filepath.Join(top, "real"), 0o700); err != nil {
 		t.Fatal(err)
@@ -58,9 +58,9 @@ func TestLinksOfTheMachineAreFollowed(t *testing.T) {
 		if err := os.Symlink(target, filepath.Join(top, name)); err != nil {
 			t.Fatal(err)
 		}
-		above, below, err := settled(filepath.Join(top, name, "x", "y"))
-		if err != nil || above != filepath.Join(top, "real") || below != "x/y" {
-			t.Errorf("%s: %s, %s, %v", name, above, below, err)
+		trusted, rest, err := resolveTrustedPrefix(filepath.Join(top, name, "x", "y"))
+		if err != nil || trusted != filepath.Join(top, "real") || rest != "x/y" {
+			t.Errorf("%s: %s, %s, %v", name, trusted, rest, err)
 		}
 	}
 	loop := filepath.Join(top, "loop")
@@ -72,33 +72,33 @@ func TestLinksOfTheMachineAreFollowed(t *testing.T) {
 	}
 }
 
-func TestWhoCanWriteToADirectory(t *testing.T) {
+func TestOtherWriters(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
 		return
 	}
-	const mail, stranger = 12345, 12346
+	const mailUID, otherUID = 12345, 12346
 	dir := t.TempDir()
-	for _, c := range []struct {
+	for _, tt := range []struct {
 		uid, gid int
 		mode     os.FileMode
 		want     string
 	}{
-		{0, 0, 0o755, ""}, {mail, 0, 0o755, ""}, {mail, 0, 0o770, ""}, {stranger, 0, 0o755, "the user " + strconv.Itoa(stranger)},
+		{0, 0, 0o755, ""}, {mailUID, 0, 0o755, ""}, {mailUID, 0, 0o770, ""}, {otherUID, 0, 0o755, "the user " + strconv.Itoa(otherUID)},
 		{0, 0, 0o777, "everybody on this machine"}, {0, 0, 0o777 | os.ModeSticky, "everybody on this machine"},
 	} {
-		if err := os.Chown(dir, c.uid, c.gid); err != nil {
+		if err := os.Chown(dir, tt.uid, tt.gid); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.Chmod(dir, c.mode); err != nil {
+		if err := os.Chmod(dir, tt.mode); err != nil {
 			t.Fatal(err)
 		}
 		info, err := os.Stat(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := DescribeOtherWriters(info, mail); got != c.want {
-			t.Errorf("owner %d, mode %o: %q, want %q", c.uid, c.mode, got, c.want)
+		if got := DescribeOtherWriters(info, mailUID); got != tt.want {
+			t.Errorf("owner %d, mode %o: %q, want %q", tt.uid, tt.mode, got, tt.want)
 		}
 	}
 }

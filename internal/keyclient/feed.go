@@ -28,41 +28,41 @@ func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int
 			return c.SigningChangesAfter(ctx, after, wait)
 		})
 	}
-	part, err := read(after)
+	page, err := read(after)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
 		return read("")
 	}
-	return part, err
+	return page, err
 }
 
 // Follow passes each part of the feed to take until ctx is done. If take fails, Follow reads the
 // same part again. Each time the feed cannot be read, it calls alone instead.
-func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, take func(context.Context, api.SigningChanges) error, alone func(context.Context) error) {
-	failed, pause := "", minRetryDelay
+func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, apply func(context.Context, api.SigningChanges) error, onUnreachable func(context.Context) error) {
+	lastError, delay := "", minRetryDelay
 	for ctx.Err() == nil {
-		part, err := n.NextChanges(ctx, after, feedWaitSeconds)
+		page, err := n.NextChanges(ctx, after, feedWaitSeconds)
 		if err != nil {
-			pause = minRetryDelay
-			err = errors.Join(err, alone(ctx))
-		} else if err = take(ctx, part); err != nil {
-			pause = min(2*pause, maxRetryDelay)
+			delay = minRetryDelay
+			err = errors.Join(err, onUnreachable(ctx))
+		} else if err = apply(ctx, page); err != nil {
+			delay = min(2*delay, maxRetryDelay)
 		}
 		if err == nil {
-			if after = part.Next; failed != "" {
+			if after = page.Next; lastError != "" {
 				logger.Info("following changes again")
 			}
-			failed, pause = "", minRetryDelay
+			lastError, delay = "", minRetryDelay
 			continue
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		if failed != err.Error() { // once, and not each second
-			failed = err.Error()
+		if lastError != err.Error() { // once, and not each second
+			lastError = err.Error()
 			logger.Warn("not following changes", "error", err)
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-ctx.Done():
 		}
 	}

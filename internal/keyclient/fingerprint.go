@@ -13,36 +13,36 @@ import (
 // KeysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
 // enough, because a stolen key may be replaced under the same selector.
 func KeysFingerprint(s api.SigningDocument) string {
-	all := make([]api.SigningSelector, len(s.Selectors))
+	selectors := make([]api.SigningSelector, len(s.Selectors))
 	for i, k := range s.Selectors {
-		all[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Checksum: api.KeyChecksum(k.PublicKey)}
+		selectors[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Checksum: api.KeyChecksum(k.PublicKey)}
 	}
-	return FeedFingerprint(api.FromDomainKeys{Selectors: all})
+	return FeedFingerprint(api.FromDomainKeys{Selectors: selectors})
 }
 
 // FeedFingerprint is like [KeysFingerprint] for an item of the change feed.
 func FeedFingerprint(s api.FromDomainKeys) string {
-	all := make([]string, len(s.Selectors))
+	parts := make([]string, len(s.Selectors))
 	for i, k := range s.Selectors {
-		all[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Checksum
+		parts[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Checksum
 	}
-	slices.Sort(all)
-	return strings.Join(all, " ")
+	slices.Sort(parts)
+	return strings.Join(parts, " ")
 }
 
 // FetchMatching calls fetch until it returns the keys with the fingerprint named, because a lagging
 // node may return older ones. It gives up after a few attempts.
-func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, named string) (s api.SigningDocument, err error) {
-	const tries, pause = 5, 100 * time.Millisecond
-	for range tries {
-		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == named {
+func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
+	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
+	for range maxAttempts {
+		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == want {
 			return s, err
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return s, ctx.Err()
 		}
 	}
-	return s, fmt.Errorf("the nodes give the keys %s, and name %s", KeysFingerprint(s), named)
+	return s, fmt.Errorf("the nodes give the keys %s, and name %s", KeysFingerprint(s), want)
 }

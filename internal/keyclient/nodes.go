@@ -15,12 +15,12 @@ import (
 // Nodes is a client for the nodes of one cluster. A request goes first to the node that answered
 // last, and then to the others. It is safe for concurrent use.
 type FailoverClient struct {
-	all  []node
-	last atomic.Uint32 // the node that answered last
+	members   []node
+	preferred atomic.Uint32 // the node that answered last
 	// silentUntil is when to wait for nodes again, in Unix nanoseconds, after none of them answered.
-	silentUntil atomic.Int64
-	answered    atomic.Int64 // when a node last answered, in Unix seconds
-	logger      *slog.Logger
+	unreachableUntil atomic.Int64
+	lastReplyAt      atomic.Int64 // when a node last answered, in Unix seconds
+	logger           *slog.Logger
 }
 
 type node struct {
@@ -35,68 +35,68 @@ const (
 	// publishTimeout limits a request that waits until all nodes have applied a change.
 	publishTimeout = 30 * time.Second
 	// silentPeriod is how long callers skip the nodes after none of them answered.
-	silentPeriod = time.Second
+	unreachableBackoff = time.Second
 )
 
 // NewNodes returns a client for the nodes in c. The caller must close it.
 func NewFailoverClient(c api.Config, logger *slog.Logger) (*FailoverClient, error) {
 	n := &FailoverClient{logger: logger}
 	for _, address := range c.Nodes {
-		one := c
-		one.Nodes, one.RetryTimeout = []string{address}, -1 // the next node, instead of the same one again
-		client, err := api.NewClient(one)
+		nodeConfig := c
+		nodeConfig.Nodes, nodeConfig.RetryTimeout = []string{address}, -1 // the next node, instead of the same one again
+		client, err := api.NewClient(nodeConfig)
 		if err != nil {
 			return nil, err
 		}
-		n.all = append(n.all, node{address, client})
+		n.members = append(n.members, node{address, client})
 	}
 	return n, nil
 }
 
 // Close closes the connections to all nodes.
 func (n *FailoverClient) Close() {
-	for _, one := range n.all {
-		one.api.Close()
+	for _, member := range n.members {
+		member.api.Close()
 	}
 }
 
 // Silent reports whether all nodes failed to answer within the last second.
-func (n *FailoverClient) Unreachable() bool { return time.Now().UnixNano() < n.silentUntil.Load() }
+func (n *FailoverClient) Unreachable() bool { return time.Now().UnixNano() < n.unreachableUntil.Load() }
 
 // Ask calls question for one node after another until one answers, allowing each the time limit.
 // A refusal that the other nodes would repeat counts as an answer.
-func CallWithFailover[T any](ctx context.Context, n *FailoverClient, limit time.Duration, question func(context.Context, *api.Client) (T, error)) (T, error) {
-	var none T
-	var failed, denied error
-	first := n.last.Load()
-	for i := range n.all {
-		at := (first + uint32(i)) % uint32(len(n.all))
-		one, cancel := context.WithTimeout(ctx, limit)
-		out, err := question(one, n.all[at].api)
+func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
+	var zero T
+	var errs, deniedErr error
+	first := n.preferred.Load()
+	for i := range n.members {
+		index := (first + uint32(i)) % uint32(len(n.members))
+		reqCtx, cancel := context.WithTimeout(ctx, timeout)
+		out, err := call(reqCtx, n.members[index].api)
 		cancel()
 		switch {
 		case err == nil || IsRejected(err) && !IsAuthError(err):
-			n.last.Store(at)
-			n.answered.Store(time.Now().Unix())
-			if n.silentUntil.Swap(0) != 0 {
-				n.logger.Info("a node answers again", "address", n.all[at].address)
+			n.preferred.Store(index)
+			n.lastReplyAt.Store(time.Now().Unix())
+			if n.unreachableUntil.Swap(0) != 0 {
+				n.logger.Info("a node answers again", "address", n.members[index].address)
 			}
 			return out, err
 		case IsAuthError(err): // a node that is behind does not know a new token yet
-			denied = err
+			deniedErr = err
 		}
-		failed = errors.Join(failed, fmt.Errorf("%s: %w", n.all[at].address, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.members[index].address, err))
 		if ctx.Err() != nil {
-			return none, failed
+			return zero, errs
 		}
 	}
-	if denied != nil {
-		return none, denied
+	if deniedErr != nil {
+		return zero, deniedErr
 	}
-	if n.silentUntil.Swap(time.Now().Add(silentPeriod).UnixNano()) == 0 {
-		n.logger.Warn("no node answers: continuing with the keys fetched so far", "error", failed)
+	if n.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
+		n.logger.Warn("no node answers: continuing with the keys fetched so far", "error", errs)
 	}
-	return none, failed
+	return zero, errs
 }
 
 // Signing returns the keys that sign mail from a domain now. If tenant is empty, the token
@@ -111,7 +111,7 @@ func (n *FailoverClient) SigningKeys(ctx context.Context, tenant, from string) (
 }
 
 // LastReply returns the Unix time at which a node last answered, or 0 if none has.
-func (n *FailoverClient) LastReply() int64 { return n.answered.Load() }
+func (n *FailoverClient) LastReply() int64 { return n.lastReplyAt.Load() }
 
 // FullReportInterval is how often a client reports all keys in use, in case a node lost track.
 const FullReportInterval = time.Hour

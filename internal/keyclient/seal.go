@@ -15,7 +15,7 @@ import (
 	"strings"
 )
 
-const keyBytes = 32
+const keySize = 32
 
 // A Sealer encrypts private keys at rest with AES-256-GCM. It is safe for concurrent use.
 type Sealer struct {
@@ -25,7 +25,7 @@ type Sealer struct {
 
 // OpenSealer returns a Sealer with the key in keyFile, which it creates if necessary.
 func OpenSealer(keyFile string) (*Sealer, error) {
-	key, err := loadKey(keyFile)
+	key, err := loadOrCreateKey(keyFile)
 	if err != nil {
 		return nil, err
 	}
@@ -59,19 +59,19 @@ func (s *Sealer) Hash(text string) string {
 }
 
 // loadKey reads the key, or makes one.
-func loadKey(path string) ([]byte, error) {
+func loadOrCreateKey(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err == nil {
 		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
-		if err != nil || len(key) != keyBytes {
-			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; delete it, and a new one is created at the next start", path, 2*keyBytes)
+		if err != nil || len(key) != keySize {
+			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; delete it, and a new one is created at the next start", path, 2*keySize)
 		}
 		return key, nil
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	key := make([]byte, keyBytes)
+	key := make([]byte, keySize)
 	if _, err := rand.Read(key); err != nil {
 		return nil, err
 	}
