@@ -15,23 +15,24 @@ import (
 	"authd/api"
 )
 
-// A Problem is something wrong that a check command found.
+// A Problem is a fault that a check command found.
 type Problem struct {
 	Subject string // a configuration key, or the address of a node
 	Err     error
 }
 
-// MaxShown is the number of domains that a check command lists at most.
+// MaxListedDomains is the maximum number of domains that a check command lists.
 const MaxListedDomains = 20
 
-// NeedsSender reports whether the token that listed domains requires each request to name a tenant.
-// See [ErrNoSender].
+// RequiresTenant reports whether the token that listed domains requires each request to name a
+// tenant. See [ErrTokenRequiresTenant].
 func RequiresTenant(domains []api.FromDomainKeys) bool {
 	return slices.ContainsFunc(domains, func(d api.FromDomainKeys) bool { return d.Tenant != "" })
 }
 
-// Probe lists the token's domains at every node and writes a line for each node that answers. It
-// returns the last list and a problem for each node that failed. The error is for other failures.
+// ProbeNodes lists the token's domains at every node and writes a line for each node that answers.
+// It returns the last list and a problem for each node that failed. The error is for other
+// failures.
 func ProbeNodes(ctx context.Context, cfg api.Config, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
 	nodes, err := NewFailoverClient(cfg, logger)
 	if err != nil {
@@ -53,7 +54,7 @@ func ProbeNodes(ctx context.Context, cfg api.Config, logger *slog.Logger, w io.W
 	return domains, problems, nil
 }
 
-// list reads all From: domains from one node.
+// listDomains reads all From: domains from one node.
 func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
 	for after := ""; ; {
 		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
@@ -69,7 +70,7 @@ func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, 
 	}
 }
 
-// Hint names the configuration key to look at, or returns "" if there is none.
+// Hint returns advice on which configuration key to check, or "" if there is none.
 func (p Problem) Hint() string {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
 		return "ca is the file with the CA that vouches for the nodes"

@@ -13,10 +13,11 @@ import (
 	"authd/api"
 )
 
-// maxSecretBytes bounds a file with a token.
+// maxSecretBytes limits the size of a file that holds a token or another secret.
 const maxSecretBytes = 4 << 10
 
-// ResolvePaths makes each non-empty relative path absolute, relative to the directory of configFile.
+// ResolvePaths makes each non-empty relative path absolute, relative to the directory of
+// configFile.
 func ResolvePaths(configFile string, paths ...*string) error {
 	dir, err := filepath.Abs(filepath.Dir(configFile))
 	if err != nil {
@@ -30,7 +31,7 @@ func ResolvePaths(configFile string, paths ...*string) error {
 	return nil
 }
 
-// CheckNodes validates the value of the configuration key nodes.
+// ValidateNodeAddresses validates the value of the configuration key "nodes".
 func ValidateNodeAddresses(addresses []string) error {
 	if len(addresses) == 0 {
 		return errors.New("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
@@ -64,11 +65,12 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Conf
 	return c, nil
 }
 
-// CheckURL rejects an address to which secrets would travel over the network unencrypted.
+// RejectPlaintextURL returns an error if secrets sent to address would cross the network
+// unencrypted. Plain HTTP is allowed only for loopback addresses.
 func RejectPlaintextURL(address string) error {
 	u, err := url.Parse(address)
 	if err != nil || !strings.HasPrefix(address, "http://") {
-		return nil // api.NewClient knows the other mistakes
+		return nil // api.NewClient reports all other errors
 	}
 	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
 		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
@@ -76,7 +78,7 @@ func RejectPlaintextURL(address string) error {
 	return nil
 }
 
-// readToken reads an access token of authd's.
+// readToken reads an authd access token from a file.
 func readToken(path string) (string, error) {
 	token, err := ReadSecret(path)
 	if err != nil {

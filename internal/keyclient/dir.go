@@ -14,25 +14,25 @@ import (
 	"syscall"
 )
 
-// A Dir changes the files of one directory in steps, after each of which a reader can use them.
-// File names are relative to the directory.
+// A Dir changes the files of one directory in atomic steps, so that a reader can use them after any
+// step. File names are relative to the directory.
 //
-// The process may be root while the directory belongs to the mail server's user, so no name leads
-// out of the directory, even through that user's symbolic links. An existing file is never given to
-// another owner, because it could be a hard link.
+// The process may run as root while the directory belongs to the mail server's user. A Dir
+// therefore never lets a name escape the directory, even through that user's symbolic links. It
+// never changes the owner of an existing file, which could be a hard link.
 type Dir struct {
 	Path       string      // absolute
 	Mode       fs.FileMode // of new files
 	UID, GID   int         // of new files; -1 means those of the process
 	SyncWrites bool        // sync each write
-	// Before, if not nil, is called before each step. Tests use it to simulate a crash.
+	// BeforeStep, if not nil, is called before each step. Tests use it to simulate a crash.
 	BeforeStep func(step string) error
 }
 
-// TempPrefix begins the names of files that are still being written.
+// TempPrefix is the name prefix of files that are still being written.
 const TempPrefix = ".new-"
 
-// Step calls d.Before and, unless that fails, do.
+// RunStep calls d.BeforeStep and, unless that fails, calls do.
 func (d *Dir) RunStep(name string, do func() error) error {
 	if d.BeforeStep != nil {
 		if err := d.BeforeStep(name); err != nil {
@@ -59,10 +59,11 @@ func (d *Dir) Open() (*os.Root, error) {
 	return root.OpenRoot(rest)
 }
 
-// settled follows a path as far as only root and the process's user can change it, and as far as it is there. Below that, no
-// link is followed out of it.
+// resolveTrustedPrefix splits path into a trusted prefix and the rest. The prefix is the longest
+// one that exists and that only root and the process's user can change, with its symbolic links
+// resolved. The caller must not follow links in the rest that lead out of the prefix.
 func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
-	const maxLinks = 40 // as Linux has it
+	const maxLinks = 40 // the limit in Linux
 	split := func(path string) []string {
 		return slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
 	}
@@ -81,7 +82,9 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 		case err != nil:
 			return "", "", err
 		case DescribeOtherWriters(parent, os.Geteuid()) != "" && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
-			return trusted, filepath.Join(remaining...), nil // somebody could replace what is next; in /tmp, only its owner can
+			// Another user could replace the next element. In a sticky directory such as /tmp, only
+			// the element's owner can.
+			return trusted, filepath.Join(remaining...), nil
 		case info.Mode().Type() != fs.ModeSymlink:
 			trusted, remaining = next, remaining[1:]
 			continue
@@ -98,7 +101,8 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 	return trusted, ".", nil
 }
 
-// directory makes a directory that only those can enter who may read the files.
+// mkdirAll creates a directory and its missing parents. Only users who may read the files can enter
+// them.
 func (d *Dir) mkdirAll(root *os.Root, name string) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
@@ -114,7 +118,7 @@ func (d *Dir) mkdirAll(root *os.Root, name string) error {
 		if err != nil {
 			return err
 		}
-		mode := d.Mode | d.Mode>>2&0o111 | 0o700 // who may read may enter
+		mode := d.Mode | d.Mode>>2&0o111 | 0o700 // read permission implies search permission
 		return errors.Join(dir.Chmod(mode), d.chown(dir), dir.Close())
 	})
 }
@@ -126,7 +130,8 @@ func (d *Dir) chown(f *os.File) error {
 	return f.Chown(d.UID, d.GID)
 }
 
-// Read reads a file that Replace wrote. It fails if the mode or owner has changed since.
+// ReadFile reads a file that [Dir.WriteFile] wrote. It fails if the mode or owner has changed
+// since.
 func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	info, err := root.Lstat(name)
 	if err != nil {
@@ -139,7 +144,7 @@ func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	return root.ReadFile(name)
 }
 
-// Replace writes a file atomically, creating its directory if necessary.
+// WriteFile creates or replaces a file atomically, creating its directory if necessary.
 func (d *Dir) WriteFile(name string, data []byte) error {
 	root, err := d.Open()
 	if err != nil {
@@ -187,7 +192,7 @@ func (d *Dir) Remove(name string) error {
 	return d.RunStep("remove", func() error { return root.Remove(name) })
 }
 
-// ownedBy says whether a file belongs to one of some users.
+// isOwnedBy reports whether the file belongs to one of the given user IDs.
 func isOwnedBy(info fs.FileInfo, users ...int) bool {
 	return slices.Contains(users, int(info.Sys().(*syscall.Stat_t).Uid))
 }
@@ -203,7 +208,8 @@ func syncDirectory(root *os.Root, name string) error {
 	return nil
 }
 
-// Writers describes who besides root and the user uid can write to a file, or returns "".
+// DescribeOtherWriters describes who besides root and the user uid can write to a file. It returns
+// "" if no other user can.
 func DescribeOtherWriters(info fs.FileInfo, uid int) string {
 	stat := info.Sys().(*syscall.Stat_t)
 	switch {
@@ -220,7 +226,8 @@ func DescribeOtherWriters(info fs.FileInfo, uid int) string {
 // IsPrivateGroup reports whether a group has no members but root and one user.
 func IsPrivateGroup(gid, uid int) bool {
 	name := ""
-	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil { // in a container, it may have no name
+	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
+		// In a container, the user may have no name.
 		name = u.Username
 	}
 	for _, path := range [...]string{"/etc/passwd", "/etc/group"} {
@@ -246,7 +253,7 @@ func IsPrivateGroup(gid, uid int) bool {
 	return true
 }
 
-// IsFileName reports whether s can neither leave a directory nor break a line of a key table.
+// IsSafeFileName reports whether s can neither escape a directory nor break a line of a key table.
 func IsSafeFileName(s string) bool {
 	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" && !strings.ContainsAny(s, "/ :\n")
 }

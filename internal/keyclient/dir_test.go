@@ -9,8 +9,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-// The agent is root, and somebody else owns the directory of the files, or one above it. No link of theirs leads root out of
-// what they own.
+// The agent runs as root, and another user owns the output directory or one of its parents. That
+// user's symbolic links must not lead root outside the directories that the user owns.
 func TestDirRejectsSymlinkEscape(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "root writes into others' directories: run as root")
@@ -48,7 +48,8 @@ func TestDirRejectsSymlinkEscape(t *testing.T) {
 	}
 }
 
-// Links that only root can change are part of the machine, such as /var/run.
+// Symbolic links that only root can change, such as /var/run, are part of the system and are
+// trusted.
 func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	top := t.TempDir()
 	if err := os.Mkdir(filepath.Join(top, "real"), 0o700); err != nil {

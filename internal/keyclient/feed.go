@@ -10,18 +10,18 @@ import (
 )
 
 const (
-	// feedWaitSeconds is how long a node holds a feed request open while there are no changes.
-	// If the node hangs, the client asks another one shortly afterwards.
+	// feedWaitSeconds is how long a node holds a feed request open while there are no changes. If
+	// the node hangs, the client tries another one shortly afterwards.
 	feedWaitSeconds = 10
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
-	// The delay after an error doubles while a part cannot be applied, for example because a reload
-	// command fails.
+	// The retry delay doubles while a page of changes cannot be applied, for example because a
+	// reload command fails.
 	minRetryDelay = time.Second
 	maxRetryDelay = time.Minute
 )
 
-// Next reads the part of the change feed that follows the cursor after, waiting up to wait seconds
-// for changes. If the cursor has expired, Next restarts the feed.
+// NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
+// seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
 func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
 	read := func(after string) (api.SigningChanges, error) {
 		return CallWithFailover(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
@@ -35,8 +35,8 @@ func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int
 	return page, err
 }
 
-// Follow passes each part of the feed to take until ctx is done. If take fails, Follow reads the
-// same part again. Each time the feed cannot be read, it calls alone instead.
+// FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
+// reads the same page again. Each time the feed cannot be read, it calls onUnreachable instead.
 func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, apply func(context.Context, api.SigningChanges) error, onUnreachable func(context.Context) error) {
 	lastError, delay := "", minRetryDelay
 	for ctx.Err() == nil {
@@ -57,7 +57,8 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 		if ctx.Err() != nil {
 			return
 		}
-		if lastError != err.Error() { // once, and not each second
+		if lastError != err.Error() {
+			// Log each distinct error once, not on every retry.
 			lastError = err.Error()
 			logger.Warn("not following changes", "error", err)
 		}
@@ -68,6 +69,7 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 	}
 }
 
-// ErrNoSender means that the token cannot be used where a key is selected by the From: domain
-// alone, as it is by key files, the milter and mail vendors.
+// ErrTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
+// where a key is selected by the From: domain alone, as it is by key files, the milter and mail
+// vendors.
 var ErrTokenRequiresTenant = errors.New("the token does not say who is sending, and neither do key files, the milter protocol or mail vendors: make one with authd token create --scope signer --checks-from, or with --tenant for a single tenant")

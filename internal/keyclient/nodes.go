@@ -12,12 +12,13 @@ import (
 	"authd/api"
 )
 
-// Nodes is a client for the nodes of one cluster. A request goes first to the node that answered
-// last, and then to the others. It is safe for concurrent use.
+// FailoverClient is a client for the nodes of one cluster. A request goes first to the node that
+// answered last, and then to the others. It is safe for concurrent use.
 type FailoverClient struct {
 	members   []node
-	preferred atomic.Uint32 // the node that answered last
-	// silentUntil is when to wait for nodes again, in Unix nanoseconds, after none of them answered.
+	preferred atomic.Uint32 // index of the node that answered last
+	// unreachableUntil is the time, in Unix nanoseconds, until which callers skip the nodes after
+	// none of them answered. It is zero once a node answers again.
 	unreachableUntil atomic.Int64
 	lastReplyAt      atomic.Int64 // when a node last answered, in Unix seconds
 	logger           *slog.Logger
@@ -34,16 +35,16 @@ const (
 	RequestTimeout = 2 * time.Second
 	// publishTimeout limits a request that waits until all nodes have applied a change.
 	publishTimeout = 30 * time.Second
-	// silentPeriod is how long callers skip the nodes after none of them answered.
+	// unreachableBackoff is how long callers skip the nodes after none of them answered.
 	unreachableBackoff = time.Second
 )
 
-// NewNodes returns a client for the nodes in c. The caller must close it.
+// NewFailoverClient returns a client for the nodes in c. The caller must close it.
 func NewFailoverClient(c api.Config, logger *slog.Logger) (*FailoverClient, error) {
 	n := &FailoverClient{logger: logger}
 	for _, address := range c.Nodes {
 		nodeConfig := c
-		nodeConfig.Nodes, nodeConfig.RetryTimeout = []string{address}, -1 // the next node, instead of the same one again
+		nodeConfig.Nodes, nodeConfig.RetryTimeout = []string{address}, -1 // fail over to the next node instead of retrying
 		client, err := api.NewClient(nodeConfig)
 		if err != nil {
 			return nil, err
@@ -60,11 +61,11 @@ func (n *FailoverClient) Close() {
 	}
 }
 
-// Silent reports whether all nodes failed to answer within the last second.
+// Unreachable reports whether a request failed on all nodes within the last second.
 func (n *FailoverClient) Unreachable() bool { return time.Now().UnixNano() < n.unreachableUntil.Load() }
 
-// Ask calls question for one node after another until one answers, allowing each the time limit.
-// A refusal that the other nodes would repeat counts as an answer.
+// CallWithFailover invokes call for one node after another until one answers. The timeout applies
+// to each node separately. A rejection that the other nodes would repeat counts as an answer.
 func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
 	var zero T
 	var errs, deniedErr error
@@ -82,7 +83,8 @@ func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout tim
 				n.logger.Info("a node answers again", "address", n.members[index].address)
 			}
 			return out, err
-		case IsAuthError(err): // a node that is behind does not know a new token yet
+		case IsAuthError(err):
+			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
 		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.members[index].address, err))
@@ -99,8 +101,8 @@ func CallWithFailover[T any](ctx context.Context, n *FailoverClient, timeout tim
 	return zero, errs
 }
 
-// Signing returns the keys that sign mail from a domain now. If tenant is empty, the token
-// determines the sender.
+// SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
+// token determines the sender.
 func (n *FailoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
 	return CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
 		if tenant != "" {
@@ -119,7 +121,7 @@ const FullReportInterval = time.Hour
 // MaxReportItems is the maximum number of domains in one report.
 const MaxReportItems = 1000
 
-// Report tells the cluster which keys are in use.
+// ReportKeyUsage reports to the cluster which keys are in use.
 func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
 	_, err := CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyUsageResponse, error) {
 		return c.ReportKeyUsage(ctx, in)
@@ -135,13 +137,14 @@ func (n *FailoverClient) PublishRecords(ctx context.Context, domain string, in a
 	return err
 }
 
-// IsRefused reports whether err is a refusal by a working node.
+// IsRejected reports whether err is a definite rejection by a working node: an API error with a
+// status below 500 other than 429.
 func IsRejected(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Status < http.StatusInternalServerError && p.Status != http.StatusTooManyRequests
 }
 
-// IsDenied reports whether err means that a node rejected the token.
+// IsAuthError reports whether err means that a node rejected the token, with status 401 or 403.
 func IsAuthError(err error) bool {
 	return api.HasStatus(err, http.StatusUnauthorized) || api.HasStatus(err, http.StatusForbidden)
 }

@@ -58,7 +58,8 @@ func (s *Sealer) Hash(text string) string {
 	return hex.EncodeToString(h.Sum(nil))
 }
 
-// loadKey reads the key, or makes one.
+// loadOrCreateKey reads the hexadecimal key in path. If the file does not exist, it generates a key
+// and stores it there.
 func loadOrCreateKey(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err == nil {
