@@ -55,7 +55,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Conf
 			return c, err
 		}
 	} else if slices.ContainsFunc(nodes, isRemote) {
-		return c, errors.New("token_file: missing: want a file with a token, as authd token create --scope signer --save FILE makes it")
+		return c, errors.New("token_file: missing: want a file with a token, as written by authd token create --scope signer --save FILE")
 	}
 	if caFile != "" {
 		if c.CA, err = os.ReadFile(caFile); err != nil {
@@ -85,7 +85,7 @@ func readToken(path string) (string, error) {
 		return "", fmt.Errorf("token_file: %w", err)
 	}
 	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
-		return "", fmt.Errorf("token_file: %s must have one token and nothing else: authd token create --scope signer --save FILE makes such a file", path)
+		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token create --scope signer --save FILE", path)
 	}
 	return token, nil
 }
@@ -97,7 +97,7 @@ func ReadSecret(path string) (string, error) {
 		return "", err
 	}
 	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
-		return "", fmt.Errorf("everybody on this machine can use %s: chmod o= %s", path, path)
+		return "", fmt.Errorf("%s is accessible to all users on this machine: chmod o= %s", path, path)
 	}
 	if info.Size() > maxSecretBytes {
 		return "", fmt.Errorf("%s has %d bytes, more than %d", path, info.Size(), maxSecretBytes)

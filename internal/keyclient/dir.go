@@ -139,7 +139,7 @@ func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	}
 	group := info.Sys().(*syscall.Stat_t).Gid
 	if !info.Mode().IsRegular() || info.Mode().Perm() != d.Mode || d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
-		return nil, fmt.Errorf("%s has another mode or owner: %s", name, info.Mode())
+		return nil, fmt.Errorf("%s has an unexpected mode or owner: %s", name, info.Mode())
 	}
 	return root.ReadFile(name)
 }

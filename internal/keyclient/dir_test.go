@@ -13,7 +13,7 @@ import (
 // user's symbolic links must not lead root outside the directories that the user owns.
 func TestDirRejectsSymlinkEscape(t *testing.T) {
 	if os.Getuid() != 0 {
-		zonetest.FailUnlessShort(t, "root writes into others' directories: run as root")
+		zonetest.FailUnlessShort(t, "writing to other users' directories requires root: run as root")
 		return
 	}
 	const otherUID = 12345
@@ -40,10 +40,10 @@ func TestDirRejectsSymlinkEscape(t *testing.T) {
 		}
 		d := &Dir{Path: filepath.Join(top, "theirs/files"), Mode: 0o600, UID: otherUID, GID: -1}
 		if err := d.WriteFile("keys/a.example/s1.pem", []byte("secret")); err == nil {
-			t.Errorf("%s: root followed a link", name)
+			t.Errorf("%s: WriteFile through another user's symlink succeeded, want an error", name)
 		}
 		if entries, err := os.ReadDir(outside); err != nil || len(entries) > 0 {
-			t.Errorf("%s: %d files outside, %v", name, len(entries), err)
+			t.Errorf("%s: ReadDir(outside) = %d files, %v; want 0, nil", name, len(entries), err)
 		}
 	}
 }
@@ -55,13 +55,13 @@ func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(top, "real"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for name, target := range map[string]string{"whole": filepath.Join(top, "real"), "relative": "../" + filepath.Base(top) + "/real"} {
+	for name, target := range map[string]string{"absolute": filepath.Join(top, "real"), "relative": "../" + filepath.Base(top) + "/real"} {
 		if err := os.Symlink(target, filepath.Join(top, name)); err != nil {
 			t.Fatal(err)
 		}
 		trusted, rest, err := resolveTrustedPrefix(filepath.Join(top, name, "x", "y"))
 		if err != nil || trusted != filepath.Join(top, "real") || rest != "x/y" {
-			t.Errorf("%s: %s, %s, %v", name, trusted, rest, err)
+			t.Errorf("%s: resolveTrustedPrefix() = %q, %q, %v; want %q, \"x/y\", nil", name, trusted, rest, err, filepath.Join(top, "real"))
 		}
 	}
 	loop := filepath.Join(top, "loop")
@@ -69,7 +69,7 @@ func TestDirFollowsTrustedSymlinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := (&Dir{Path: loop, Mode: 0o600, UID: -1, GID: -1}).Open(); err == nil {
-		t.Error("a link to itself was followed")
+		t.Error("Open of a symlink loop succeeded, want an error")
 	}
 }
 
@@ -99,7 +99,7 @@ func TestOtherWriters(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := DescribeOtherWriters(info, mailUID); got != tt.want {
-			t.Errorf("owner %d, mode %o: %q, want %q", tt.uid, tt.mode, got, tt.want)
+			t.Errorf("DescribeOtherWriters(owner %d, mode %o) = %q, want %q", tt.uid, tt.mode, got, tt.want)
 		}
 	}
 }

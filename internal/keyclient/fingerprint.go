@@ -44,5 +44,5 @@ func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from str
 			return s, ctx.Err()
 		}
 	}
-	return s, fmt.Errorf("the nodes give the keys %s, and name %s", KeysFingerprint(s), want)
+	return s, fmt.Errorf("nodes returned the keys %s, but the change feed lists %s", KeysFingerprint(s), want)
 }
