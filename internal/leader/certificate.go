@@ -29,17 +29,17 @@ import (
 
 const (
 	// certificateTick is how often the leader sees whether a certificate is due.
-	certificateTick = 5 * time.Second
+	certCheckInterval = 5 * time.Second
 	// certificateTime bounds one attempt.
-	certificateTime = 10 * time.Minute
+	certAttemptTimeout = 10 * time.Minute
 	// certificatePause is the wait after the first failure. It is four times as long after each further one, up to certificateRest. Let's Encrypt
 	// allows five failures an hour.
-	certificatePause = time.Minute
-	certificateRest  = 12 * time.Hour
+	minCertBackoff = time.Minute
+	maxCertBackoff = 12 * time.Hour
 	// proofTTL is short, so that no resolver of the CA remembers the last proof.
-	proofTTL = 60
+	challengeTTL = 60
 	// maxWhy bounds what is kept of a CA's words.
-	maxWhy = 1000
+	maxCertErrorLen = 1000
 )
 
 // CertificateSecret is the name of the secret.
@@ -58,10 +58,10 @@ type Certificate struct {
 }
 
 // PublicCertificate decrypts the public certificate. It is the zero value if there is none.
-func PublicCertificate(from interface {
+func PublicCertificate(secrets interface {
 	OpenSecret(name string) ([]byte, error)
 }) (c Certificate, err error) {
-	plain, err := from.OpenSecret(CertificateSecretName)
+	plain, err := secrets.OpenSecret(CertificateSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return c, nil
 	}
@@ -76,13 +76,13 @@ func PublicCertificate(from interface {
 }
 
 // renewAt is when two thirds of the certificate's life are over, and end is when all of it is. Both are zero if it is not for all names.
-func (c *Certificate) renewAt(names []zone.Name) (renew, end time.Time) {
+func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.Time) {
 	if len(c.Chain) == 0 {
-		return renew, end
+		return renewAt, expiresAt
 	}
 	leaf, err := x509.ParseCertificate(c.Chain[0])
 	if err != nil || slices.ContainsFunc(names, func(n zone.Name) bool { return leaf.VerifyHostname(n.Host()) != nil }) {
-		return renew, end
+		return renewAt, expiresAt
 	}
 	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3), leaf.NotAfter
 }
@@ -103,44 +103,44 @@ type CertificateResult struct {
 }
 
 // certificates gets the public certificate.
-type certificates struct {
+type certRenewer struct {
 	term *term
 
-	mu  sync.Mutex // guards why
-	why string     // there is none, or no new one; empty: all is well
+	mu          sync.Mutex // guards why
+	lastProblem string     // there is none, or no new one; empty: all is well
 }
 
-func (c *certificates) run() {
+func (c *certRenewer) run() {
 	for {
-		why := c.renew()
+		problem := c.renewIfDue()
 		c.mu.Lock()
-		c.why = why
+		c.lastProblem = problem
 		c.mu.Unlock()
-		if !c.term.sleep(certificateTick) {
+		if !c.term.sleep(certCheckInterval) {
 			return
 		}
 	}
 }
 
 // problem is for the checks.
-func (c *certificates) problem() string {
+func (c *certRenewer) problem() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.why
+	return c.lastProblem
 }
 
 // renew gets a certificate if one is due, and says what is wrong.
-func (c *certificates) renew() (problem string) {
-	m, now := c.term.Node.State(), c.term.Now()
-	ca := m.Settings().ACMEDirectoryURL
-	had, err := PublicCertificate(c.term.Keyring)
+func (c *certRenewer) renewIfDue() (problem string) {
+	st, now := c.term.Node.State(), c.term.Now()
+	ca := st.Settings().ACMEDirectoryURL
+	cert, err := PublicCertificate(c.term.Keyring)
 	if err != nil {
 		return err.Error()
 	}
-	p, ok := m.PlatformConfig().FirstZone()
-	if ca == "" || !ok || m.Settings().VerificationDisabled { // authd dev asks no CA
-		if had.AttemptedCA != "" {
-			err = c.keep(Certificate{})
+	p, ok := st.PlatformConfig().FirstZone()
+	if ca == "" || !ok || st.Settings().VerificationDisabled { // authd dev asks no CA
+		if cert.AttemptedCA != "" {
+			err = c.storeCertificate(Certificate{})
 		}
 		if err != nil {
 			return err.Error()
@@ -148,68 +148,68 @@ func (c *certificates) renew() (problem string) {
 		return ""
 	}
 	names := platform.WebNames(p.Apex)
-	renew, end := had.renewAt(names)
-	if had.CA == ca && now.Before(renew) {
+	renewAt, expiresAt := cert.renewalWindow(names)
+	if cert.CA == ca && now.Before(renewAt) {
 		return ""
 	}
-	lacks := "there is no public certificate yet: "
-	if !end.IsZero() {
-		lacks = "the public certificate ends on " + end.UTC().Format(time.DateOnly) + ", and there is no new one yet: "
+	prefix := "there is no public certificate yet: "
+	if !expiresAt.IsZero() {
+		prefix = "the public certificate ends on " + expiresAt.UTC().Format(time.DateOnly) + ", and there is no new one yet: "
 	}
-	if had.AttemptedCA == ca && now.Unix() < had.NextAttemptAt {
-		return lacks + had.LastError + ". The next attempt is at " + time.Unix(had.NextAttemptAt, 0).UTC().Format(time.RFC3339)
+	if cert.AttemptedCA == ca && now.Unix() < cert.NextAttemptAt {
+		return prefix + cert.LastError + ". The next attempt is at " + time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339)
 	}
-	if why := c.term.parents.lost(p.Apex, now); why != "" {
-		return lacks + "the CA would not find " + p.Apex.Host() + ": " + why
+	if reason := c.term.parents.resolutionProblem(p.Apex, now); reason != "" {
+		return prefix + "the CA would not find " + p.Apex.Host() + ": " + reason
 	}
-	if err := c.attempt(had, ca, p.Apex, names); err != nil {
-		return lacks + err.Error()
+	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
+		return prefix + err.Error()
 	}
 	return ""
 }
 
 // attempt asks the CA once. First it writes the failure down, so that another leader does not ask at once if this one dies.
-func (c *certificates) attempt(had Certificate, ca string, apex zone.Name, names []zone.Name) error {
+func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.Name, names []zone.Name) error {
 	now := c.term.Now()
-	if had.AttemptedCA != ca {
-		had.AttemptedCA, had.NumFailures = ca, 0
+	if cert.AttemptedCA != ca {
+		cert.AttemptedCA, cert.NumFailures = ca, 0
 	}
-	pause := certificateRest
-	if had.NumFailures < 5 {
-		pause = min(pause, certificatePause<<(2*had.NumFailures))
+	backoff := maxCertBackoff
+	if cert.NumFailures < 5 {
+		backoff = min(backoff, minCertBackoff<<(2*cert.NumFailures))
 	}
-	had.NumFailures, had.NextAttemptAt, had.LastError = had.NumFailures+1, now.Add(pause).Unix(), "the attempt of "+now.UTC().Format(time.RFC3339)+" did not end"
-	if err := c.keep(had); err != nil {
+	cert.NumFailures, cert.NextAttemptAt, cert.LastError = cert.NumFailures+1, now.Add(backoff).Unix(), "the attempt of "+now.UTC().Format(time.RFC3339)+" did not end"
+	if err := c.storeCertificate(cert); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.term.ctx, certificateTime)
+	ctx, cancel := context.WithTimeout(c.term.ctx, certAttemptTimeout)
 	defer cancel()
-	var proofs []zone.RRset
+	var challenges []zone.RRset
 	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: func(ctx context.Context, texts map[string]string) (err error) {
-		if proofs, err = proofsOf(texts); err == nil {
-			err = c.prove(ctx, apex, proofs)
+		if challenges, err = challengeRRsets(texts); err == nil {
+			err = c.publishChallenges(ctx, apex, challenges)
 		}
 		return err
 	}})
 	if err != nil {
-		had.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxWhy)], "")
-		had.NextAttemptAt = max(had.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
-		c.term.Logger.Warn("no public certificate", "ca", ca, "failed", had.NumFailures, "error", err)
+		cert.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxCertErrorLen)], "")
+		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
+		c.term.Logger.Warn("no public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
-		had = Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
+		cert = Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
 		c.term.Logger.Info("the nodes have a new public certificate", "ca", ca)
 	}
-	for i := range proofs {
-		proofs[i].Data = nil
+	for i := range challenges {
+		challenges[i].Data = nil
 	}
-	if len(proofs) > 0 {
-		return cmp.Or(err, c.keep(had, state.SetRecords{Apex: apex, Sets: proofs}))
+	if len(challenges) > 0 {
+		return cmp.Or(err, c.storeCertificate(cert, state.SetRecords{Apex: apex, Sets: challenges}))
 	}
-	return cmp.Or(err, c.keep(had))
+	return cmp.Or(err, c.storeCertificate(cert))
 }
 
 // proofsOf are the records for which a CA asks (RFC 8555 section 8.4).
-func proofsOf(texts map[string]string) (list []zone.RRset, err error) {
+func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 	for host, text := range texts {
 		name, err := zone.ParseHost(host)
 		if err == nil {
@@ -218,7 +218,7 @@ func proofsOf(texts map[string]string) (list []zone.RRset, err error) {
 		if err != nil {
 			return nil, err
 		}
-		set, err := zone.ParseRRset(name, zone.TypeTXT, proofTTL, []string{text})
+		set, err := zone.ParseRRset(name, zone.TypeTXT, challengeTTL, []string{text})
 		if err != nil {
 			return nil, err
 		}
@@ -228,31 +228,31 @@ func proofsOf(texts map[string]string) (list []zone.RRset, err error) {
 }
 
 // prove publishes records, and waits until all nodes and secondaries answer with them.
-func (c *certificates) prove(ctx context.Context, apex zone.Name, proofs []zone.RRset) error {
-	index, err := c.propose(state.SetRecords{Apex: apex, Sets: proofs})
+func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
+	index, err := c.propose(state.SetRecords{Apex: apex, Sets: challenges})
 	if err != nil {
 		return err
 	}
-	questions := make([]record, len(proofs))
-	for i, p := range proofs {
-		questions[i] = record{name: p.Owner, text: string(p.Data[0][1:])} // shorter than one string of a TXT record
+	expected := make([]expectedRecord, len(challenges))
+	for i, p := range challenges {
+		expected[i] = expectedRecord{name: p.Owner, text: string(p.Data[0][1:])} // shorter than one string of a TXT record
 	}
 	for {
-		why := c.term.propagation.lacking(ctx, index, questions)
-		if why == "" {
+		reason := c.term.propagation.checkRecords(ctx, index, expected)
+		if reason == "" {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("not all name servers answer with the proof for the CA: %s", why)
+			return fmt.Errorf("not all name servers answer with the proof for the CA: %s", reason)
 		case <-time.After(time.Second):
 		}
 	}
 }
 
 // keep stores the certificate, and makes other changes in the same log entry.
-func (c *certificates) keep(next Certificate, others ...state.Command) error {
-	plain, err := cbor.Marshal(next)
+func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command) error {
+	plain, err := cbor.Marshal(cert)
 	if err != nil {
 		return err
 	}
@@ -265,8 +265,8 @@ func (c *certificates) keep(next Certificate, others ...state.Command) error {
 	return err
 }
 
-func (c *certificates) propose(commands ...state.Command) (index uint64, err error) {
-	ctx, cancel := context.WithTimeout(c.term.ctx, writeTime)
+func (c *certRenewer) propose(commands ...state.Command) (index uint64, err error) {
+	ctx, cancel := context.WithTimeout(c.term.ctx, proposeTimeout)
 	defer cancel()
 	results, index, err := c.term.Node.Propose(ctx, cluster.Actor{ID: "certificate"}, commands...)
 	for _, r := range results {

@@ -14,8 +14,8 @@ import (
 
 // cookieSecret proposes a new secret for DNS cookies where there is none or the
 // current one is due, and says whether it did.
-func (r *rotator) cookieSecret(m state.State) bool {
-	due := m.Nodes().CookieSecrets().NextRotationAt()
+func (r *rotator) renewCookieSecret(st state.State) bool {
+	due := st.Nodes().CookieSecrets().NextRotationAt()
 	if r.term.Now().Unix() < due {
 		return false
 	}
@@ -24,6 +24,6 @@ func (r *rotator) cookieSecret(m state.State) bool {
 		r.term.Logger.Error("drawing a secret for DNS cookies", "error", err)
 		return false
 	}
-	results := r.send([]state.Command{c})
+	results := r.proposeCommands([]state.Command{c})
 	return len(results) == 1 && results[0].Changed
 }

@@ -26,49 +26,49 @@ import (
 )
 
 // customers plays the customers' DNS. Each zone is on two servers of a DNS host.
-type customers struct {
-	mu     sync.Mutex
-	leads  map[zone.Name]zone.Name // where their aliases lead
-	gone   map[zone.Name]bool      // zones without the aliases, by registrable name
-	random *rand.Rand
+type fakeCustomerDNS struct {
+	mu             sync.Mutex
+	cnames         map[zone.Name]zone.Name // where their aliases lead
+	recordsRemoved map[zone.Name]bool      // zones without the aliases, by registrable name
+	random         *rand.Rand
 	// timeouts is how many of a hundred checks get no answer. lame has, for each server, what is
 	// wrong with it.
-	timeouts int
-	lame     func(server int) lameness
+	timeoutPercent int
+	serverMode     func(server int) serverBehavior
 	// blind: all aliases seem to be gone. dead: the zones that nobody serves any more.
-	blind  bool
-	dead   map[zone.Name]bool
-	checks []asked // that asked for keys
+	hideAllRecords bool
+	deadZones      map[zone.Name]bool
+	queries        []traceCall // that asked for keys
 	// slow is a tenant whose customers' servers never answer in time.
-	slow string
+	slowTenant string
 }
 
-type lameness uint8
+type serverBehavior uint8
 
 const (
-	working  lameness = iota
-	refusing          // it does not serve the zone
-	outdated          // it has an old copy of the zone, without the aliases
+	serverWorking  serverBehavior = iota
+	serverRefusing                // it does not serve the zone
+	serverOutdated                // it has an old copy of the zone, without the aliases
 )
 
-type asked struct {
-	at     time.Time
-	tenant string
-	zone   zone.Name
-	whole  bool // all servers
+type traceCall struct {
+	at         time.Time
+	tenant     string
+	zone       zone.Name
+	allServers bool // all servers
 }
 
-const fakeHosts = 40
+const numFakeProviders = 40
 
-func newCustomers(seed uint64) *customers {
-	return &customers{
-		leads: make(map[zone.Name]zone.Name), gone: make(map[zone.Name]bool), dead: make(map[zone.Name]bool),
-		random: rand.New(rand.NewPCG(seed, 1)), lame: func(int) lameness { return working },
+func newFakeCustomerDNS(seed uint64) *fakeCustomerDNS {
+	return &fakeCustomerDNS{
+		cnames: make(map[zone.Name]zone.Name), recordsRemoved: make(map[zone.Name]bool), deadZones: make(map[zone.Name]bool),
+		random: rand.New(rand.NewPCG(seed, 1)), serverMode: func(int) serverBehavior { return serverWorking },
 	}
 }
 
 // zoneOf is the registrable name, of two labels.
-func zoneOf(n zone.Name) zone.Name {
+func registrableOf(n zone.Name) zone.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
@@ -76,19 +76,19 @@ func zoneOf(n zone.Name) zone.Name {
 }
 
 // serversOf are the two servers of a zone.
-func serversOf(z zone.Name) (first int) {
+func providerServerOf(z zone.Name) (first int) {
 	sum := 0
 	for i := range len(z) {
 		sum = 31*sum + int(z[i])
 	}
-	return sum & 0xffff % fakeHosts * 2
+	return sum & 0xffff % numFakeProviders * 2
 }
 
 func serverName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
 
 // Trace implements dnscheck.Prober.
-func (c *customers) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	if c.slow != "" && r.Tenant == c.slow {
+func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	if c.slowTenant != "" && r.Tenant == c.slowTenant {
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Minute):
@@ -96,22 +96,22 @@ func (c *customers) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnspr
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	z := zoneOf(r.Questions[0].Name)
-	first := serversOf(z)
-	c.checks = append(c.checks, asked{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
-	silent := c.dead[z] || c.random.IntN(100) < c.timeouts
+	z := registrableOf(r.Questions[0].Name)
+	first := providerServerOf(z)
+	c.queries = append(c.queries, traceCall{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
+	unreachable := c.deadZones[z] || c.random.IntN(100) < c.timeoutPercent
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
 		t.Question, t.Zone = q, z
 		for server := first; server < first+2; server++ {
-			how := c.lame(server)
-			if silent || how == refusing {
+			behavior := c.serverMode(server)
+			if unreachable || behavior == serverRefusing {
 				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
 				continue
 			}
 			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to, ok := c.leads[q.Name]; ok && !c.gone[z] && !c.blind && how != outdated {
+			if to, ok := c.cnames[q.Name]; ok && !c.recordsRemoved[z] && !c.hideAllRecords && behavior != serverOutdated {
 				v.Outcome, v.Aliases, v.TTL = dnsprobe.OutcomeOwnZone, []zone.Name{to}, 3600
 			}
 			if t.Views = append(t.Views, v); len(t.Views) == r.ServersPerZone {
@@ -123,19 +123,19 @@ func (c *customers) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnspr
 }
 
 // Cuts implements dnscheck.Prober.
-func (c *customers) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements dnscheck.Prober.
-func (c *customers) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (c *fakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (*customers) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (*fakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
-func (c *customers) set(change func()) {
+func (c *fakeCustomerDNS) locked(change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change()
@@ -158,8 +158,8 @@ func (n *fakeNode) GenerateNextKeys(context.Context, fairqueue.Flow, state.ID, [
 }
 
 func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) (ids []state.ID) {
-	for _, id := range n.active {
-		if share := int(id[0]); first <= share && share < until {
+	for _, id := range n.activeDomains {
+		if shard := int(id[0]); first <= shard && shard < until {
 			ids = append(ids, id)
 		}
 	}
@@ -167,17 +167,17 @@ func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) 
 }
 
 // AskHelper asks one of the other nodes, through CBOR as between real ones.
-func (n *fakeNode) CallHelper(ctx context.Context, turn int, ask, reply any) bool {
-	if len(n.others) == 0 {
+func (n *fakeNode) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
+	if len(n.helpers) == 0 {
 		return false
 	}
-	body, err := cbor.Marshal(ask)
+	body, err := cbor.Marshal(req)
 	must(n.t, err)
-	said, err := n.others[turn%len(n.others)].HandleHelperCall(ctx, body)
+	resp, err := n.helpers[helperIndex%len(n.helpers)].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
-	out, err := cbor.Marshal(said)
+	out, err := cbor.Marshal(resp)
 	must(n.t, err)
 	must(n.t, cbor.Unmarshal(out, reply))
 	return true
@@ -189,41 +189,41 @@ func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...sta
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.stuck {
+	if n.noQuorum {
 		return nil, 0, errors.New("no majority")
 	}
-	n.entries += len(commands)
+	n.numProposed += len(commands)
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: time.Now().Unix(), Actor: ActorDNSChecks, Command: c}
 	}
-	m, results, _ := n.machine.Apply(n.machine.Index()+1, entries)
-	n.machine = m
-	return results, m.Index(), nil
+	st, results, _ := n.st.Apply(n.st.Index()+1, entries)
+	n.st = st
+	return results, st.Index(), nil
 }
 
 // entryCount returns the number of commands proposed so far.
 func (n *fakeNode) entryCount() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.entries
+	return n.numProposed
 }
 
 // testCluster is a leader whose DNS checks run in a bubble of virtual time, with others that help it.
 type testCluster struct {
 	*fakeNode
 	t      testing.TB
-	dns    *customers
+	dns    *fakeCustomerDNS
 	leader *Leader
-	end    context.CancelFunc
+	cancel context.CancelFunc
 	done   chan struct{}
 }
 
 // newPlatform has domains in mode cname, as many of each tenant as are given. All of them are verified
 // and have all records, unless they are pending. Each helper sees DNS with eyes of its own.
-func newPlatform(t testing.TB, dns *customers, helpers []dnscheck.Prober) *testCluster {
+func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Prober) *testCluster {
 	t.Helper()
-	l, n := newLeader(t, func(c *Config) { c.Prober, c.Now = dns, time.Now })
+	l, n := newTestLeader(t, func(c *Config) { c.Prober, c.Now = dns, time.Now })
 	l.term.Store(nil)
 	policy := keys.DefaultPolicy()
 	n.apply(
@@ -231,58 +231,58 @@ func newPlatform(t testing.TB, dns *customers, helpers []dnscheck.Prober) *testC
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}},
 	)
-	for _, eyes := range helpers {
-		helper, err := New(Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: l.c.KEKs, Logger: l.c.Logger, Now: l.c.Now, Random: l.c.Random, Prober: eyes})
+	for _, prober := range helpers {
+		helper, err := New(Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: l.cfg.KEKs, Logger: l.cfg.Logger, Now: l.cfg.Now, Random: l.cfg.Random, Prober: prober})
 		must(t, err)
-		n.others = append(n.others, helper)
+		n.helpers = append(n.helpers, helper)
 	}
 	return &testCluster{fakeNode: n, t: t, dns: dns, leader: l}
 }
 
 // add gives a tenant more domains, each below a registered one of its own.
-func (p *testCluster) add(tenant string, count int, verified bool) (ids []state.ID) {
-	p.t.Helper()
-	return p.addNamed(tenant, count, verified, func(i int) string { return fmt.Sprintf("send.%s%d.test.", tenant, i) })
+func (tc *testCluster) addDomains(tenant string, count int, verified bool) (ids []state.ID) {
+	tc.t.Helper()
+	return tc.addNamedDomains(tenant, count, verified, func(i int) string { return fmt.Sprintf("send.%s%d.test.", tenant, i) })
 }
 
 // addNamed gives a tenant more domains. IDs are spread as those of production.
-func (p *testCluster) addNamed(tenant string, count int, verified bool, called func(i int) string) (ids []state.ID) {
-	p.t.Helper()
-	if _, ok := p.State().Accounts().Tenant(tenant); !ok {
-		p.apply(accounts.AddTenant{ID: tenant, Name: tenant})
+func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, nameOf func(i int) string) (ids []state.ID) {
+	tc.t.Helper()
+	if _, ok := tc.State().Accounts().Tenant(tenant); !ok {
+		tc.apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
 	for i := range count {
 		var id state.ID
-		binary.BigEndian.PutUint64(id[:8], uint64(p.State().DomainCount()+1)*0x9e3779b97f4a7c15)
+		binary.BigEndian.PutUint64(id[:8], uint64(tc.State().DomainCount()+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(i)+1)
-		name := parseName(p.t, called(i))
-		p.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: zoneOf(name), PaidDomain: zoneOf(name), Active: []keys.Material{{
+		name := parseName(tc.t, nameOf(i))
+		tc.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: registrableOf(name), PaidDomain: registrableOf(name), Active: []keys.Material{{
 			Algorithm: keys.RSA2048, ID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), Sealed: []byte("sealed key of " + id.String()),
 		}}})
 		ids = append(ids, id)
-		p.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
+		tc.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 		if verified {
-			p.point(id)
-			p.apply(p.found(id))
+			tc.publishRecords(id)
+			tc.apply(tc.allFoundObservation(id))
 		}
 	}
 	return ids
 }
 
 // point has a customer add all records.
-func (p *testCluster) point(id state.ID) {
-	d, _ := p.State().Domain(id)
-	p.dns.set(func() {
+func (tc *testCluster) publishRecords(id state.ID) {
+	d, _ := tc.State().Domain(id)
+	tc.dns.locked(func() {
 		for _, r := range d.CustomerRecords() {
-			p.dns.leads[r.Owner] = r.Target
+			tc.dns.cnames[r.Owner] = r.Target
 		}
-		delete(p.dns.gone, zoneOf(d.Name))
+		delete(tc.dns.recordsRemoved, registrableOf(d.Name))
 	})
 }
 
 // found is a check that found all records.
-func (p *testCluster) found(id state.ID) state.RecordDNSCheck {
-	d, _ := p.State().Domain(id)
+func (tc *testCluster) allFoundObservation(id state.ID) state.RecordDNSCheck {
+	d, _ := tc.State().Domain(id)
 	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
 	for i := range c.Records {
 		c.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < len(d.Targets.Keys)}
@@ -291,13 +291,13 @@ func (p *testCluster) found(id state.ID) state.RecordDNSCheck {
 }
 
 // unpoint has a customer remove all records.
-func (p *testCluster) unpoint(id state.ID) {
-	d, _ := p.State().Domain(id)
-	p.dns.set(func() { p.dns.gone[zoneOf(d.Name)] = true })
+func (tc *testCluster) removeRecords(id state.ID) {
+	d, _ := tc.State().Domain(id)
+	tc.dns.locked(func() { tc.dns.recordsRemoved[registrableOf(d.Name)] = true })
 }
 
-func (p *testCluster) stateOf(id state.ID) state.DomainState {
-	d, ok := p.State().Domain(id)
+func (tc *testCluster) stateOf(id state.ID) state.DomainState {
+	d, ok := tc.State().Domain(id)
 	if !ok {
 		return 0
 	}
@@ -305,24 +305,24 @@ func (p *testCluster) stateOf(id state.ID) state.DomainState {
 }
 
 // lead begins a term, in which only DNS checks run.
-func (p *testCluster) lead() {
-	ctx, end := context.WithCancel(context.Background())
-	of := &term{Config: p.leader.c, leader: p.leader, ctx: ctx}
-	of.dnsChecks, of.parents, of.rotator = newDNSChecks(of), &parentChecks{term: of}, newRotator(of)
-	p.leader.term.Store(of)
-	p.end, p.done = end, make(chan struct{})
-	of.wg.Go(of.dnsChecks.run)
-	if of.QueryParent != nil {
-		of.wg.Go(of.parents.run)
+func (tc *testCluster) startTerm() {
+	ctx, cancel := context.WithCancel(context.Background())
+	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: ctx}
+	tm.dnsChecker, tm.parents, tm.rotator = newDNSChecker(tm), &parentChecker{term: tm}, newRotator(tm)
+	tc.leader.term.Store(tm)
+	tc.cancel, tc.done = cancel, make(chan struct{})
+	tm.wg.Go(tm.dnsChecker.run)
+	if tm.QueryParent != nil {
+		tm.wg.Go(tm.parents.run)
 	}
 	go func() {
-		defer close(p.done)
-		of.wg.Wait()
-		p.leader.ended(of)
+		defer close(tc.done)
+		tm.wg.Wait()
+		tc.leader.endTerm(tm)
 	}()
 }
 
-func (p *testCluster) fall() {
-	p.end()
-	<-p.done
+func (tc *testCluster) endTerm() {
+	tc.cancel()
+	<-tc.done
 }

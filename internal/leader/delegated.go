@@ -19,101 +19,101 @@ import (
 const (
 	// delegatedBatch is how many zones are asked for at the same time, and delegatedPause is the time from one batch to
 	// the next. A thousand questions a second take a tenth of a processor.
-	delegatedBatch = 100
-	delegatedPause = 100 * time.Millisecond
+	delegatedBatchSize     = 100
+	delegatedBatchInterval = 100 * time.Millisecond
 	// delegatedBatches is how many batches follow each other before the leader returns to the platform zones.
-	delegatedBatches = 10
+	maxDelegatedBatches = 10
 	// delegatedAlone is how many zones may each count for itself. If a secondary lacks more, the server is to blame.
-	delegatedAlone = 100
+	maxIsolatedZones = 100
 )
 
 // delegated is what a secondary lacks of the delegated zones. The follower's goroutine alone changes it, under
 // secondaries.mu.
-type delegated struct {
+type delegatedZones struct {
 	// seen is the machine up to which all changes are in lacks, or at the secondary.
-	seen  state.State
-	lacks map[zone.Name]lacking
+	lastState  state.State
+	staleZones map[zone.Name]staleZone
 	// turn are the zones of lacks to check now. At next, the turn of all begins again, and rest is the pause after that.
-	turn     []zone.Name
-	next     time.Time
-	rest     time.Duration
-	copiedAt int64 // when it last had a zone that the leader asked for
+	queue          []zone.Name
+	nextPassAt     time.Time
+	passBackoff    time.Duration
+	lastTransferAt int64 // when it last had a zone that the leader asked for
 	// hasAt is the index of a machine all of whose zones it has, or later ones; 0: the leader has not asked for all zones
 	// yet. hasUntil is as in SecondaryState, without the zones that count for themselves.
-	hasAt    uint64
-	hasUntil int64
-	silent   bool // it did not answer for the catalog last time
+	syncedIndex        uint64
+	syncedUntil        int64
+	catalogUnreachable bool // it did not answer for the catalog last time
 }
 
 // lacking is a zone that the secondary may lack a change of.
-type lacking struct {
-	serial uint32 // that it is to have
-	since  int64  // when the leader knew that it lacks the change; 0: it has not asked yet
-	why    string
+type staleZone struct {
+	wantSerial uint32 // that it is to have
+	staleSince int64  // when the leader knew that it lacks the change; 0: it has not asked yet
+	problem    string
 	// hadAt and hadUntil are as hasAt and hasUntil, for this zone alone.
-	hadAt    uint64
-	hadUntil int64
-	has      bool // it has the change
+	syncedIndex uint64
+	syncedUntil int64
+	upToDate    bool // it has the change
 }
 
 // takeIn notes the zones that changed.
-func (f *follower) takeIn(m state.State, one *platform.Secondary) {
-	if !one.ServesDelegated {
-		f.delegated = delegated{}
+func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Secondary) {
+	if !sec.ServesDelegated {
+		w.delegatedZones = delegatedZones{}
 		return
 	}
-	first := f.lacks == nil
+	first := w.staleZones == nil
 	if first {
-		f.lacks, f.rest = make(map[zone.Name]lacking), secondaryFirst
+		w.staleZones, w.passBackoff = make(map[zone.Name]staleZone), minSerialPollInterval
 	}
-	for _, z := range m.DelegatedZonesChangedSince(f.seen) {
-		was, waits := f.lacks[z.Apex]
-		if !waits {
-			was.hadAt, was.hadUntil = f.seen.Index(), f.seen.Time()
+	for _, z := range st.DelegatedZonesChangedSince(w.lastState) {
+		stale, known := w.staleZones[z.Apex]
+		if !known {
+			stale.syncedIndex, stale.syncedUntil = w.lastState.Index(), w.lastState.Time()
 		}
-		if was.serial = z.Serial; !first && was.since == 0 {
-			was.since = f.term.Now().Unix()
+		if stale.wantSerial = z.Serial; !first && stale.staleSince == 0 {
+			stale.staleSince = w.term.Now().Unix()
 		}
-		if !waits {
-			soon := f.term.Now().Add(secondaryFirst)
-			if len(f.lacks) == 0 || soon.Before(f.next) {
-				f.next = soon // never later than it was: else zones would wait as long as others change
+		if !known {
+			soon := w.term.Now().Add(minSerialPollInterval)
+			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
+				w.nextPassAt = soon // never later than it was: else zones would wait as long as others change
 			}
-			f.turn, f.rest = append(f.turn, z.Apex), secondaryFirst
+			w.queue, w.passBackoff = append(w.queue, z.Apex), minSerialPollInterval
 		}
-		f.lacks[z.Apex] = was
+		w.staleZones[z.Apex] = stale
 	}
-	f.seen = m
-	f.settle()
+	w.lastState = st
+	w.updateSyncPoint()
 }
 
 // settle notes up to when the secondary has all changes. On a busy platform, it always lacks the last ones.
-func (f *follower) settle() {
-	if len(f.lacks) > delegatedBatch*delegatedBatches {
+func (w *secondaryWatcher) updateSyncPoint() {
+	if len(w.staleZones) > delegatedBatchSize*maxDelegatedBatches {
 		return // to check 100,000 each time takes too long
 	}
-	f.hasAt, f.hasUntil = f.seen.Index(), f.seen.Time()+1 // with the changes of that second
-	for _, z := range f.lacks {
-		f.hasAt = min(f.hasAt, z.hadAt)
-		if !f.alone(z) {
-			f.hasUntil = min(f.hasUntil, z.hadUntil)
+	w.syncedIndex, w.syncedUntil = w.lastState.Index(), w.lastState.Time()+1 // with the changes of that second
+	for _, z := range w.staleZones {
+		w.syncedIndex = min(w.syncedIndex, z.syncedIndex)
+		if !w.isIsolated(z) {
+			w.syncedUntil = min(w.syncedUntil, z.syncedUntil)
 		}
 	}
 }
 
 // alone says whether a zone that the secondary lacks counts for itself: it copied another one later, so the server works.
-func (d *delegated) alone(z lacking) bool {
-	return z.since != 0 && d.copiedAt >= z.since && len(d.lacks) <= delegatedAlone
+func (d *delegatedZones) isIsolated(z staleZone) bool {
+	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIsolatedZones
 }
 
 // copied says whether the secondary has all delegated zones of a machine, or later ones. Zones that it has lacked for so long
 // that it must refuse them do not count, so that one malformed zone keeps no new secondary out of service.
-func (f *follower) copied(index uint64) bool {
-	if f.hasAt >= index {
+func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
+	if w.syncedIndex >= index {
 		return true
 	}
-	for apex, z := range f.lacks {
-		if z.hadAt < index && (!f.alone(z) || !f.term.over(apex.Host(), copiedZone, z.since)) {
+	for apex, z := range w.staleZones {
+		if z.syncedIndex < index && (!w.isIsolated(z) || !w.term.waitExpired(apex.Host(), waitDelegatedZoneTransfer, z.staleSince)) {
 			return false
 		}
 	}
@@ -122,120 +122,120 @@ func (f *follower) copied(index uint64) bool {
 
 // noteAnswer notes whether the secondary answered for the catalog. If it was away, it may have come back with older copies. So
 // it may lack changes in any zone until the leader has asked it for all.
-func (f *follower) noteAnswer(m state.State, one *platform.Secondary, answers bool) {
-	if answers && f.silent {
-		f.delegated = delegated{}
-		f.takeIn(m, one)
+func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Secondary, answered bool) {
+	if answered && w.catalogUnreachable {
+		w.delegatedZones = delegatedZones{}
+		w.addChangedZones(st, sec)
 	}
-	f.silent = !answers
+	w.catalogUnreachable = !answered
 }
 
 // checkDelegated tells the secondary of changes in some of the zones, or asks it whether it has them.
-func (f *follower) checkDelegated(one *platform.Secondary) {
-	for range delegatedBatches {
-		now := f.term.Now()
-		if len(f.turn) == 0 && !now.Before(f.next) {
-			f.turn = slices.Collect(maps.Keys(f.lacks))
-			f.next, f.rest = now.Add(f.rest), min(2*f.rest, max(secondaryEvery, f.term.MinRoundInterval))
+func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
+	for range maxDelegatedBatches {
+		now := w.term.Now()
+		if len(w.queue) == 0 && !now.Before(w.nextPassAt) {
+			w.queue = slices.Collect(maps.Keys(w.staleZones))
+			w.nextPassAt, w.passBackoff = now.Add(w.passBackoff), min(2*w.passBackoff, max(maxSerialPollInterval, w.term.MinRoundInterval))
 		}
-		if len(f.turn) == 0 || f.silent {
+		if len(w.queue) == 0 || w.catalogUnreachable {
 			return
 		}
-		batch := f.turn[:min(len(f.turn), delegatedBatch)]
-		found := make([]lacking, len(batch))
+		batch := w.queue[:min(len(w.queue), delegatedBatchSize)]
+		results := make([]staleZone, len(batch))
 		var wg sync.WaitGroup
 		for i, apex := range batch {
-			wg.Go(func() { found[i] = f.checkZone(one, apex, f.lacks[apex]) })
+			wg.Go(func() { results[i] = w.checkDelegatedZone(sec, apex, w.staleZones[apex]) })
 		}
 		wg.Wait()
-		f.mu.Lock()
+		w.mu.Lock()
 		for i, apex := range batch {
-			if found[i].has {
-				f.copiedAt = f.term.Now().Unix()
+			if results[i].upToDate {
+				w.lastTransferAt = w.term.Now().Unix()
 			}
-			if found[i].has || found[i] == (lacking{}) {
-				delete(f.lacks, apex)
-				f.rest = secondaryFirst
+			if results[i].upToDate || results[i] == (staleZone{}) {
+				delete(w.staleZones, apex)
+				w.passBackoff = minSerialPollInterval
 			} else {
-				f.lacks[apex] = found[i]
+				w.staleZones[apex] = results[i]
 			}
 		}
-		f.settle()
-		f.mu.Unlock()
-		if f.turn = f.turn[len(batch):]; len(f.turn) == 0 || !f.term.sleep(delegatedPause) {
+		w.updateSyncPoint()
+		w.mu.Unlock()
+		if w.queue = w.queue[len(batch):]; len(w.queue) == 0 || !w.term.sleep(delegatedBatchInterval) {
 			return
 		}
 	}
 }
 
 // checkZone gives what the secondary lacks of a zone; the zero value: the zone is gone.
-func (f *follower) checkZone(one *platform.Secondary, apex zone.Name, z lacking) lacking {
-	if _, _, ok := f.seen.DelegatedZone(apex); !ok {
-		return lacking{} // the customer left, even if the secondary still has an old copy
+func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone.Name, z staleZone) staleZone {
+	if _, _, ok := w.lastState.DelegatedZone(apex); !ok {
+		return staleZone{} // the customer left, even if the secondary still has an old copy
 	}
-	if z.since == 0 || z.why != "" { // else it is news, of which the secondary was not told
-		serial, err := f.serial(one, apex)
+	if z.staleSince == 0 || z.problem != "" { // else it is news, of which the secondary was not told
+		serial, err := w.queryOldestSerial(sec, apex)
 		switch {
-		case err == nil && serial == z.serial:
-			return lacking{has: true}
-		case err == nil && int32(serial-z.serial) > 0:
-			z.why = fmt.Sprintf("it has serial %d, and the nodes have %d: delete its copy of this zone", serial, z.serial)
+		case err == nil && serial == z.wantSerial:
+			return staleZone{upToDate: true}
+		case err == nil && int32(serial-z.wantSerial) > 0:
+			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d: delete its copy of this zone", serial, z.wantSerial)
 		case err == nil:
-			z.why = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.serial)
+			z.problem = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.wantSerial)
 		default:
-			z.why = oneLine(err.Error())
+			z.problem = oneLine(err.Error())
 		}
 	}
-	if z.since == 0 {
-		z.since = f.term.Now().Unix()
+	if z.staleSince == 0 {
+		z.staleSince = w.term.Now().Unix()
 	}
-	ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
+	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 	defer cancel()
-	if err := f.term.SendNotify(ctx, one, apex); err != nil {
-		z.why = oneLine(err.Error())
-	} else if z.why == "" {
-		z.why = "it was told of a change"
+	if err := w.term.SendNotify(ctx, sec, apex); err != nil {
+		z.problem = oneLine(err.Error())
+	} else if z.problem == "" {
+		z.problem = "it was told of a change"
 	}
 	return z
 }
 
 // each are the states of the zones that count for themselves.
-func (d *delegated) each(name string) (list []SecondaryState) {
-	for apex, z := range d.lacks {
-		if d.alone(z) {
-			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.serial, BehindSince: z.since, SyncedUntil: z.hadUntil, Problem: z.why, IsDelegatedZone: true})
+func (d *delegatedZones) isolatedStates(name string) (list []SecondaryState) {
+	for apex, z := range d.staleZones {
+		if d.isIsolated(z) {
+			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.wantSerial, BehindSince: z.staleSince, SyncedUntil: z.syncedUntil, Problem: z.problem, IsDelegatedZone: true})
 		}
 	}
 	return list
 }
 
 // addTo adds what the secondary lacks of the delegated zones to what the leader knows of its copy of the catalog.
-func (d *delegated) addTo(s *SecondaryState) {
+func (d *delegatedZones) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return
 	}
-	s.SyncedUntil = min(s.SyncedUntil+1, d.hasUntil)
-	unknown, lacks, first, of := 0, 0, lacking{}, zone.Name("")
-	for apex, z := range d.lacks {
-		if d.alone(z) {
+	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
+	numUnchecked, numStale, oldest, oldestApex := 0, 0, staleZone{}, zone.Name("")
+	for apex, z := range d.staleZones {
+		if d.isIsolated(z) {
 			continue
 		}
-		lacks++
+		numStale++
 		switch {
-		case z.since == 0:
-			unknown++
-		case first.since == 0 || z.since < first.since || z.since == first.since && apex < of:
-			first, of = z, apex
+		case z.staleSince == 0:
+			numUnchecked++
+		case oldest.staleSince == 0 || z.staleSince < oldest.staleSince || z.staleSince == oldest.staleSince && apex < oldestApex:
+			oldest, oldestApex = z, apex
 		}
 	}
-	if first.since != 0 && (s.BehindSince == 0 || first.since < s.BehindSince) {
-		s.BehindSince = first.since
+	if oldest.staleSince != 0 && (s.BehindSince == 0 || oldest.staleSince < s.BehindSince) {
+		s.BehindSince = oldest.staleSince
 	}
 	switch {
-	case s.Problem != "" || lacks == 0:
-	case first.since != 0:
-		s.Problem = fmt.Sprintf("it lacks changes in %d delegated zones, such as %s: %s", lacks-unknown, of.Host(), first.why)
+	case s.Problem != "" || numStale == 0:
+	case oldest.staleSince != 0:
+		s.Problem = fmt.Sprintf("it lacks changes in %d delegated zones, such as %s: %s", numStale-numUnchecked, oldestApex.Host(), oldest.problem)
 	default:
-		s.Problem = fmt.Sprintf("the leader has not asked it for %d delegated zones yet", unknown)
+		s.Problem = fmt.Sprintf("the leader has not asked it for %d delegated zones yet", numUnchecked)
 	}
 }

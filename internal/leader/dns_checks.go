@@ -30,19 +30,19 @@ import (
 
 const (
 	// checkTick is the time between two rounds.
-	checkTick = time.Second
+	checkRoundInterval = time.Second
 	// checkTime bounds another node's check for the leader. For the leader's own checks see dnsprobe.Effort.
-	checkTime = time.Minute
+	helperCheckTimeout = time.Minute
 	// confirmAfter is the time between bad news and the check that confirms it.
-	confirmAfter = 10 * time.Minute
+	confirmDelay = 10 * time.Minute
 	// silentAfter is how long nobody can be asked about a domain until that is bad news.
-	silentAfter = time.Hour
+	unreachableGracePeriod = time.Hour
 	// helpers is how many members are tried for a second check, until this node takes it.
-	helpers = 2
+	maxHelperAttempts = 2
 	// elsewhereEvery says that another node repeats every fourth check of a domain that is not verified.
-	elsewhereEvery = 4
+	checksPerHelperCheck = 4
 	// maxHelps is how many checks a node takes for the leader at a time.
-	maxHelps = 64
+	maxConcurrentHelperChecks = 64
 )
 
 // DNSCheckCounts count the DNS checks since this node started, by what they found.
@@ -60,34 +60,34 @@ type DNSCheckCounts struct {
 }
 
 // result is what a check is counted as.
-type result uint8
+type checkResult uint8
 
 const (
-	resultSame result = iota
-	resultBetter
-	resultWorse
+	resultUnchanged checkResult = iota
+	resultImproved
+	resultRegressed
 	resultRefuted
 	resultUnknown
 	resultBusy
 )
 
-func (c *DNSCheckCounts) add(r result) {
+func (c *DNSCheckCounts) add(r checkResult) {
 	*[...]*uint64{&c.Unchanged, &c.Improved, &c.Regressed, &c.Refuted, &c.Unknown, &c.Busy}[r]++
 }
 
 // finding is what one check came to.
-type finding struct {
-	result result
-	state  state.DomainState // of the domain, afterwards
-	found  *DNSCheckStatus   // nil: nothing new to tell
-	bad    *badNews          // bad news that has to be confirmed
-	silent bool              // nobody answered
-	rest   bool              // only the first key's record was checked
+type checkOutcome struct {
+	result      checkResult
+	state       state.DomainState // of the domain, afterwards
+	report      *DNSCheckStatus   // nil: nothing new to tell
+	failure     *pendingFailure   // bad news that has to be confirmed
+	unreachable bool              // nobody answered
+	partial     bool              // only the first key's record was checked
 }
 
 // badNews is what one check found worse than before.
-type badNews struct {
-	news      state.RecordDNSCheck
+type pendingFailure struct {
+	obs       state.RecordDNSCheck
 	since     int64 // of the first check
 	preserved bool  // it waits, because too many domains have some
 	// confirmer is set if this node reaches nobody, and another one saw the bad news. Then a third node has to confirm it, and this is its
@@ -96,119 +96,119 @@ type badNews struct {
 }
 
 // dnsChecks is how the leader watches all customers' DNS.
-type dnsChecks struct {
+type dnsChecker struct {
 	term             *term
-	hosts            hosts
+	prober           trackingProber
 	selfPreservation selfPreservation
 	// resolvers is what is wrong with this node's resolvers; nil: not known yet.
-	resolvers atomic.Pointer[string]
+	resolverProblem atomic.Pointer[string]
 
 	mu sync.Mutex // guards what follows
-	watch
-	walks
+	checkScheduler
+	domainScanner
 }
 
-func newDNSChecks(t *term) *dnsChecks {
-	l := &dnsChecks{term: t, hosts: hosts{Prober: t.Prober, now: t.Now}}
-	l.selfPreservation.logger = t.Logger
-	return l
+func newDNSChecker(t *term) *dnsChecker {
+	c := &dnsChecker{term: t, prober: trackingProber{Prober: t.Prober, now: t.Now}}
+	c.selfPreservation.logger = t.Logger
+	return c
 }
 
 // run is the goroutine that starts the checks.
-func (c *dnsChecks) run() {
+func (c *dnsChecker) run() {
 	for round := 0; ; round++ {
-		m, now := c.term.Node.State(), c.term.Now()
-		switch s := m.Settings(); {
+		st, now := c.term.Node.State(), c.term.Now()
+		switch s := st.Settings(); {
 		case !s.VerificationDisabled:
-			c.selfPreservation.weigh(m, now.Unix())
-			c.askActive(now)
-			for _, v := range c.round(m, now) {
-				c.term.wg.Go(func() { c.check(v) })
+			c.selfPreservation.evaluate(st, now.Unix())
+			c.fetchActiveDomains(now)
+			for _, job := range c.dueChecks(st, now) {
+				c.term.wg.Go(func() { c.runCheck(job) })
 			}
 		default:
-			c.demo(m, round)
+			c.checkDemoDomains(st, round)
 		}
-		if !c.term.sleep(max(checkTick, c.term.MinRoundInterval)) {
+		if !c.term.sleep(max(checkRoundInterval, c.term.MinRoundInterval)) {
 			return
 		}
 	}
 }
 
 // round says which domains to check now.
-func (c *dnsChecks) round(m state.State, now time.Time) []visit {
+func (c *dnsChecker) dueChecks(st state.State, now time.Time) []checkJob {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.takeIn(m, now)
-	return append(c.queued(m, now), c.walked(m, now, func(id state.ID) bool { return c.known[id] != nil })...)
+	c.enqueueWaiting(st, now)
+	return append(c.popDue(st, now), c.scanDue(st, now, func(id state.ID) bool { return c.entries[id] != nil })...)
 }
 
 // visit is one check to be done.
-type visit struct {
+type checkJob struct {
 	domain *state.Domain
 	// watched is nil where the domain is visited on a walk.
-	watched *watched
+	entry *scheduleEntry
 	// first: only what proves the domain is asked. quick: one server is enough, if it says what is known.
-	first, quick bool
-	rank         dnsprobe.Priority
-	effort       *dnsprobe.QueryBudget
+	isFirst, isQuick bool
+	priority         dnsprobe.Priority
+	budget           *dnsprobe.QueryBudget
 	// bad is the news to be confirmed, and turn chooses the member that does.
-	bad    *badNews
-	turn   int
-	silent int64 // since when nobody answers; 0: somebody did
-	number int   // counts the checks of a domain in the queue, from 1
+	failure          *pendingFailure
+	helperIndex      int
+	unreachableSince int64 // since when nobody answers; 0: somebody did
+	checkNumber      int   // counts the checks of a domain in the queue, from 1
 }
 
 // check does one DNS check, and has what it found committed where that counts.
-func (c *dnsChecks) check(v visit) {
-	ctx, effort := dnsprobe.WithQueryBudget(c.term.ctx, v.rank)
-	defer effort.Release()
-	v.effort = effort
-	var f finding
+func (c *dnsChecker) runCheck(job checkJob) {
+	ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, job.priority)
+	defer budget.Release()
+	job.budget = budget
+	var out checkOutcome
 	switch {
-	case v.bad != nil:
-		f = c.confirm(ctx, v)
-	case v.first:
-		f = c.first(ctx, v)
-	case v.quick:
-		f = c.quick(ctx, v)
+	case job.failure != nil:
+		out = c.confirmFailure(ctx, job)
+	case job.isFirst:
+		out = c.runFirstCheck(ctx, job)
+	case job.isQuick:
+		out = c.runQuickCheck(ctx, job)
 	default:
-		f = c.full(ctx, v)
+		out = c.runFullCheck(ctx, job)
 	}
-	if f.state != state.DomainVerified && f.result != resultBusy && c.verifiedElsewhere(v) {
-		f = finding{result: resultBetter, state: state.DomainVerified}
+	if out.state != state.DomainVerified && out.result != resultBusy && c.verifyViaHelpers(job) {
+		out = checkOutcome{result: resultImproved, state: state.DomainVerified}
 	}
-	if f.state == state.DomainVerified {
-		c.remind(v.domain.ID)
+	if out.state == state.DomainVerified {
+		c.sendRecordReminder(job.domain.ID)
 	}
 	if c.term.ctx.Err() == nil {
-		c.settle(v, f)
+		c.finishCheck(job, out)
 	}
 }
 
 // verifiedElsewhere has a domain verified if other nodes find its records: this node's resolver may name the wrong servers. For a pending
 // domain, one node is enough. It asks one now and then, and all in the domain's last minutes. For a domain whose records two nodes found
 // gone, it takes two: one node's resolver may still name the customer's old DNS host.
-func (c *dnsChecks) verifiedElsewhere(v visit) bool {
-	asks, needed := 0, 1
-	switch d := v.domain; {
-	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= freshFor:
-		asks = len(c.term.Serving.List())
-	case d.State == state.DomainVerified || v.number == 0 || v.number%elsewhereEvery != 0:
+func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
+	numHelpers, needed := 0, 1
+	switch d := job.domain; {
+	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= switchCheckTTL:
+		numHelpers = len(c.term.Serving.List())
+	case d.State == state.DomainVerified || job.checkNumber == 0 || job.checkNumber%checksPerHelperCheck != 0:
 	case d.State == state.DomainPending:
-		asks = 1
+		numHelpers = 1
 	default:
-		asks, needed = 2, 2
+		numHelpers, needed = 2, 2
 	}
-	for i := 0; asks-i >= needed; i++ {
-		news, saw := c.askHelper(c.term.ctx, v, v.number/elsewhereEvery+i)
-		d, ok := c.term.Node.State().Domain(v.domain.ID)
-		if !ok || !saw {
+	for i := 0; numHelpers-i >= needed; i++ {
+		obs, answered := c.checkViaHelper(c.term.ctx, job, job.checkNumber/checksPerHelperCheck+i)
+		d, ok := c.term.Node.State().Domain(job.domain.ID)
+		if !ok || !answered {
 			continue
 		}
-		if good, any := dnscheck.KeepOnlyImprovements(d, news); any && d.StateAfterCheck(good, c.term.Now().Unix()) == state.DomainVerified {
+		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
 			if needed--; needed == 0 {
-				_, done := c.propose(c.term.ctx, good)
-				return done
+				_, committed := c.commitObservation(c.term.ctx, improvement)
+				return committed
 			}
 		}
 	}
@@ -216,127 +216,127 @@ func (c *dnsChecks) verifiedElsewhere(v visit) bool {
 }
 
 // remind has the platform told if the next key is due soon and its customer has to add a record before.
-func (c *dnsChecks) remind(id state.ID) {
-	m := c.term.Node.State()
-	if d, ok := m.Domain(id); ok && m.NeedsRecordReminder(d, c.term.Now().Unix()) {
-		c.propose(c.term.ctx, dnscheck.EmptyResult(d))
+func (c *dnsChecker) sendRecordReminder(id state.ID) {
+	st := c.term.Node.State()
+	if d, ok := st.Domain(id); ok && st.NeedsRecordReminder(d, c.term.Now().Unix()) {
+		c.commitObservation(c.term.ctx, dnscheck.EmptyResult(d))
 	}
 }
 
 // first asks only for the record of a new domain's first key. If it is there, the domain is verified.
-func (c *dnsChecks) first(ctx context.Context, v visit) finding {
-	m := c.term.Node.State()
-	d, ok := m.Domain(v.domain.ID)
+func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutcome {
+	st := c.term.Node.State()
+	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return finding{}
+		return checkOutcome{}
 	}
-	news, found, err := dnscheck.CheckInitial(ctx, &c.hosts, m, d)
-	f := finding{state: d.State}
+	obs, found, err := dnscheck.CheckInitial(ctx, &c.prober, st, d)
+	out := checkOutcome{state: d.State}
 	switch {
-	case v.effort.ServerBusy():
-		f.result = resultBusy
+	case job.budget.ServerBusy():
+		out.result = resultBusy
 	case err != nil:
-		return c.full(ctx, v) // another node may have an answer
+		return c.runFullCheck(ctx, job) // another node may have an answer
 	case found:
-		refusal, done := c.propose(ctx, news)
-		if refusal != "" {
-			return f // the next check tells why
+		rejection, committed := c.commitObservation(ctx, obs)
+		if rejection != "" {
+			return out // the next check tells why
 		}
-		if f.result = resultUnknown; done {
-			f.result, f.rest = resultBetter, true
+		if out.result = resultUnknown; committed {
+			out.result, out.partial = resultImproved, true
 		}
 		if d, ok = c.term.Node.State().Domain(d.ID); ok {
-			f.state = d.State
+			out.state = d.State
 		}
 	}
-	return f
+	return out
 }
 
 // quick asks one server. If that says something new, it does a full check.
-func (c *dnsChecks) quick(ctx context.Context, v visit) finding {
-	m := c.term.Node.State()
-	d, ok := m.Domain(v.domain.ID)
+func (c *dnsChecker) runQuickCheck(ctx context.Context, job checkJob) checkOutcome {
+	st := c.term.Node.State()
+	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return finding{}
+		return checkOutcome{}
 	}
-	is, err := dnscheck.CheckQuick(ctx, &c.hosts, m, d)
+	unchanged, err := dnscheck.CheckQuick(ctx, &c.prober, st, d)
 	switch {
-	case v.effort.ServerBusy():
-		return finding{result: resultBusy, state: d.State}
+	case job.budget.ServerBusy():
+		return checkOutcome{result: resultBusy, state: d.State}
 	case err != nil:
-		return finding{result: resultUnknown, state: d.State, silent: true}
-	case is && d.UnreachableSince == 0 && !d.IsChangedByCheck(dnscheck.EmptyResult(d), c.term.Now().Unix()):
-		return finding{state: d.State}
+		return checkOutcome{result: resultUnknown, state: d.State, unreachable: true}
+	case unchanged && d.UnreachableSince == 0 && !d.IsChangedByCheck(dnscheck.EmptyResult(d), c.term.Now().Unix()):
+		return checkOutcome{state: d.State}
 	}
-	return c.full(ctx, v)
+	return c.runFullCheck(ctx, job)
 }
 
 // full checks all of a domain's records. Good news is committed.
-func (c *dnsChecks) full(ctx context.Context, v visit) finding {
-	m := c.term.Node.State()
-	d, ok := m.Domain(v.domain.ID)
+func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcome {
+	st := c.term.Node.State()
+	d, ok := st.Domain(job.domain.ID)
 	if !ok {
-		return finding{}
+		return checkOutcome{}
 	}
-	report, err := dnscheck.CheckFull(ctx, &c.hosts, m, d)
-	if v.effort.ServerBusy() {
-		return finding{result: resultBusy, state: d.State}
+	report, err := dnscheck.CheckFull(ctx, &c.prober, st, d)
+	if job.budget.ServerBusy() {
+		return checkOutcome{result: resultBusy, state: d.State}
 	}
 	now := c.term.Now().Unix()
-	f := finding{state: d.State, found: NewDNSCheckStatus(report, err, now)}
-	news := report.Command()
+	out := checkOutcome{state: d.State, report: NewDNSCheckStatus(report, err, now)}
+	obs := report.Command()
 	if err != nil && len(report.Servers) > 0 {
-		f.result = resultUnknown
-		return f
+		out.result = resultUnknown
+		return out
 	}
 	if err != nil { // perhaps only this node reaches nobody. Then another one's good news counts, and two others' bad news
-		other, turn, saw := c.elsewhere(ctx, v)
-		if saw {
-			c.hosts.answersElsewhere()
+		helperObs, helperIndex, answered := c.checkViaAnyHelper(ctx, job)
+		if answered {
+			c.prober.markIsolated()
 		}
-		better, any := dnscheck.KeepOnlyImprovements(d, other)
-		if !any {
-			f.result, f.silent, f.bad = resultUnknown, true, c.silence(d, report, v.silent, now)
-			if saw && len(c.term.Serving.List()) > 2 && !waits(d) && d.IsChangedByCheck(other, now) { // a third node can confirm it
-				f.bad = c.unconfirmed(d, other, now)
-				f.bad.confirmer = turn + 1
+		helperImprovement, improved := dnscheck.KeepOnlyImprovements(d, helperObs)
+		if !improved {
+			out.result, out.unreachable, out.failure = resultUnknown, true, c.unreachableFailure(d, report, job.unreachableSince, now)
+			if answered && len(c.term.Serving.List()) > 2 && !awaitsRecords(d) && d.IsChangedByCheck(helperObs, now) { // a third node can confirm it
+				out.failure = c.newPendingFailure(d, helperObs, now)
+				out.failure.confirmer = helperIndex + 1
 			}
-			return f
+			return out
 		}
-		news = better
+		obs = helperImprovement
 	}
-	good, any := dnscheck.KeepOnlyImprovements(d, news)
-	if waits(d) {
-		good = news // there is nothing to lose
+	improvement, improved := dnscheck.KeepOnlyImprovements(d, obs)
+	if awaitsRecords(d) {
+		improvement = obs // there is nothing to lose
 	}
-	if (any || waits(d)) && d.IsChangedByCheck(good, now) {
-		refusal, done := c.propose(ctx, good)
-		if refusal != "" {
-			f.found.Notes = append(f.found.Notes, i18n.Message{Text: refusal})
+	if (improved || awaitsRecords(d)) && d.IsChangedByCheck(improvement, now) {
+		rejection, committed := c.commitObservation(ctx, improvement)
+		if rejection != "" {
+			out.report.Notes = append(out.report.Notes, i18n.Message{Text: rejection})
 		}
-		if !done {
-			if refusal == "" {
-				f.result = resultUnknown // so that the leader checks again
+		if !committed {
+			if rejection == "" {
+				out.result = resultUnknown // so that the leader checks again
 			}
-			return f
+			return out
 		}
-		if any {
-			f.result = resultBetter
+		if improved {
+			out.result = resultImproved
 		}
-		m = c.term.Node.State()
-		if d, ok = m.Domain(d.ID); !ok {
-			return f
+		st = c.term.Node.State()
+		if d, ok = st.Domain(d.ID); !ok {
+			return out
 		}
-		f.state, f.found.CheckedAt = d.State, max(now, m.Time()) // what it saw is no older than the domain's state
+		out.state, out.report.CheckedAt = d.State, max(now, st.Time()) // what it saw is no older than the domain's state
 	}
-	if !waits(d) && d.IsChangedByCheck(news, now) {
-		f.bad = c.unconfirmed(d, news, now)
+	if !awaitsRecords(d) && d.IsChangedByCheck(obs, now) {
+		out.failure = c.newPendingFailure(d, obs, now)
 	}
-	return f
+	return out
 }
 
 // waits says whether a domain waits for its customer's records.
-func waits(d *state.Domain) bool {
+func awaitsRecords(d *state.Domain) bool {
 	return d.State == state.DomainPending || d.State == state.DomainLost
 }
 
@@ -345,12 +345,12 @@ const ActorDNSChecks = "dns-checks"
 
 // propose commits what a check found. done is false if that was not possible; refusal is why the domain
 // does not get what its records ask for.
-func (c *dnsChecks) propose(ctx context.Context, news state.RecordDNSCheck) (refusal string, done bool) {
-	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, news)
+func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSCheck) (rejection string, committed bool) {
+	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, obs)
 	switch {
 	case err != nil:
 		if c.term.ctx.Err() == nil {
-			c.term.Logger.Info("what a customer's DNS holds is not committed; the leader will check again", "id", news.ID, "error", err)
+			c.term.Logger.Info("what a customer's DNS holds is not committed; the leader will check again", "id", obs.ID, "error", err)
 		}
 		return "", false
 	case results[0].Rejection != nil:

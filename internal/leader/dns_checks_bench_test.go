@@ -7,21 +7,21 @@ import (
 
 // BenchmarkQuietDay is what the leader's own part costs of a daily check of one domain that is as it
 // was. The questions come on top: see internal/dnsprobe.
-func BenchmarkQuietDay(b *testing.B) {
+func BenchmarkScanUnchangedDomain(b *testing.B) {
 	const domains = 10_000
-	dns := newCustomers(1)
-	p := newPlatform(b, dns, nil)
-	p.add("acme", domains, true)
-	of := &term{Config: p.leader.c, leader: p.leader, ctx: b.Context()}
-	l := newDNSChecks(of)
-	now := time.Now().Truncate(dailyWalk)
+	dns := newFakeCustomerDNS(1)
+	tc := newTestCluster(b, dns, nil)
+	tc.addDomains("acme", domains, true)
+	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: b.Context()}
+	checker := newDNSChecker(tm)
+	now := time.Now().Truncate(fullScanPeriod)
 	b.ReportAllocs()
-	for checked := 0; checked < b.N; now = now.Add(checkTick) {
-		for _, v := range l.round(p.State(), now) {
-			l.check(v)
+	for checked := 0; checked < b.N; now = now.Add(checkRoundInterval) {
+		for _, job := range checker.dueChecks(tc.State(), now) {
+			checker.runCheck(job)
 			checked++
 		}
-		dns.checks = dns.checks[:0]
+		dns.queries = dns.queries[:0]
 	}
-	b.ReportMetric(float64(len(l.known)), "remembered")
+	b.ReportMetric(float64(len(checker.entries)), "remembered")
 }

@@ -12,11 +12,11 @@ import (
 // that something is wrong. So they also see what the last check found.
 
 // silentTries is how many checks in a row must have had no answer until people are told.
-const silentTries = 2
+const minUnreachableChecks = 2
 
 // LastDNSChecks asks the leader for its last check of each of some domains, in their order. It returns nil if there is no leader to ask.
 func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckStatus {
-	list, ok := askLeader[[]DNSCheckStatus](ctx, l, question{Kind: subjectDNSChecks, Domains: ids})
+	list, ok := callLeader[[]DNSCheckStatus](ctx, l, leaderRequest{Kind: requestLastDNSChecks, Domains: ids})
 	if !ok || len(list) != len(ids) {
 		return nil
 	}
@@ -26,25 +26,25 @@ func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckSt
 // Doubted asks the leader which verified domains have trouble that their state does not show: nobody answers for them, or
 // a key's record does not work. They are in order of ID.
 func (l *Leader) SuspectDomains(ctx context.Context) []state.ID {
-	list, _ := askLeader[[]state.ID](ctx, l, question{Kind: subjectDoubted})
+	list, _ := callLeader[[]state.ID](ctx, l, leaderRequest{Kind: requestSuspectDomains})
 	return list
 }
 
 // doubted are these domains.
-func (c *dnsChecks) doubted() []state.ID {
-	m, list := c.term.Node.State(), []state.ID{}
-	if m.Settings().VerificationDisabled {
+func (c *dnsChecker) suspectDomains() []state.ID {
+	st, list := c.term.Node.State(), []state.ID{}
+	if st.Settings().VerificationDisabled {
 		return list
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, check := range c.results {
-		d, ok := m.Domain(id)
+		d, ok := st.Domain(id)
 		if !ok || d.State != state.DomainVerified {
 			continue
 		}
-		w := c.known[id]
-		if len(check.Records) == 0 && w != nil && w.silent != 0 && w.tries >= silentTries || check.doubts(d) {
+		e := c.entries[id]
+		if len(check.Records) == 0 && e != nil && e.unreachableSince != 0 && e.numInconclusive >= minUnreachableChecks || check.hasUnconfirmedKeyProblem(d) {
 			list = append(list, id)
 		}
 	}
@@ -53,13 +53,13 @@ func (c *dnsChecks) doubted() []state.ID {
 }
 
 // doubts says whether the customer has to fix a key's record that does not count as missing.
-func (s *DNSCheckStatus) doubts(d *state.Domain) bool {
+func (s *DNSCheckStatus) hasUnconfirmedKeyProblem(d *state.Domain) bool {
 	for i, r := range d.CustomerRecords() {
 		if i >= len(s.Records) || s.Records[i].Value != r.Value {
 			return false // other records are wanted by now
 		}
-		key := r.Purpose == state.PurposeDKIM || r.Purpose == state.PurposeDelegation
-		if was := d.Observation(r).Status; key && (was == state.StatusFound || was == state.StatusUnknown) && s.Records[i].Fix != "" && s.Records[i].Fix != dnscheck.FixWait {
+		isKeyRecord := r.Purpose == state.PurposeDKIM || r.Purpose == state.PurposeDelegation
+		if committed := d.Observation(r).Status; isKeyRecord && (committed == state.StatusFound || committed == state.StatusUnknown) && s.Records[i].Fix != "" && s.Records[i].Fix != dnscheck.FixWait {
 			return true
 		}
 	}

@@ -10,39 +10,39 @@ import (
 )
 
 // A customer's zone ended, and another one mistyped a key's record. Both domains are still verified.
-func TestLeaderTellsOfTroubleBeforeTheStateChanges(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		ids := p.add("acme", 4, true)
-		silent, wrong := ids[1], ids[2]
-		p.lead()
+func TestSuspectDomainsAreReportedBeforeDegrading(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		ids := tc.addDomains("acme", 4, true)
+		unreachable, mistyped := ids[1], ids[2]
+		tc.startTerm()
 		time.Sleep(time.Minute)
-		if list := p.leader.SuspectDomains(t.Context()); len(list) != 0 {
+		if list := tc.leader.SuspectDomains(t.Context()); len(list) != 0 {
 			t.Fatalf("all is well, and the leader doubts %v", list)
 		}
-		d, _ := p.State().Domain(silent)
-		other, _ := p.State().Domain(wrong)
-		began := time.Now().Unix()
-		p.dns.set(func() {
-			p.dns.dead[zoneOf(d.Name)] = true
-			p.dns.leads[other.CustomerRecords()[0].Owner] = zone.Name("\x07another\x04test\x00")
+		d, _ := tc.State().Domain(unreachable)
+		other, _ := tc.State().Domain(mistyped)
+		start := time.Now().Unix()
+		tc.dns.locked(func() {
+			tc.dns.deadZones[registrableOf(d.Name)] = true
+			tc.dns.cnames[other.CustomerRecords()[0].Owner] = zone.Name("\x07another\x04test\x00")
 		})
-		for _, id := range []state.ID{silent, wrong} {
-			p.leader.CheckDNSSoon(t.Context(), id)
+		for _, id := range []state.ID{unreachable, mistyped} {
+			tc.leader.CheckDNSSoon(t.Context(), id)
 		}
 		time.Sleep(5 * time.Minute)
-		want := []state.ID{silent, wrong}
+		want := []state.ID{unreachable, mistyped}
 		slices.SortFunc(want, func(a, b state.ID) int { return slices.Compare(a[:], b[:]) })
-		if got := p.leader.SuspectDomains(t.Context()); !slices.Equal(got, want) || p.stateOf(silent) != state.DomainVerified || p.stateOf(wrong) != state.DomainVerified {
+		if got := tc.leader.SuspectDomains(t.Context()); !slices.Equal(got, want) || tc.stateOf(unreachable) != state.DomainVerified || tc.stateOf(mistyped) != state.DomainVerified {
 			t.Errorf("the leader doubts %v, want %v", got, want)
 		}
-		last := p.leader.LastDNSChecks(t.Context(), []state.ID{silent, ids[0]})
-		if len(last) != 2 || last[0].UnreachableSince < began || last[0].UnreachableSince > began+60 || last[1].UnreachableSince != 0 {
+		last := tc.leader.LastDNSChecks(t.Context(), []state.ID{unreachable, ids[0]})
+		if len(last) != 2 || last[0].UnreachableSince < start || last[0].UnreachableSince > start+60 || last[1].UnreachableSince != 0 {
 			t.Errorf("the leader tells %+v", last)
 		}
-		p.dns.set(func() { clear(p.dns.dead) })
-		p.point(wrong)
+		tc.dns.locked(func() { clear(tc.dns.deadZones) })
+		tc.publishRecords(mistyped)
 		time.Sleep(2 * time.Hour)
-		if list := p.leader.SuspectDomains(t.Context()); len(list) != 0 {
+		if list := tc.leader.SuspectDomains(t.Context()); len(list) != 0 {
 			t.Errorf("all is well again, and the leader doubts %v", list)
 		}
 	})

@@ -19,99 +19,99 @@ import (
 
 const (
 	// SwitchChecks is how many checks a second there are for planned switches at most.
-	MaxSwitchChecksPerSecond = queueRound
+	MaxSwitchChecksPerSecond = maxChecksPerRound
 	// freshFor is how long a check counts for the switch that waited for it.
-	freshFor = 10 * time.Minute
+	switchCheckTTL = 10 * time.Minute
 	// maxAwaited is how many switches wait for checks at a time. The others come later, so that a new
 	// customer's check does not wait behind those of a large rotation.
-	maxAwaited = 4 * queueRound
+	maxBlockedSwitches = 4 * maxChecksPerRound
 )
 
 // fresh says whether the leader has checked a domain for a switch that is due. If not, it does that now. The
 // switch also waits while bad news of the domain does: for the second check, or because too many domains have some. If nobody
 // answers, the last answer counts.
-func (c *dnsChecks) fresh(d *state.Domain) bool {
+func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 	now := c.term.Now().Unix()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w := c.known[d.ID]
-	switch at, ok := c.checked[d.ID]; {
-	case w != nil && (w.bad != nil || w.awaited):
+	e := c.entries[d.ID]
+	switch at, ok := c.switchCheckedAt[d.ID]; {
+	case e != nil && (e.failure != nil || e.blocksSwitch):
 		return false
-	case ok && now-at < int64(freshFor/time.Second):
+	case ok && now-at < int64(switchCheckTTL/time.Second):
 		return true
-	case c.awaited >= maxAwaited:
+	case c.numBlockedSwitches >= maxBlockedSwitches:
 		return false
-	case w == nil:
-		if w = c.add(d.ID, d.Tenant); w == nil {
+	case e == nil:
+		if e = c.addEntry(d.ID, d.Tenant); e == nil {
 			return true // there is no room for another check
 		}
-		c.queue.put(w, now)
+		c.queue.schedule(e, now)
 	}
-	w.awaited = true
-	c.awaited++
-	if w.place >= 0 {
-		c.queue.put(w, min(w.next, now))
+	e.blocksSwitch = true
+	c.numBlockedSwitches++
+	if e.heapIndex >= 0 {
+		c.queue.schedule(e, min(e.nextAt, now))
 	}
 	return false
 }
 
 // tellAwaited lets the switch go on that waited for a check.
-func (c *dnsChecks) tellAwaited(w *watched, now int64) {
-	if !w.awaited {
+func (c *dnsChecker) unblockSwitch(e *scheduleEntry, now int64) {
+	if !e.blocksSwitch {
 		return
 	}
-	w.awaited = false
-	c.awaited--
-	if c.checked == nil {
-		c.checked = make(map[state.ID]int64)
+	e.blocksSwitch = false
+	c.numBlockedSwitches--
+	if c.switchCheckedAt == nil {
+		c.switchCheckedAt = make(map[state.ID]int64)
 	}
-	c.checked[w.id] = now
+	c.switchCheckedAt[e.id] = now
 	c.term.rotator.wake()
 }
 
 // crowded says whether so many switches wait for checks that no rotation should add more.
-func (c *dnsChecks) crowded() bool {
+func (c *dnsChecker) hasSwitchBacklog() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.awaited >= maxAwaited/2
+	return c.numBlockedSwitches >= maxBlockedSwitches/2
 }
 
 // again has domains checked soon, as when an emergency went by their last checks.
-func (c *dnsChecks) again(domains []state.ID) {
+func (c *dnsChecker) recheck(domains []state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.visits = append(c.visits, domains...)
+	c.rechecks = append(c.rechecks, domains...)
 }
 
 // forgetFresh removes the checks that are too old for a switch.
-func (q *watch) forgetFresh(now int64) {
-	for id, at := range q.checked {
-		if now-at >= int64(freshFor/time.Second) {
-			delete(q.checked, id)
+func (s *checkScheduler) expireSwitchChecks(now int64) {
+	for id, at := range s.switchCheckedAt {
+		if now-at >= int64(switchCheckTTL/time.Second) {
+			delete(s.switchCheckedAt, id)
 		}
 	}
 }
 
 // checksDNS says whether the customers' DNS counts.
-func (t *term) checksDNS(m state.State) bool {
-	return t.Prober != nil && !m.Settings().VerificationDisabled
+func (t *term) dnsChecksEnabled(st state.State) bool {
+	return t.Prober != nil && !st.Settings().VerificationDisabled
 }
 
 // mayStep says whether a step may use what is known of the customer's DNS. Only two wait for a check: a planned switch, and the end of a
 // domain whose customer may have added the records in the last hour.
-func (r *rotator) mayStep(t state.DueTask) bool {
-	m := r.term.Node.State()
-	if !r.term.checksDNS(m) {
+func (r *rotator) isReadyForStep(t state.DueTask) bool {
+	st := r.term.Node.State()
+	if !r.term.dnsChecksEnabled(st) {
 		return true
 	}
-	d, ok := m.Domain(t.Domain)
+	d, ok := st.Domain(t.Domain)
 	if !ok {
 		return true
 	}
-	whom, waits := lastCheck, d.State == state.DomainPending
+	reason, needsCheck := waitFinalCheck, d.State == state.DomainPending
 	if !t.Expire {
-		whom, waits = agreedCheck, t.Step.Kind == keys.StepActivate && m.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
+		reason, needsCheck = waitAgreedCheck, t.Step.Kind == keys.StepActivate && st.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
 	}
-	return !waits || r.term.dnsChecks.fresh(d) || r.term.over(d.Name.Host(), whom, 0)
+	return !needsCheck || r.term.dnsChecker.ensureRecentCheck(d) || r.term.waitExpired(d.Name.Host(), reason, 0)
 }

@@ -15,21 +15,21 @@ import (
 )
 
 // bothSaw is what two checks agree on. The rest is unknown, which changes nothing.
-func bothSaw(first, second state.RecordDNSCheck) state.RecordDNSCheck {
-	both := second
-	both.PointsToOtherTenant = first.PointsToOtherTenant && second.PointsToOtherTenant
-	both.ScopeLabels = min(first.ScopeLabels, second.ScopeLabels)
-	both.Records = make([]state.ObservedRecord, len(second.Records))
-	gone := func(r state.ObservedRecord) bool {
+func intersectObservations(first, second state.RecordDNSCheck) state.RecordDNSCheck {
+	agreed := second
+	agreed.PointsToOtherTenant = first.PointsToOtherTenant && second.PointsToOtherTenant
+	agreed.ScopeLabels = min(first.ScopeLabels, second.ScopeLabels)
+	agreed.Records = make([]state.ObservedRecord, len(second.Records))
+	isFailure := func(r state.ObservedRecord) bool {
 		return r.Status == state.StatusMissing || r.Status == state.StatusWrong
 	}
 	for i := range min(len(first.Records), len(second.Records)) {
 		a, b := first.Records[i], second.Records[i]
-		if dnscheck.SameObservation(a, b) || gone(a) && gone(b) {
-			both.Records[i] = b
+		if dnscheck.SameObservation(a, b) || isFailure(a) && isFailure(b) {
+			agreed.Records[i] = b
 		}
 	}
-	return both
+	return agreed
 }
 
 // DNSCheckState is what the leader knows of its DNS checks of one domain.
@@ -67,17 +67,17 @@ func NewDNSCheckStatus(report *dnscheck.Report, err error, now int64) *DNSCheckS
 		return s
 	}
 	for _, r := range report.Records {
-		one := CheckedRecord{Answer: r.Answer, Advice: r.Advice, Fix: r.Fix, Status: r.Status(), Name: r.Owner.Host(), Value: r.Value}
+		checked := CheckedRecord{Answer: r.Answer, Advice: r.Advice, Fix: r.Fix, Status: r.Status(), Name: r.Owner.Host(), Value: r.Value}
 		if r.Observed.Status == state.StatusFound {
-			one = CheckedRecord{Status: state.StatusFound, Name: r.Owner.Host(), Value: r.Value}
+			checked = CheckedRecord{Status: state.StatusFound, Name: r.Owner.Host(), Value: r.Value}
 		}
-		s.Records = append(s.Records, one)
+		s.Records = append(s.Records, checked)
 	}
 	return s
 }
 
 // wrong says whether there is something to tell.
-func (s *DNSCheckStatus) wrong() bool {
+func (s *DNSCheckStatus) hasProblem() bool {
 	for _, r := range s.Records {
 		if r.Status != state.StatusFound {
 			return true
@@ -88,41 +88,41 @@ func (s *DNSCheckStatus) wrong() bool {
 
 // hosts asks customers' DNS, and notes which servers answer of those that were silent about some
 // domain. So a dead domain is told apart from a dead DNS host, and from a dead line of ours.
-type hosts struct {
+type trackingProber struct {
 	dnscheck.Prober
 	now func() time.Time
 
-	mu       sync.Mutex           // guards what follows
-	wanted   map[netip.Addr]int64 // when each last answered; 0: it did not
-	answered int64                // when any last answered
-	blind    int64                // since when this node has had no answer, and another one had some; 0: it has answers
+	mu           sync.Mutex           // guards what follows
+	tracked      map[netip.Addr]int64 // when each last answered; 0: it did not
+	lastAnswerAt int64                // when any last answered
+	isolatedAt   int64                // since when this node has had no answer, and another one had some; 0: it has answers
 }
 
 const (
 	// maxHosts bounds the servers that are remembered.
-	maxHosts = 10_000
+	maxTrackedServers = 10_000
 	// hostAnswers is for how long an answer shows that a server works, in seconds.
-	hostAnswers = 2 * 3600
+	serverAliveSeconds = 2 * 3600
 )
 
 // Trace implements dnscheck.Prober.
-func (h *hosts) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	traces, err := h.Prober.Trace(ctx, r)
+func (p *trackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	traces, err := p.Prober.Trace(ctx, r)
 	if err != nil {
 		return traces, err
 	}
-	now := h.now().Unix()
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	now := p.now().Unix()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, t := range traces {
 		for _, v := range t.Views {
-			h.answered, h.blind = now, 0
-			if len(h.wanted) == 0 {
+			p.lastAnswerAt, p.isolatedAt = now, 0
+			if len(p.tracked) == 0 {
 				return traces, nil
 			}
-			if a, ok := addressIn(v.Server); ok {
-				if _, wanted := h.wanted[a]; wanted {
-					h.wanted[a] = now
+			if a, ok := parseServerAddr(v.Server); ok {
+				if _, tracked := p.tracked[a]; tracked {
+					p.tracked[a] = now
 				}
 			}
 		}
@@ -131,59 +131,59 @@ func (h *hosts) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.
 }
 
 // answersElsewhere notes that another node has answers where this one has none.
-func (h *hosts) answersElsewhere() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.blind == 0 {
-		h.blind = h.now().Unix()
+func (p *trackingProber) markIsolated() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isolatedAt == 0 {
+		p.isolatedAt = p.now().Unix()
 	}
 }
 
 // blindSince is since when that has been so, without any answer to this node; 0: it is not.
-func (h *hosts) blindSince() int64 {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.blind
+func (p *trackingProber) isolatedSince() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.isolatedAt
 }
 
 // want begins to note whether servers answer.
-func (h *hosts) want(servers []netip.Addr) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.wanted == nil || len(h.wanted) > maxHosts {
-		h.wanted = make(map[netip.Addr]int64)
+func (p *trackingProber) trackServers(servers []netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.tracked == nil || len(p.tracked) > maxTrackedServers {
+		p.tracked = make(map[netip.Addr]int64)
 	}
 	for _, a := range servers {
-		if _, is := h.wanted[a]; !is {
-			h.wanted[a] = 0
+		if _, ok := p.tracked[a]; !ok {
+			p.tracked[a] = 0
 		}
 	}
 }
 
 // answer says whether one of the servers answers for others. If none is known, or if they count as dead,
 // the question is whether any server does.
-func (h *hosts) answer(servers []netip.Addr, dead bool, now int64) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (p *trackingProber) serversAreAlive(servers []netip.Addr, presumedDead bool, now int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, a := range servers {
-		if h.wanted[a] >= now-hostAnswers {
+		if p.tracked[a] >= now-serverAliveSeconds {
 			return true
 		}
 	}
-	return (len(servers) == 0 || dead) && h.answered >= now-hostAnswers
+	return (len(servers) == 0 || presumedDead) && p.lastAnswerAt >= now-serverAliveSeconds
 }
 
 // addressIn is the address in "name/address", which may have a reason behind it.
-func addressIn(server string) (netip.Addr, bool) {
+func parseServerAddr(server string) (netip.Addr, bool) {
 	server, _, _ = strings.Cut(server, ": ")
 	_, text, _ := strings.Cut(server, "/")
 	a, err := netip.ParseAddr(text)
 	return a, err == nil
 }
 
-func addressesIn(servers []string) (list []netip.Addr) {
+func parseServerAddrs(servers []string) (list []netip.Addr) {
 	for _, s := range servers {
-		if a, ok := addressIn(s); ok {
+		if a, ok := parseServerAddr(s); ok {
 			list = append(list, a)
 		}
 	}

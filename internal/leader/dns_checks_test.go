@@ -16,66 +16,66 @@ import (
 )
 
 // inTerm runs a test in virtual time, with two nodes that help the leader and see what it sees.
-func inTerm(t *testing.T, test func(t *testing.T, p *testCluster)) {
+func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		dns := newCustomers(1)
-		p := newPlatform(t, dns, []dnscheck.Prober{dns, dns})
+		dns := newFakeCustomerDNS(1)
+		tc := newTestCluster(t, dns, []dnscheck.Prober{dns, dns})
 		defer func() {
-			if p.end != nil {
-				p.fall()
+			if tc.cancel != nil {
+				tc.endTerm()
 			}
 		}()
-		test(t, p)
+		test(t, tc)
 	})
 }
 
 // A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
 // taken for degraded, and every real removal is found. Unless AUTHD_CHECKED sets the number of
 // domains, the test simulates only ten days.
-func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
+func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains, whole := 500, 10*day
+	domains, duration := 500, 10*day
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_CHECKED")); err == nil {
-		domains, whole = n, 30*day
+		domains, duration = n, 30*day
 	}
 	active, removals := domains/5, domains/4
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.dns.timeouts = 5
-		p.dns.lame = func(server int) lameness {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.dns.timeoutPercent = 5
+		tc.dns.serverMode = func(server int) serverBehavior {
 			switch server % 20 {
 			case 3:
-				return refusing
+				return serverRefusing
 			case 12:
-				return outdated
+				return serverOutdated
 			}
-			return working
+			return serverWorking
 		}
-		ids := p.add("acme", domains, true)
-		p.active = ids[:active]
-		entries := p.entryCount()
-		p.lead()
+		ids := tc.addDomains("acme", domains, true)
+		tc.activeDomains = ids[:active]
+		entries := tc.entryCount()
+		tc.startTerm()
 		random := rand.New(rand.NewPCG(7, 7))
 		removed, found := map[state.ID]time.Time{}, map[state.ID]time.Duration{}
 		order := random.Perm(domains)[:removals]
-		began := time.Now()
-		for elapsed := time.Duration(0); elapsed < whole+48*time.Hour; elapsed += time.Minute {
+		start := time.Now()
+		for elapsed := time.Duration(0); elapsed < duration+48*time.Hour; elapsed += time.Minute {
 			// The last removal is in time to be found.
-			if len(removed) < removals && elapsed >= whole/time.Duration(removals)*time.Duration(len(removed)) {
+			if len(removed) < removals && elapsed >= duration/time.Duration(removals)*time.Duration(len(removed)) {
 				id := ids[order[len(removed)]]
-				p.unpoint(id)
+				tc.removeRecords(id)
 				removed[id] = time.Now()
 			}
 			time.Sleep(time.Minute)
-			if m := p.State(); m.StateCount(state.DomainVerified)+len(found) != domains {
+			if st := tc.State(); st.StateCount(state.DomainVerified)+len(found) != domains {
 				for _, id := range ids {
-					if s := p.stateOf(id); s == state.DomainVerified || found[id] != 0 {
+					if s := tc.stateOf(id); s == state.DomainVerified || found[id] != 0 {
 						continue
 					}
 					if removed[id].IsZero() {
-						t.Fatalf("%s: domain %s has all records and is %s", time.Since(began), id, p.stateOf(id))
+						t.Fatalf("%s: domain %s has all records and is %s", time.Since(start), id, tc.stateOf(id))
 					}
 					found[id] = time.Since(removed[id])
 				}
@@ -85,7 +85,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		for id := range removed {
 			if found[id] == 0 {
 				t.Errorf("the removal at %s was not found", id)
-			} else if slices.Contains(p.active, id) {
+			} else if slices.Contains(tc.activeDomains, id) {
 				hourly = append(hourly, found[id])
 			} else {
 				daily = append(daily, found[id])
@@ -93,51 +93,51 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		}
 		slices.Sort(hourly)
 		slices.Sort(daily)
-		if most := hourly[len(hourly)-1]; most > 90*time.Minute {
-			t.Errorf("a removal at an active domain was found after %s", most)
+		if slowest := hourly[len(hourly)-1]; slowest > 90*time.Minute {
+			t.Errorf("a removal at an active domain was found after %s", slowest)
 		}
-		if most := daily[len(daily)-1]; most > 26*time.Hour {
-			t.Errorf("a removal at a quiet domain was found after %s", most)
+		if slowest := daily[len(daily)-1]; slowest > 26*time.Hour {
+			t.Errorf("a removal at a quiet domain was found after %s", slowest)
 		}
 		t.Logf("%d removals found: %d of active domains after %s, at most %s; %d of others after %s, at most %s; %+v; %d log entries",
 			len(found), len(hourly), hourly[len(hourly)/2], hourly[len(hourly)-1], len(daily), daily[len(daily)/2], daily[len(daily)-1],
-			p.leader.DNSCheckCounts(), p.entryCount()-entries)
+			tc.leader.DNSCheckCounts(), tc.entryCount()-entries)
 	})
 }
 
-func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		id := p.add("acme", 1, false)[0]
-		p.lead()
+func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, false)[0]
+		tc.startTerm()
 		time.Sleep(3 * time.Hour)
-		s, ok := p.leader.LastDNSCheck(t.Context(), id)
+		s, ok := tc.leader.LastDNSCheck(t.Context(), id)
 		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
 			t.Errorf("the leader tells %+v", s)
 		}
 		// Of each pause a twentieth more: 44 checks in three hours, and one entry that says that nothing is there.
-		if c := p.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || p.entryCount() != 1 {
-			t.Errorf("%+v, %d log entries", c, p.entryCount())
+		if c := tc.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || tc.entryCount() != 1 {
+			t.Errorf("%+v, %d log entries", c, tc.entryCount())
 		}
 		// Another node has checked since, because somebody pressed the button on the set-up page.
-		p.point(id)
-		m := p.State()
-		d, _ := m.Domain(id)
-		report, err := dnscheck.CheckFull(t.Context(), p.dns, m, d)
+		tc.publishRecords(id)
+		st := tc.State()
+		d, _ := st.Domain(id)
+		report, err := dnscheck.CheckFull(t.Context(), tc.dns, st, d)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, at := range []int64{s.CheckedAt - 1, s.CheckedAt + 1} { // the first one came late
-			p.leader.ShareDNSCheck(t.Context(), report, at)
-			if told, _ := p.leader.LastDNSCheck(t.Context(), id); (len(told.Records) != 0) != (at < s.CheckedAt) {
-				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.CheckedAt, told)
+			tc.leader.ShareDNSCheck(t.Context(), report, at)
+			if status, _ := tc.leader.LastDNSCheck(t.Context(), id); (len(status.Records) != 0) != (at < s.CheckedAt) {
+				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.CheckedAt, status)
 			}
 		}
-		p.leader.CheckDNSSoon(t.Context(), id)
+		tc.leader.CheckDNSSoon(t.Context(), id)
 		time.Sleep(5 * time.Second)
-		if s := p.stateOf(id); s != state.DomainVerified {
+		if s := tc.stateOf(id); s != state.DomainVerified {
 			t.Errorf("a moment after the page was opened it is %s", s)
 		}
-		notes := func() int { s, _ := p.leader.LastDNSCheck(t.Context(), id); return len(s.Notes) }
+		notes := func() int { s, _ := tc.leader.LastDNSCheck(t.Context(), id); return len(s.Notes) }
 		if notes() == 0 {
 			t.Error("all records are there, and whoever has the page open no longer reads that the domain has no DMARC record")
 		}
@@ -149,44 +149,44 @@ func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
 }
 
 // Whoever adds a domain is told when authd checks it, although the leader's next round is still to come.
-func TestFirstCheckIsPlannedWhenADomainIsAdded(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.lead()
+func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.startTerm()
 		time.Sleep(10*time.Second + 500*time.Millisecond)
-		id, now := p.add("acme", 1, false)[0], time.Now().Unix()
-		told, ok := p.leader.LastDNSCheck(t.Context(), id)
-		if wait := told.NextCheckAt - now; !ok || wait < 1 || wait > int64(waitFirst/time.Second) {
+		id, now := tc.addDomains("acme", 1, false)[0], time.Now().Unix()
+		status, ok := tc.leader.LastDNSCheck(t.Context(), id)
+		if wait := status.NextCheckAt - now; !ok || wait < 1 || wait > int64(minCheckInterval/time.Second) {
 			t.Errorf("the first check comes in %d s", wait)
 		}
 		time.Sleep(5 * time.Second)
-		if later, _ := p.leader.LastDNSCheck(t.Context(), id); later.NextCheckAt != told.NextCheckAt {
-			t.Errorf("the first check was planned for %d, and then for %d", told.NextCheckAt, later.NextCheckAt)
+		if later, _ := tc.leader.LastDNSCheck(t.Context(), id); later.NextCheckAt != status.NextCheckAt {
+			t.Errorf("the first check was planned for %d, and then for %d", status.NextCheckAt, later.NextCheckAt)
 		}
 	})
 }
 
-func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		id := p.add("acme", 1, false)[0]
-		p.point(id)
-		d, _ := p.State().Domain(id)
+func TestReminderForMissingNextKeyRecord(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, false)[0]
+		tc.publishRecords(id)
+		d, _ := tc.State().Domain(id)
 		for _, r := range d.CustomerRecords()[1:] {
-			delete(p.dns.leads, r.Owner)
+			delete(tc.dns.cnames, r.Owner)
 		}
-		p.lead()
-		asked := func() bool {
-			p.leader.CheckDNSSoon(t.Context(), id)
+		tc.startTerm()
+		reminded := func() bool {
+			tc.leader.CheckDNSSoon(t.Context(), id)
 			time.Sleep(2 * time.Minute)
-			d, _ := p.State().Domain(id)
+			d, _ := tc.State().Domain(id)
 			return d.State == state.DomainVerified && d.RecordRequestedAt != 0
 		}
-		if asked() || p.stateOf(id) != state.DomainVerified {
-			t.Errorf("the first of its records is there, and the domain is %s", p.stateOf(id))
+		if reminded() || tc.stateOf(id) != state.DomainVerified {
+			t.Errorf("the first of its records is there, and the domain is %s", tc.stateOf(id))
 		}
-		p.fall()
+		tc.endTerm()
 		time.Sleep(70 * 24 * time.Hour)
-		p.lead()
-		if !asked() {
+		tc.startTerm()
+		if !reminded() {
 			t.Error("the next key is due in less than a month, and nobody was told that its record is missing")
 		}
 	})
@@ -194,29 +194,29 @@ func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
 
 // Somebody has the set-up pages of hundreds of domains open, in many accounts. Nobody is charged for the checks that this causes,
 // so there must be few. A customer whose domain was verified once is checked every minute all the same.
-func TestOpenPagesOfManyAccountsCauseFewChecks(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		ids := p.add("acme", 1, true)
-		for n := range 2 * openAtOnce / openTenant {
-			ids = append(ids, p.add(fmt.Sprint("free", n), openTenant+1, false)...)
+func TestBoostsOfUnprovenDomainsAreLimited(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		ids := tc.addDomains("acme", 1, true)
+		for n := range 2 * maxUnprovenBoosts / maxUnprovenBoostsPerTenant {
+			ids = append(ids, tc.addDomains(fmt.Sprint("free", n), maxUnprovenBoostsPerTenant+1, false)...)
 		}
-		p.lead()
+		tc.startTerm()
 		time.Sleep(time.Second)
 		for _, id := range slices.Backward(ids) {
-			p.leader.CheckDNSSoon(t.Context(), id)
+			tc.leader.CheckDNSSoon(t.Context(), id)
 		}
-		l := p.leader.term.Load().dnsChecks
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		open := map[string]int{}
-		for _, w := range l.known {
-			if w.open != 0 {
-				open[w.tenant]++
-				open["all"]++
+		checker := tc.leader.term.Load().dnsChecker
+		checker.mu.Lock()
+		defer checker.mu.Unlock()
+		boosted := map[string]int{}
+		for _, e := range checker.entries {
+			if e.boostUntil != 0 {
+				boosted[e.tenant]++
+				boosted["all"]++
 			}
 		}
-		if open["acme"] != 1 || open["all"] != openAtOnce+1 || open["free49"] != openTenant {
-			t.Errorf("checked every minute: %v", open)
+		if boosted["acme"] != 1 || boosted["all"] != maxUnprovenBoosts+1 || boosted["free49"] != maxUnprovenBoostsPerTenant {
+			t.Errorf("checked every minute: %v", boosted)
 		}
 	})
 }
@@ -225,206 +225,206 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		id := p.add("acme", 1, true)[0]
-		p.lead()
-		p.unpoint(id)
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, true)[0]
+		tc.startTerm()
+		tc.removeRecords(id)
 		time.Sleep(25 * time.Hour)
-		if s := p.stateOf(id); s != state.DomainDegraded {
+		if s := tc.stateOf(id); s != state.DomainDegraded {
 			t.Fatalf("after a day without records it is %s", s)
 		}
 		time.Sleep(47 * time.Hour)
-		if s := p.stateOf(id); s == state.DomainLost {
+		if s := tc.stateOf(id); s == state.DomainLost {
 			t.Error("it is lost before 72 hours")
 		}
 		time.Sleep(26 * time.Hour)
-		if s := p.stateOf(id); s != state.DomainLost {
+		if s := tc.stateOf(id); s != state.DomainLost {
 			t.Errorf("after four days without records it is %s", s)
 		}
-		p.point(id)
+		tc.publishRecords(id)
 		time.Sleep(4*time.Hour + time.Minute)
-		if s := p.stateOf(id); s != state.DomainVerified {
+		if s := tc.stateOf(id); s != state.DomainVerified {
 			t.Errorf("four hours after its records came back it is %s", s)
 		}
 	})
 }
 
-func TestOneNodeAloneCannotTakeADomainsState(t *testing.T) {
+func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, who := range map[string]string{"the leader is blind": "leader", "a helper does not see it": "helper"} {
+	for name, faulty := range map[string]string{"the leader is blind": "leader", "a helper does not see it": "helper"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				dns, blind := newCustomers(1), newCustomers(2)
-				blind.blind = true
-				if who == "leader" {
-					p := newPlatform(t, blind, []dnscheck.Prober{dns, dns})
-					ids := p.add("acme", 10, true)
-					dns.leads = blind.leads
-					p.active = ids
-					p.lead()
+				dns, emptyDNS := newFakeCustomerDNS(1), newFakeCustomerDNS(2)
+				emptyDNS.hideAllRecords = true
+				if faulty == "leader" {
+					tc := newTestCluster(t, emptyDNS, []dnscheck.Prober{dns, dns})
+					ids := tc.addDomains("acme", 10, true)
+					dns.cnames = emptyDNS.cnames
+					tc.activeDomains = ids
+					tc.startTerm()
 					time.Sleep(48 * time.Hour)
-					if n := p.State().StateCount(state.DomainVerified); n != len(ids) {
+					if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
 						t.Errorf("%d of %d domains are verified still", n, len(ids))
 					}
-					if c := p.leader.DNSCheckCounts(); c.Refuted < 10 || c.Regressed > 0 {
+					if c := tc.leader.DNSCheckCounts(); c.Refuted < 10 || c.Regressed > 0 {
 						t.Errorf("%+v", c)
 					}
-					p.fall()
+					tc.endTerm()
 					return
 				}
-				old := newCustomers(3) // it always finds all records
-				p := newPlatform(t, dns, []dnscheck.Prober{old, dns})
-				id := p.add("acme", 1, true)[0]
-				old.leads = dns.leads
-				p.active = []state.ID{id}
-				p.lead()
-				p.unpoint(id)
+				staleDNS := newFakeCustomerDNS(3) // it always finds all records
+				tc := newTestCluster(t, dns, []dnscheck.Prober{staleDNS, dns})
+				id := tc.addDomains("acme", 1, true)[0]
+				staleDNS.cnames = dns.cnames
+				tc.activeDomains = []state.ID{id}
+				tc.startTerm()
+				tc.removeRecords(id)
 				time.Sleep(3 * time.Hour)
-				if s := p.stateOf(id); s != state.DomainDegraded {
+				if s := tc.stateOf(id); s != state.DomainDegraded {
 					t.Errorf("one of two helpers sees the removal, and it is %s", s)
 				}
-				p.fall()
+				tc.endTerm()
 			})
 		})
 	}
 }
 
-func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		ids := slices.Concat(p.add("acme", 60, true), p.add("globex", 60, true))
-		p.active = ids
-		p.lead()
+func TestSelfPreservationHoldsMassFailure(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		ids := slices.Concat(tc.addDomains("acme", 60, true), tc.addDomains("globex", 60, true))
+		tc.activeDomains = ids
+		tc.startTerm()
 		time.Sleep(time.Hour)
-		p.dns.set(func() { p.dns.blind = true })
+		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
 		time.Sleep(2 * time.Hour)
-		bad := func() int { return len(ids) - p.State().StateCount(state.DomainVerified) }
-		early := bad()
-		if preserved := p.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
+		numUnverified := func() int { return len(ids) - tc.State().StateCount(state.DomainVerified) }
+		early := numUnverified()
+		if preserved := tc.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
 			t.Errorf("%d domains lost their state, %d are preserved", early, preserved)
 		}
-		if customers, _ := p.leader.term.Load().dnsChecks.problems(); customers == "" {
+		if customers, _ := tc.leader.term.Load().dnsChecker.problems(); customers == "" {
 			t.Error("nobody is told")
 		}
-		p.dns.set(func() { p.dns.blind = false })
+		tc.dns.locked(func() { tc.dns.hideAllRecords = false })
 		time.Sleep(90 * time.Minute)
-		if c := p.leader.DNSCheckCounts(); bad() > 0 || c.preserved > 0 {
-			t.Errorf("the records are back, %d domains are not verified, %+v", bad(), c)
+		if c := tc.leader.DNSCheckCounts(); numUnverified() > 0 || c.preserved > 0 {
+			t.Errorf("the records are back, %d domains are not verified, %+v", numUnverified(), c)
 		}
-		p.dns.set(func() { p.dns.blind = true })
+		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
 		time.Sleep(2 * time.Hour)
-		if n, ok := p.leader.ConfirmMissingRecords(t.Context()); !ok || n < 80 {
+		if n, ok := tc.leader.ConfirmMissingRecords(t.Context()); !ok || n < 80 {
 			t.Errorf("%d domains are confirmed", n)
 		}
 		time.Sleep(5 * time.Minute)
-		if bad() < 100 {
-			t.Errorf("%d domains are bad after an operator confirmed it", bad())
+		if numUnverified() < 100 {
+			t.Errorf("%d domains are bad after an operator confirmed it", numUnverified())
 		}
 	})
 }
 
-func TestBadNewsPassesAfterSixHours(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.active = p.add("acme", 60, true)
-		p.lead()
-		p.dns.set(func() { p.dns.blind = true })
+func TestSelfPreservationEndsAfterSixHours(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.activeDomains = tc.addDomains("acme", 60, true)
+		tc.startTerm()
+		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
 		time.Sleep(5 * time.Hour)
-		before := p.State().StateCount(state.DomainVerified)
+		before := tc.State().StateCount(state.DomainVerified)
 		time.Sleep(4 * time.Hour)
-		if after := p.State().StateCount(state.DomainVerified); before < 40 || after > 0 {
+		if after := tc.State().StateCount(state.DomainVerified); before < 40 || after > 0 {
 			t.Errorf("%d domains are verified after five hours, %d after nine", before, after)
 		}
 	})
 }
 
 // A tenant that removes the records of all its domains holds up no news, as long as others' records are found.
-func TestOneTenantAloneHoldsUpNoNews(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		flood, other := p.add("flood", 200, true), p.add("acme", 20, true)
-		p.active = slices.Concat(flood, other)
-		p.lead()
+func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		flood, other := tc.addDomains("flood", 200, true), tc.addDomains("acme", 20, true)
+		tc.activeDomains = slices.Concat(flood, other)
+		tc.startTerm()
 		for _, id := range flood {
-			p.unpoint(id)
+			tc.removeRecords(id)
 		}
 		time.Sleep(2 * time.Hour)
-		p.unpoint(other[0])
+		tc.removeRecords(other[0])
 		time.Sleep(90 * time.Minute)
-		if s := p.stateOf(other[0]); s != state.DomainDegraded {
+		if s := tc.stateOf(other[0]); s != state.DomainDegraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
-		if preserved, bad := p.leader.DNSCheckCounts().preserved, p.State().StateCount(state.DomainDegraded); preserved != 0 || bad != len(flood)+1 {
-			t.Errorf("%d domains are preserved, %d are degraded", preserved, bad)
+		if preserved, degraded := tc.leader.DNSCheckCounts().preserved, tc.State().StateCount(state.DomainDegraded); preserved != 0 || degraded != len(flood)+1 {
+			t.Errorf("%d domains are preserved, %d are degraded", preserved, degraded)
 		}
 	})
 }
 
 // Strangers have several accounts, with many names below a few registered domains, and remove all of their records.
-func TestNamesBelowOneRegisteredDomainHoldUpNoNews(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		others := p.add("acme", 20, true)
-		p.active = slices.Clone(others)
+func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		others := tc.addDomains("acme", 20, true)
+		tc.activeDomains = slices.Clone(others)
 		for i := range 4 {
 			tenant := fmt.Sprint("stranger", i)
-			names := p.addNamed(tenant, 40, true, func(n int) string { return fmt.Sprintf("n%d.%s.stranger%d.test.", n, tenant, i%2) })
-			p.active = append(p.active, names...)
+			names := tc.addNamedDomains(tenant, 40, true, func(n int) string { return fmt.Sprintf("n%d.%s.stranger%d.test.", n, tenant, i%2) })
+			tc.activeDomains = append(tc.activeDomains, names...)
 		}
-		p.lead()
-		p.dns.set(func() {
-			p.dns.gone[parseName(t, "stranger0.test.")], p.dns.gone[parseName(t, "stranger1.test.")] = true, true
+		tc.startTerm()
+		tc.dns.locked(func() {
+			tc.dns.recordsRemoved[parseName(t, "stranger0.test.")], tc.dns.recordsRemoved[parseName(t, "stranger1.test.")] = true, true
 		})
 		time.Sleep(2 * time.Hour)
-		p.unpoint(others[0])
+		tc.removeRecords(others[0])
 		time.Sleep(90 * time.Minute)
-		if s := p.stateOf(others[0]); s != state.DomainDegraded {
+		if s := tc.stateOf(others[0]); s != state.DomainDegraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
-		if preserved := p.leader.DNSCheckCounts().preserved; preserved != 0 {
+		if preserved := tc.leader.DNSCheckCounts().preserved; preserved != 0 {
 			t.Errorf("%d domains are preserved", preserved)
 		}
 	})
 }
 
 // One tenant's many domains take half of the checks while another's wait, and all otherwise.
-func TestTenantsTakeTurns(t *testing.T) {
+func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		flood := p.add("flood", 3000, false)
-		p.lead()
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		flood := tc.addDomains("flood", 3000, false)
+		tc.startTerm()
 		time.Sleep(30 * time.Second)
-		few := p.add("acme", 20, false)
-		for _, id := range few {
-			p.point(id)
+		small := tc.addDomains("acme", 20, false)
+		for _, id := range small {
+			tc.publishRecords(id)
 		}
 		time.Sleep(62 * time.Second)
-		for _, id := range few {
-			if s := p.stateOf(id); s != state.DomainVerified {
+		for _, id := range small {
+			if s := tc.stateOf(id); s != state.DomainVerified {
 				t.Errorf("a domain of the small tenant is %s", s)
 			}
 		}
 		time.Sleep(3 * time.Minute)
-		if c := p.leader.DNSCheckCounts(); c.Unchanged < uint64(len(flood)) {
+		if c := tc.leader.DNSCheckCounts(); c.Unchanged < uint64(len(flood)) {
 			t.Errorf("%+v: some of the %d domains had no check", c, len(flood))
 		}
 	})
 }
 
 // A tenant has many domains, and each check of one of them takes as long as it may.
-func TestSlowServersOfOneTenantHoldUpNobodyElse(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.dns.slow = "flood"
-		p.add("flood", 3000, false)
-		p.lead()
+func TestSlowNameServersDoNotDelayOtherTenants(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.dns.slowTenant = "flood"
+		tc.addDomains("flood", 3000, false)
+		tc.startTerm()
 		time.Sleep(90 * time.Second)
-		few := p.add("acme", 20, false)
-		for _, id := range few {
-			p.point(id)
+		small := tc.addDomains("acme", 20, false)
+		for _, id := range small {
+			tc.publishRecords(id)
 		}
 		time.Sleep(70 * time.Second)
-		for _, id := range few {
-			if s := p.stateOf(id); s != state.DomainVerified {
+		for _, id := range small {
+			if s := tc.stateOf(id); s != state.DomainVerified {
 				t.Fatalf("a domain of the small tenant is %s", s)
 			}
 		}
@@ -432,105 +432,105 @@ func TestSlowServersOfOneTenantHoldUpNobodyElse(t *testing.T) {
 }
 
 // Somebody has many accounts, each with many claims. A customer who comes later waits for a turn, not for all of them.
-func TestUnprovenDomainsOfManyAccountsHoldUpNobodyElse(t *testing.T) {
+func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *testCluster) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		for i := range 100 {
-			p.add(fmt.Sprint("free", i), 100, false)
+			tc.addDomains(fmt.Sprint("free", i), 100, false)
 		}
-		p.lead()
+		tc.startTerm()
 		time.Sleep(30 * time.Second)
-		id := p.add("acme", 1, false)[0]
-		p.point(id)
+		id := tc.addDomains("acme", 1, false)[0]
+		tc.publishRecords(id)
 		time.Sleep(70 * time.Second)
-		if s := p.stateOf(id); s != state.DomainVerified {
+		if s := tc.stateOf(id); s != state.DomainVerified {
 			t.Errorf("70 seconds after a customer came with all records, the domain is %s", s)
 		}
 	})
 }
 
 // The queue is full of claims in two hundred accounts. There is a place for each new customer of others.
-func TestTenantsWithMostUnprovenDomainsMakeWay(t *testing.T) {
-	var q watch
-	for i := range maxWaiting {
+func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
+	var sched checkScheduler
+	for i := range maxWaitingDomains {
 		var id state.ID
 		binary.BigEndian.PutUint32(id[:], uint32(i))
-		w := q.add(id, fmt.Sprint("free", i%200))
-		q.waits(w, 1)
-		q.queue.put(w, int64(i))
+		e := sched.addEntry(id, fmt.Sprint("free", i%200))
+		sched.setWaitingSince(e, 1)
+		sched.queue.schedule(e, int64(i))
 	}
 	for i := range 500 {
-		if !q.makeWay("acme") || q.waiting != maxWaiting-1 {
-			t.Fatalf("customer %d finds no place; %d wait", i, q.waiting)
+		if !sched.evictFor("acme") || sched.numWaiting != maxWaitingDomains-1 {
+			t.Fatalf("customer %d finds no place; %d wait", i, sched.numWaiting)
 		}
-		w := q.add(state.ID{15: 1, 14: byte(i), 13: byte(i >> 8)}, "acme")
-		q.waits(w, 1)
-		q.queue.put(w, 0)
+		e := sched.addEntry(state.ID{15: 1, 14: byte(i), 13: byte(i >> 8)}, "acme")
+		sched.setWaitingSince(e, 1)
+		sched.queue.schedule(e, 0)
 	}
-	most := "free0" // any of them may have made way
-	for tenant, n := range q.tenants {
-		if n > q.tenants[most] {
-			most = tenant
+	largest := "free0" // any of them may have made way
+	for tenant, n := range sched.tenantEntries {
+		if n > sched.tenantEntries[largest] {
+			largest = tenant
 		}
 	}
-	if q.makeWay(most) {
+	if sched.evictFor(largest) {
 		t.Error("one of those who have most takes another's place")
 	}
-	taken := 0
-	for q.queue.take(maxWaiting) != nil {
-		taken++
+	popped := 0
+	for sched.queue.pop(maxWaitingDomains) != nil {
+		popped++
 	}
-	if taken != maxWaiting {
-		t.Errorf("%d of %d domains have a check", taken, maxWaiting)
+	if popped != maxWaitingDomains {
+		t.Errorf("%d of %d domains have a check", popped, maxWaitingDomains)
 	}
 }
 
-func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
+func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, whole := range map[string]bool{"the domain is dead": false, "the DNS host is dead": true} {
+	for name, providerDown := range map[string]bool{"the domain is dead": false, "the DNS host is dead": true} {
 		t.Run(name, func(t *testing.T) {
-			inTerm(t, func(t *testing.T, p *testCluster) {
-				ids := p.add("acme", 300, true)
-				p.active = ids
-				first := func(id state.ID) int {
-					d, _ := p.State().Domain(id)
-					return serversOf(zoneOf(d.Name))
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				ids := tc.addDomains("acme", 300, true)
+				tc.activeDomains = ids
+				providerOf := func(id state.ID) int {
+					d, _ := tc.State().Domain(id)
+					return providerServerOf(registrableOf(d.Name))
 				}
-				dead, _ := p.State().Domain(ids[0])
-				p.dns.set(func() {
-					p.dns.dead[zoneOf(dead.Name)] = true
-					if whole {
-						p.dns.lame = func(server int) lameness {
-							if server/2 == first(ids[0])/2 {
-								return refusing
+				dead, _ := tc.State().Domain(ids[0])
+				tc.dns.locked(func() {
+					tc.dns.deadZones[registrableOf(dead.Name)] = true
+					if providerDown {
+						tc.dns.serverMode = func(server int) serverBehavior {
+							if server/2 == providerOf(ids[0])/2 {
+								return serverRefusing
 							}
-							return working
+							return serverWorking
 						}
 					}
 				})
-				p.lead()
+				tc.startTerm()
 				time.Sleep(12 * time.Hour)
-				p.fall() // another leader goes on counting
-				p.lead()
+				tc.endTerm() // another leader goes on counting
+				tc.startTerm()
 				time.Sleep(11 * time.Hour)
-				if s := p.stateOf(ids[0]); s != state.DomainVerified {
+				if s := tc.stateOf(ids[0]); s != state.DomainVerified {
 					t.Errorf("within a day it is %s", s)
 				}
 				time.Sleep(4 * time.Hour)
 				want := state.DomainDegraded
-				if whole {
+				if providerDown {
 					want = state.DomainVerified
 				}
-				if d, _ := p.State().Domain(ids[0]); d.State != want || d.IsUnresolvable() == whole {
+				if d, _ := tc.State().Domain(ids[0]); d.State != want || d.IsUnresolvable() == providerDown {
 					t.Errorf("after a day it is %s, unresolvable %t", d.State, d.IsUnresolvable())
 				}
-				p.dns.set(func() { clear(p.dns.dead); p.dns.lame = func(int) lameness { return working } })
+				tc.dns.locked(func() { clear(tc.dns.deadZones); tc.dns.serverMode = func(int) serverBehavior { return serverWorking } })
 				time.Sleep(2 * time.Hour)
-				if n := p.State().StateCount(state.DomainVerified); n != len(ids) {
+				if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
 					t.Errorf("all is well again, and %d of %d domains are verified", n, len(ids))
 				}
 			})
@@ -539,63 +539,63 @@ func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
 }
 
 // A new leader goes on where the old one was, although nobody wrote that down.
-func TestWalkGoesOnWithAnotherLeader(t *testing.T) {
+func TestScanContinuesAfterLeaderChange(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.add("acme", 1000, true)
-		p.lead()
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.addDomains("acme", 1000, true)
+		tc.startTerm()
 		for range 24 {
 			time.Sleep(time.Hour)
-			p.fall()
+			tc.endTerm()
 			time.Sleep(20 * time.Second) // an election
-			p.lead()
+			tc.startTerm()
 		}
 		time.Sleep(10 * time.Minute)
-		seen := map[string]int{}
-		p.dns.set(func() {
-			for _, a := range p.dns.checks {
-				seen[string(a.zone)]++
+		checkCounts := map[string]int{}
+		tc.dns.locked(func() {
+			for _, a := range tc.dns.queries {
+				checkCounts[string(a.zone)]++
 			}
 		})
 		twice := 0
-		for _, n := range seen {
+		for _, n := range checkCounts {
 			if n > 1 {
 				twice++
 			}
 		}
 		// Each leader goes back a quarter of an hour: a quarter of the domains is checked twice.
-		if len(seen) != 1000 || twice > 300 {
-			t.Errorf("%d of 1000 domains were checked within a day, %d of them more than once", len(seen), twice)
+		if len(checkCounts) != 1000 || twice > 300 {
+			t.Errorf("%d of 1000 domains were checked within a day, %d of them more than once", len(checkCounts), twice)
 		}
 	})
 }
 
 // A leader sees that records are gone, and ends before the second check. Nobody else knew.
-func TestBadNewsOutlivesItsLeader(t *testing.T) {
+func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for name, sends := range map[string]bool{"a domain that sends mail": true, "a quiet domain": false} {
 		t.Run(name, func(t *testing.T) {
-			inTerm(t, func(t *testing.T, p *testCluster) {
-				ids := p.add("acme", 8, true)
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				ids := tc.addDomains("acme", 8, true)
 				if sends {
-					p.active = ids
+					tc.activeDomains = ids
 				}
-				p.lead()
+				tc.startTerm()
 				for _, id := range ids {
-					p.unpoint(id)
-					for !p.leader.term.Load().dnsChecks.doubts(id) {
-						time.Sleep(checkTick)
+					tc.removeRecords(id)
+					for !tc.leader.term.Load().dnsChecker.hasPendingFailure(id) {
+						time.Sleep(checkRoundInterval)
 					}
-					time.Sleep(confirmAfter - time.Minute)
-					p.fall()
+					time.Sleep(confirmDelay - time.Minute)
+					tc.endTerm()
 					time.Sleep(20 * time.Second) // an election
-					p.lead()
-					time.Sleep(2 * confirmAfter)
-					if s := p.stateOf(id); s != state.DomainDegraded {
+					tc.startTerm()
+					time.Sleep(2 * confirmDelay)
+					if s := tc.stateOf(id); s != state.DomainDegraded {
 						t.Errorf("20 minutes after another leader began, domain %s is %s", id, s)
 					}
 				}
@@ -605,66 +605,66 @@ func TestBadNewsOutlivesItsLeader(t *testing.T) {
 }
 
 // doubts says whether a domain's bad news waits for a second check.
-func (c *dnsChecks) doubts(id state.ID) bool {
+func (c *dnsChecker) hasPendingFailure(id state.ID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.known[id] != nil && c.known[id].bad != nil
+	return c.entries[id] != nil && c.entries[id].failure != nil
 }
 
 // Good news that could not be written down is not forgotten until the walk comes again.
-func TestLeaderChecksAgainWhereAWriteFailed(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		id := p.add("acme", 1, true)[0]
-		news := p.found(id)
-		news.Records[1] = state.ObservedRecord{Status: state.StatusMissing}
-		p.apply(news)
-		stick := func(is bool) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.stuck = is
+func TestDomainIsRecheckedAfterFailedCommit(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, true)[0]
+		obs := tc.allFoundObservation(id)
+		obs.Records[1] = state.ObservedRecord{Status: state.StatusMissing}
+		tc.apply(obs)
+		setNoQuorum := func(on bool) {
+			tc.mu.Lock()
+			defer tc.mu.Unlock()
+			tc.noQuorum = on
 		}
-		p.lead()
-		stick(true)
-		p.leader.CheckDNSSoon(t.Context(), id)
-		time.Sleep(openFor + time.Minute)
-		stick(false)
-		time.Sleep(2 * troubleEvery)
-		if d, _ := p.State().Domain(id); d.Observed[1].Status != state.StatusFound {
+		tc.startTerm()
+		setNoQuorum(true)
+		tc.leader.CheckDNSSoon(t.Context(), id)
+		time.Sleep(boostDuration + time.Minute)
+		setNoQuorum(false)
+		time.Sleep(2 * failingInterval)
+		if d, _ := tc.State().Domain(id); d.Observed[1].Status != state.StatusFound {
 			t.Errorf("the record is there, and the machine has %+v", d.Observed[1])
 		}
 	})
 }
 
 // A clock that is set back by seconds is not past midnight.
-func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		p.add("acme", 300, true)
-		nobody := func(state.ID) bool { return false }
+func TestScanToleratesClockSetBack(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.addDomains("acme", 300, true)
+		noneScheduled := func(state.ID) bool { return false }
 		noon := time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
-		var w walks
-		w.walked(p.State(), noon, nobody)
-		if due := w.walked(p.State(), noon.Add(-2*time.Second), nobody); len(due) > 1 {
+		var scanner domainScanner
+		scanner.scanDue(tc.State(), noon, noneScheduled)
+		if due := scanner.scanDue(tc.State(), noon.Add(-2*time.Second), noneScheduled); len(due) > 1 {
 			t.Errorf("two seconds back, the walk comes to %d of 300 domains", len(due))
 		}
-		if due := w.walked(p.State(), noon.Add(6*time.Hour), nobody); len(due) < 70 || len(due) > 80 {
+		if due := scanner.scanDue(tc.State(), noon.Add(6*time.Hour), noneScheduled); len(due) < 70 || len(due) > 80 {
 			t.Errorf("in six hours, the walk comes to %d of 300 domains", len(due))
 		}
 	})
 }
 
 // A customer who adds the records in the last minutes of the 14 days keeps the domain.
-func TestPendingDomainIsCheckedBeforeItEnds(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *testCluster) {
-		ids := p.add("acme", 40, false)
-		p.leader.c.MinRoundInterval = 30 * time.Second // two weeks at the usual tick take too long to simulate
-		p.lead()
+func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		ids := tc.addDomains("acme", 40, false)
+		tc.leader.cfg.MinRoundInterval = 30 * time.Second // two weeks at the usual tick take too long to simulate
+		tc.startTerm()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {
-			p.point(id)
+			tc.publishRecords(id)
 		}
 		time.Sleep(5 * time.Minute)
 		for _, id := range ids {
-			if s := p.stateOf(id); s != state.DomainVerified {
+			if s := tc.stateOf(id); s != state.DomainVerified {
 				t.Errorf("all records were there for 5 minutes, and the domain ends in state %v", s)
 			}
 		}

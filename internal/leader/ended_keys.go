@@ -18,10 +18,10 @@ import (
 
 const (
 	// endedGrace is how long mail servers have to fetch the next key, before somebody is told. They ask every minute.
-	endedGrace = 2 * time.Minute
+	revokedKeyGracePeriod = 2 * time.Minute
 	// maxEnded bounds the keys that the leader asks the nodes about. After an emergency of many domains, a mail server that
 	// lags has most of the old keys, so these are enough to find it.
-	maxEnded = 1000
+	maxWatchedKeys = 1000
 	// maxNamedSigners bounds the mail servers that a check names.
 	maxNamedSigners = 5
 )
@@ -36,61 +36,61 @@ type RevokedKeyUse struct {
 
 // endedKeys watches the keys that have just ended, whoever ended them. It finds them by the events, so a new leader knows
 // them too.
-type endedKeys struct {
+type revokedKeyMonitor struct {
 	term    *term
-	seq     uint64                    // the last event that was checked
+	lastSeq uint64                    // the last event that was checked
 	watched map[keyusage.KeyRef]int64 // when the key ended
 
-	mu    sync.Mutex      // guards using
-	using []RevokedKeyUse // in order
+	mu   sync.Mutex      // guards using
+	uses []RevokedKeyUse // in order
 }
 
-func newEndedKeys(t *term) *endedKeys {
-	return &endedKeys{term: t, watched: make(map[keyusage.KeyRef]int64)}
+func newRevokedKeyMonitor(t *term) *revokedKeyMonitor {
+	return &revokedKeyMonitor{term: t, watched: make(map[keyusage.KeyRef]int64)}
 }
 
-func (e *endedKeys) run() {
-	for e.term.sleep(e.term.RejectionBackoff) {
-		e.find()
-		if e.term.Node.ClockTrusted() {
-			e.ask()
+func (m *revokedKeyMonitor) run() {
+	for m.term.sleep(m.term.RejectionBackoff) {
+		m.watchNewlyRevoked()
+		if m.term.Node.ClockTrusted() {
+			m.refreshUses()
 		}
 	}
 }
 
 // find watches the keys that ended since the last time.
-func (e *endedKeys) find() {
-	m := e.term.Node.State()
-	since := m.Time() - keyusage.MaxSignerCacheTTL(m)
-	head, _ := m.AuditLog().Head()
-	room := fairqueue.NewSemaphore(maxEnded)
-	for of := range e.watched {
-		if d, ok := m.Domain(of.Domain); ok {
-			room.ForceAcquire(shareOf(m, d.Tenant), 1)
+func (m *revokedKeyMonitor) watchNewlyRevoked() {
+	st := m.term.Node.State()
+	since := st.Time() - keyusage.MaxSignerCacheTTL(st)
+	head, _ := st.AuditLog().Head()
+	quota := fairqueue.NewSemaphore(maxWatchedKeys)
+	for ref := range m.watched {
+		if d, ok := st.Domain(ref.Domain); ok {
+			quota.ForceAcquire(quotaBucketOf(st, d.Tenant), 1)
 		}
 	}
-	for event := range m.AuditLog().EventsBefore(math.MaxUint64, "") {
-		if event.Seq <= e.seq || event.Time.Unix() < since || len(e.watched) >= maxEnded {
+	for event := range st.AuditLog().EventsBefore(math.MaxUint64, "") {
+		if event.Seq <= m.lastSeq || event.Time.Unix() < since || len(m.watched) >= maxWatchedKeys {
 			break
 		}
 		if event.Type != "key.revoked" && event.Type != "key.retired" && event.Type != "key.activated" {
 			continue
 		}
 		id, err := state.ParseID(event.DomainID)
-		if d, ok := m.Domain(id); err == nil && ok {
+		if d, ok := st.Domain(id); err == nil && ok {
 			for _, k := range d.Ring().Keys {
-				at, of := endedAt(&k), keyusage.KeyRef{Domain: id, Key: k.ID}
-				if had, ok := e.watched[of]; at >= since && !k.PublicOnly && (ok && at < had || !ok && room.TryAcquire(shareOf(m, d.Tenant), 1)) {
-					e.watched[of] = at
+				at, ref := signingForbiddenAt(&k), keyusage.KeyRef{Domain: id, Key: k.ID}
+				if old, ok := m.watched[ref]; at >= since && !k.PublicOnly && (ok && at < old || !ok && quota.TryAcquire(quotaBucketOf(st, d.Tenant), 1)) {
+					m.watched[ref] = at
 				}
 			}
 		}
 	}
-	e.seq = head
+	m.lastSeq = head
 }
 
 // endedAt is since when no mail server may sign with a key; 0: it may.
-func endedAt(k *keys.Key) int64 {
+func signingForbiddenAt(k *keys.Key) int64 {
 	if k.RevokeDeadline != 0 && (k.Stage == keys.Retired || k.Stage == keys.Revoked) {
 		return k.RetiredAt
 	}
@@ -98,71 +98,71 @@ func endedAt(k *keys.Key) int64 {
 }
 
 // ask asks the nodes who still signs with the watched keys.
-func (e *endedKeys) ask() {
-	now := e.term.Now().Unix()
-	of := make([]keyusage.KeyRef, 0, len(e.watched))
-	for k, at := range e.watched {
-		if now-at >= int64(endedGrace/time.Second) {
-			of = append(of, k)
+func (m *revokedKeyMonitor) refreshUses() {
+	now := m.term.Now().Unix()
+	refs := make([]keyusage.KeyRef, 0, len(m.watched))
+	for k, at := range m.watched {
+		if now-at >= int64(revokedKeyGracePeriod/time.Second) {
+			refs = append(refs, k)
 		}
 	}
-	by := make(map[keyusage.Signer]*RevokedKeyUse)
-	if len(of) > 0 {
-		lives := e.lives()
-		for some := range slices.Chunk(of, keyusage.MaxKeysPerRequest) {
-			m := e.term.Node.State()
-			for i, use := range e.term.KeyUsage.KeyReportsAt(e.term.ctx, now, some) {
-				e.weigh(m, some[i], &use, now, lives, by)
+	bySigner := make(map[keyusage.Signer]*RevokedKeyUse)
+	if len(refs) > 0 {
+		lastSeen := m.signersLastSeen()
+		for batch := range slices.Chunk(refs, keyusage.MaxKeysPerRequest) {
+			st := m.term.Node.State()
+			for i, report := range m.term.KeyUsage.KeyReportsAt(m.term.ctx, now, batch) {
+				m.countKeyUses(st, batch[i], &report, now, lastSeen, bySigner)
 			}
 		}
 	}
-	var using []RevokedKeyUse
-	for _, u := range by {
-		using = append(using, *u)
+	var uses []RevokedKeyUse
+	for _, u := range bySigner {
+		uses = append(uses, *u)
 	}
-	slices.SortFunc(using, func(a, b RevokedKeyUse) int { return a.Signer.Compare(b.Signer) })
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.using = using
+	slices.SortFunc(uses, func(a, b RevokedKeyUse) int { return a.Signer.Compare(b.Signer) })
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.uses = uses
 }
 
 // lives is when each mail server was last heard of.
-func (e *endedKeys) lives() map[keyusage.Signer]int64 {
-	lives := make(map[keyusage.Signer]int64)
-	all, _ := e.term.KeyUsage.Signers(e.term.ctx)
+func (m *revokedKeyMonitor) signersLastSeen() map[keyusage.Signer]int64 {
+	lastSeen := make(map[keyusage.Signer]int64)
+	all, _ := m.term.KeyUsage.Signers(m.term.ctx)
 	for _, s := range all {
-		lives[s.Signer] = s.LastSeenAt
+		lastSeen[s.Signer] = s.LastSeenAt
 	}
-	return lives
+	return lastSeen
 }
 
 // weigh adds the mail servers that may sign with a key that ended. It forgets the key if nobody can.
 //
 // A mail server without a name does not say what it signs with. If it was heard of since the key ended, it gets the next key
 // before it signs for the domain again. So it only counts while it is silent, for example because its token was revoked.
-func (e *endedKeys) weigh(m state.State, of keyusage.KeyRef, use *keyusage.KeyReport, now int64, lives map[keyusage.Signer]int64, by map[keyusage.Signer]*RevokedKeyUse) {
-	at := e.watched[of]
-	on := ofPlatform(use.SignersOnOldKey(policyOf(m, of.Domain).EffectiveCacheTTL(m.Time()), now))
-	d, ok := m.Domain(of.Domain)
+func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, report *keyusage.KeyReport, now int64, lastSeen map[keyusage.Signer]int64, bySigner map[keyusage.Signer]*RevokedKeyUse) {
+	at := m.watched[ref]
+	fetches := platformSigners(report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveCacheTTL(st.Time()), now))
+	d, ok := st.Domain(ref.Domain)
 	if ok {
-		k, there := d.Ring().KeyByID(of.Key)
-		ok = there && endedAt(&k) != 0
-		if len(on) == 0 && len(use.UnreachableNodes) == 0 && k.Stage == keys.Revoked {
+		k, exists := d.Ring().KeyByID(ref.Key)
+		ok = exists && signingForbiddenAt(&k) != 0
+		if len(fetches) == 0 && len(report.UnreachableNodes) == 0 && k.Stage == keys.Revoked {
 			ok = false
 		}
 	}
 	if !ok {
-		delete(e.watched, of)
+		delete(m.watched, ref)
 		return
 	}
-	for _, s := range on {
-		if s.Signer.Name == "" && lives[s.Signer] > at {
+	for _, s := range fetches {
+		if s.Signer.Name == "" && lastSeen[s.Signer] > at {
 			continue
 		}
-		u := by[s.Signer]
+		u := bySigner[s.Signer]
 		if u == nil {
 			u = &RevokedKeyUse{Signer: s.Signer, Since: at}
-			by[s.Signer] = u
+			bySigner[s.Signer] = u
 		}
 		u.NumKeys, u.Since = u.NumKeys+1, min(u.Since, at)
 	}
@@ -170,20 +170,20 @@ func (e *endedKeys) weigh(m state.State, of keyusage.KeyRef, use *keyusage.KeyRe
 
 // ofPlatform are the platform's own mail servers. Those of a tenant sign for its own domains alone, and anybody could have
 // the platform's staff called out by what a program of theirs says.
-func ofPlatform(on []keyusage.SignerFetch) []keyusage.SignerFetch {
-	return slices.DeleteFunc(on, func(s keyusage.SignerFetch) bool { return s.Signer.Tenant != "" })
+func platformSigners(fetches []keyusage.SignerFetch) []keyusage.SignerFetch {
+	return slices.DeleteFunc(fetches, func(s keyusage.SignerFetch) bool { return s.Signer.Tenant != "" })
 }
 
-func (e *endedKeys) found() []RevokedKeyUse {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.using
+func (m *revokedKeyMonitor) currentUses() []RevokedKeyUse {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.uses
 }
 
 // wrong names the first of the mail servers that may sign with keys that ended.
-func (e *endedKeys) wrong() (list []cluster.Issue) {
-	using := e.found()
-	for _, u := range using[:min(len(using), maxNamedSigners)] {
+func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
+	uses := m.currentUses()
+	for _, u := range uses[:min(len(uses), maxNamedSigners)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.AddressString())
 		list = append(list, cluster.Issue{Code: "revoked_keys", Subject: name, Since: u.Since, Message: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.Token)})
 	}
@@ -192,5 +192,5 @@ func (e *endedKeys) wrong() (list []cluster.Issue) {
 
 // EndedUses asks the leader which mail servers may sign with keys that ended. ok is false if no leader answers.
 func (l *Leader) RevokedKeyUses(ctx context.Context) (list []RevokedKeyUse, ok bool) {
-	return askLeader[[]RevokedKeyUse](ctx, l, question{Kind: subjectEnded})
+	return callLeader[[]RevokedKeyUse](ctx, l, leaderRequest{Kind: requestRevokedKeyUses})
 }

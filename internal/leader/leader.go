@@ -34,10 +34,10 @@ type Node interface {
 	ZoneIndex() *zone.Index
 	Changed() <-chan struct{}
 	ClockTrusted() bool
-	Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
+	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
-	CallLeader(ctx context.Context, ask, reply any) bool
-	CallHelper(ctx context.Context, turn int, ask, reply any) bool
+	CallLeader(ctx context.Context, req, reply any) bool
+	CallHelper(ctx context.Context, helperIndex int, req, reply any) bool
 	SetLeaderJobs(l cluster.LeaderJobs)
 }
 
@@ -54,7 +54,7 @@ var _ ServingNodes = (*cluster.ServingNodes)(nil)
 // Material is what the leader needs of a *keyring.Maker; see there for the contracts.
 type Keyring interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
-	GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
+	GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }
@@ -63,9 +63,9 @@ var _ Keyring = (*keyring.Keyring)(nil)
 
 // Usage is what the leader needs of a *keyusage.Record; see there for the contracts.
 type KeyUsage interface {
-	KeyReportsAt(ctx context.Context, now int64, of []keyusage.KeyRef) []keyusage.KeyReport
+	KeyReportsAt(ctx context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport
 	FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID
-	Signers(ctx context.Context) (list []keyusage.SignerStatus, silent []string)
+	Signers(ctx context.Context) (list []keyusage.SignerStatus, unreachable []string)
 }
 
 var _ KeyUsage = (*keyusage.Tracker)(nil)
@@ -91,9 +91,9 @@ type Config struct {
 	// asked. nil: no such asking.
 	QueryParent func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
 	// Serves asks what answers at an address for a platform zone; nil: nobody asks.
-	QueryZoneHost func(ctx context.Context, at netip.Addr, apex zone.Name) zone.ParentHost
+	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost
 	// Fitting asks the server that signs a platform zone which DS records fit its keys, and which one it wants; nil: nobody asks.
-	QueryDS func(ctx context.Context, at netip.Addr, apex zone.Name) (fitting []string, wanted string, err error)
+	QueryDS func(ctx context.Context, addr netip.Addr, apex zone.Name) (matching []string, requested string, err error)
 	// Deliver sends an event to a webhook; nil: nobody gets any. It returns soon after ctx ends.
 	DeliverWebhook func(ctx context.Context, d Delivery) DeliveryResult
 	// Notify tells a secondary that a zone changed, and Serial asks it at one of its addresses which
@@ -121,46 +121,46 @@ type Config struct {
 // Leader does the work that no request starts, such as key rotations, while its node leads. Safe
 // for concurrent use.
 type Leader struct {
-	c      Config
-	term   atomic.Pointer[term] // the one that goes on; nil: none
-	checks singleflight.Group   // of parents, by apex; also where this node does not lead
-	helps  chan struct{}        // one for each DNS check that this node does for the leader
-	counts DNSCheckCounts       // of the terms that ended; mu guards it
-	mu     sync.Mutex
+	cfg           Config
+	term          atomic.Pointer[term] // the one that goes on; nil: none
+	parentFlights singleflight.Group   // of parents, by apex; also where this node does not lead
+	helperSem     chan struct{}        // one for each DNS check that this node does for the leader
+	counts        DNSCheckCounts       // of the terms that ended; mu guards it
+	mu            sync.Mutex
 
-	deadlines map[awaited]deadline // never changed while it leads
+	waitPolicies map[waitReason]waitPolicy // never changed while it leads
 }
 
 var _ cluster.LeaderJobs = (*Leader)(nil)
 
 // New gives a node its leader.
-func New(c Config) (*Leader, error) {
+func New(cfg Config) (*Leader, error) {
 	switch {
-	case c.Node == nil:
+	case cfg.Node == nil:
 		return nil, errors.New("making leader: Node is not set")
-	case c.Serving == nil:
+	case cfg.Serving == nil:
 		return nil, errors.New("making leader: Serving is not set")
-	case c.Keyring == nil:
+	case cfg.Keyring == nil:
 		return nil, errors.New("making leader: Material is not set")
-	case c.KeyUsage == nil:
+	case cfg.KeyUsage == nil:
 		return nil, errors.New("making leader: Usage is not set")
-	case c.KEKs == nil:
+	case cfg.KEKs == nil:
 		return nil, errors.New("making leader: KEKs is not set")
-	case c.Logger == nil:
+	case cfg.Logger == nil:
 		return nil, errors.New("making leader: Logger is not set")
-	case c.Now == nil:
+	case cfg.Now == nil:
 		return nil, errors.New("making leader: Now is not set")
-	case c.Random == nil:
+	case cfg.Random == nil:
 		return nil, errors.New("making leader: Random is not set")
 	}
-	if c.MaxRoundInterval == 0 {
-		c.MaxRoundInterval = longestSleep
+	if cfg.MaxRoundInterval == 0 {
+		cfg.MaxRoundInterval = defaultMaxRoundInterval
 	}
-	if c.RejectionBackoff == 0 {
-		c.RejectionBackoff = refusedRest
+	if cfg.RejectionBackoff == 0 {
+		cfg.RejectionBackoff = defaultRejectionBackoff
 	}
-	l := &Leader{c: c, helps: make(chan struct{}, maxHelps), deadlines: deadlines()}
-	c.Node.SetLeaderJobs(l)
+	l := &Leader{cfg: cfg, helperSem: make(chan struct{}, maxConcurrentHelperChecks), waitPolicies: defaultWaitPolicies()}
+	cfg.Node.SetLeaderJobs(l)
 	return l, nil
 }
 
@@ -172,52 +172,52 @@ type term struct {
 	ctx         context.Context
 	wg          sync.WaitGroup
 	rotator     *rotator
-	dnsChecks   *dnsChecks
-	parents     *parentChecks
-	propagation *propagation
-	hooks       *webhooks
-	secondaries *secondaries
-	ended       *endedKeys
-	certificate *certificates
-	waits       waitList
+	dnsChecker  *dnsChecker
+	parents     *parentChecker
+	propagation *propagationChecker
+	webhooks    *webhookDispatcher
+	secondaries *secondaryMonitor
+	revokedKeys *revokedKeyMonitor
+	certRenewer *certRenewer
+	waits       waitTracker
 }
 
 // Lead implements cluster.Leader.
 func (l *Leader) Lead(ctx context.Context) {
-	t := &term{Config: l.c, leader: l, ctx: ctx}
+	t := &term{Config: l.cfg, leader: l, ctx: ctx}
 	if t.QueryTXT == nil {
 		client := zone.NewClient(t.Node.ZoneIndex())
 		defer client.Close()
 		t.QueryTXT = client.QueryTXT
 	}
-	t.rotator, t.propagation = newRotator(t), &propagation{term: t, waits: make(map[propagationKey]PropagationWait)}
-	t.dnsChecks, t.parents, t.hooks, t.secondaries = newDNSChecks(t), &parentChecks{term: t}, newWebhooks(t), newSecondaries(t)
-	t.ended, t.certificate = newEndedKeys(t), &certificates{term: t}
+	t.rotator, t.propagation = newRotator(t), &propagationChecker{term: t, waits: make(map[propagationKey]PropagationWait)}
+	t.dnsChecker, t.parents, t.webhooks, t.secondaries = newDNSChecker(t), &parentChecker{term: t}, newWebhookDispatcher(t), newSecondaryMonitor(t)
+	t.revokedKeys, t.certRenewer = newRevokedKeyMonitor(t), &certRenewer{term: t}
 	l.term.Store(t)
-	defer l.ended(t)
+	defer l.endTerm(t)
 	t.wg.Go(t.rotator.run)
-	t.wg.Go(t.rotator.runConfirm)
-	t.wg.Go(t.rotator.runRetired)
-	t.wg.Go(t.rotator.runFleet)
+	t.wg.Go(t.rotator.runConfirmations)
+	t.wg.Go(t.rotator.runRevocations)
+	t.wg.Go(t.rotator.runBulkRotations)
 	t.wg.Go(t.rotator.runReseal)
-	t.wg.Go(t.ended.run)
+	t.wg.Go(t.revokedKeys.run)
 	if t.Prober != nil {
-		t.wg.Go(t.dnsChecks.run)
+		t.wg.Go(t.dnsChecker.run)
 		if t.ResolverValidatesDNSSEC != nil {
-			t.wg.Go(t.dnsChecks.runValidate)
+			t.wg.Go(t.dnsChecker.monitorResolvers)
 		}
 	}
 	if t.QueryParent != nil {
 		t.wg.Go(t.parents.run)
 	}
 	if t.DeliverWebhook != nil {
-		t.wg.Go(t.hooks.run)
+		t.wg.Go(t.webhooks.run)
 	}
 	if t.SendNotify != nil && t.QuerySerial != nil {
 		t.wg.Go(t.secondaries.run)
 	}
 	if t.ObtainCertificate != nil {
-		t.wg.Go(t.certificate.run)
+		t.wg.Go(t.certRenewer.run)
 	}
 	t.wg.Wait()
 }
@@ -233,132 +233,132 @@ func (t *term) sleep(d time.Duration) bool {
 }
 
 // ended keeps what is counted over all terms.
-func (l *Leader) ended(t *term) {
+func (l *Leader) endTerm(t *term) {
 	l.mu.Lock() // so that nobody reads the counts without those of this term
 	defer l.mu.Unlock()
 	l.term.Store(nil)
-	l.counts = l.counts.plus(t.dnsChecks.counted())
+	l.counts = l.counts.plus(t.dnsChecker.currentCounts())
 }
 
 // question is what another node asks the leader. Without Subject, it is which nodes a domain's standby
 // keys wait for.
-type question struct {
-	Domain  state.ID `cbor:"1,keyasint"`
-	Kind    subject  `cbor:"2,keyasint"`
-	Webhook string   `cbor:"3,keyasint,omitempty"`
+type leaderRequest struct {
+	Domain  state.ID    `cbor:"1,keyasint"`
+	Kind    requestKind `cbor:"2,keyasint"`
+	Webhook string      `cbor:"3,keyasint,omitempty"`
 	// Found is what the asking node saw in the domain's DNS.
 	Result *DNSCheckStatus `cbor:"4,keyasint,omitempty"`
 	// Domains are those of a question about several.
 	Domains []state.ID `cbor:"5,keyasint,omitempty"`
 }
 
-type subject uint8
+type requestKind uint8
 
 const (
-	subjectDNSCheck    subject = 1 // the last DNS check of the domain
-	subjectSoon        subject = 2 // to check it soon
-	subjectConfirm     subject = 3 // to believe bad news that waits
-	subjectAttempts    subject = 4 // the last deliveries to a webhook
-	subjectSecondaries subject = 5 // what secondaries have
-	subjectEnded       subject = 6 // who may sign with keys that ended
-	subjectCheckResult subject = 7 // to remember what the asking node saw in the domain's DNS
-	subjectDNSChecks   subject = 8 // the last check of each of several domains
-	subjectDoubted     subject = 9 // verified domains with trouble that their state does not show
+	requestLastDNSCheck    requestKind = 1 // the last DNS check of the domain
+	requestCheckSoon       requestKind = 2 // to check it soon
+	requestConfirmMissing  requestKind = 3 // to believe bad news that waits
+	requestWebhookAttempts requestKind = 4 // the last deliveries to a webhook
+	requestSecondaryStates requestKind = 5 // what secondaries have
+	requestRevokedKeyUses  requestKind = 6 // who may sign with keys that ended
+	requestStoreDNSCheck   requestKind = 7 // to remember what the asking node saw in the domain's DNS
+	requestLastDNSChecks   requestKind = 8 // the last check of each of several domains
+	requestSuspectDomains  requestKind = 9 // verified domains with trouble that their state does not show
 )
 
 // Answer implements cluster.Leader.
 func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
-	var q question
-	if err := cbor.Unmarshal(body, &q); err != nil {
+	var req leaderRequest
+	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, err
 	}
 	t := l.term.Load()
 	if t == nil {
 		return nil, errors.New("this node does not lead")
 	}
-	return t.answer(q), nil
+	return t.handleRequest(req), nil
 }
 
 // answer answers a question of another node, or of the API here.
-func (t *term) answer(q question) any {
-	switch q.Kind {
-	case subjectDNSCheck:
-		return t.dnsChecks.last(q.Domain)
-	case subjectSoon:
-		t.dnsChecks.soon(q.Domain)
+func (t *term) handleRequest(req leaderRequest) any {
+	switch req.Kind {
+	case requestLastDNSCheck:
+		return t.dnsChecker.checkStatus(req.Domain)
+	case requestCheckSoon:
+		t.dnsChecker.boost(req.Domain)
 		return struct{}{}
-	case subjectCheckResult:
-		t.dnsChecks.receive(q.Domain, q.Result)
+	case requestStoreDNSCheck:
+		t.dnsChecker.storeRemoteResult(req.Domain, req.Result)
 		return struct{}{}
-	case subjectDNSChecks:
-		list := make([]DNSCheckStatus, len(q.Domains))
-		for i, id := range q.Domains {
-			list[i] = t.dnsChecks.last(id)
+	case requestLastDNSChecks:
+		list := make([]DNSCheckStatus, len(req.Domains))
+		for i, id := range req.Domains {
+			list[i] = t.dnsChecker.checkStatus(id)
 		}
 		return list
-	case subjectDoubted:
-		return t.dnsChecks.doubted()
-	case subjectAttempts:
-		return t.hooks.last(q.Webhook)
-	case subjectConfirm:
-		return t.dnsChecks.believe()
-	case subjectSecondaries:
-		return t.secondaries.states()
-	case subjectEnded:
-		return t.ended.found()
+	case requestSuspectDomains:
+		return t.dnsChecker.suspectDomains()
+	case requestWebhookAttempts:
+		return t.webhooks.recentAttempts(req.Webhook)
+	case requestConfirmMissing:
+		return t.dnsChecker.releasePreserved()
+	case requestSecondaryStates:
+		return t.secondaries.listStates()
+	case requestRevokedKeyUses:
+		return t.revokedKeys.currentUses()
 	}
-	return t.propagation.waiting(q.Domain)
+	return t.propagation.listWaits(req.Domain)
 }
 
 // askLeader answers a question about the leader's work on any node. ok is false if no leader answers.
-func askLeader[T any](ctx context.Context, l *Leader, q question) (answer T, ok bool) {
+func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply T, ok bool) {
 	if t := l.term.Load(); t != nil {
-		answer, ok = t.answer(q).(T)
-		return answer, ok
+		reply, ok = t.handleRequest(req).(T)
+		return reply, ok
 	}
-	ok = l.c.Node.CallLeader(ctx, q, &answer)
-	return answer, ok
+	ok = l.cfg.Node.CallLeader(ctx, req, &reply)
+	return reply, ok
 }
 
 // askHere answers a question on the leader alone, for metrics. Other nodes have nothing to say.
-func askHere[T any](l *Leader, q question) (answer T) {
+func callIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
 	if t := l.term.Load(); t != nil {
-		answer, _ = t.answer(q).(T)
+		reply, _ = t.handleRequest(req).(T)
 	}
-	return answer
+	return reply
 }
 
 var errNoDomain = errors.New("there is no such domain")
 
 // Help implements cluster.Leader: it does a second check of a customer's DNS.
 func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
-	var ask helpRequest
-	if err := cbor.Unmarshal(body, &ask); err != nil {
+	var req helperRequest
+	if err := cbor.Unmarshal(body, &req); err != nil {
 		return nil, err
 	}
-	if ask.Zone != "" {
-		return helpReply{ZoneResolves: l.CheckParent(ctx, ask.Zone).up}, nil
+	if req.Zone != "" {
+		return helperReply{ZoneResolves: l.CheckParent(ctx, req.Zone).resolvable}, nil
 	}
-	if l.c.Prober == nil {
+	if l.cfg.Prober == nil {
 		return nil, errors.New("this node does not ask customers' DNS")
 	}
-	return l.helpCheck(ctx, ask)
+	return l.serveHelperCheck(ctx, req)
 }
 
 // Waiting asks the leader which nodes a domain's standbys wait for; nothing where
 // there is no leader to ask.
 func (l *Leader) DomainPropagationWaits(ctx context.Context, id state.ID) []PropagationWait {
-	list, _ := askLeader[[]PropagationWait](ctx, l, question{Domain: id})
+	list, _ := callLeader[[]PropagationWait](ctx, l, leaderRequest{Domain: id})
 	return list
 }
 
 // PropagationWaits are all that this node waits for as the leader, for metrics.
 func (l *Leader) PropagationWaits() []PropagationWait {
-	return askHere[[]PropagationWait](l, question{})
+	return callIfLeader[[]PropagationWait](l, leaderRequest{})
 }
 
 // checksLate is when DNS checks are too late. Those of 5,000 new customers at one DNS host are ten minutes late.
-const checksLate = 20 * time.Minute
+const maxDNSCheckLag = 20 * time.Minute
 
 // Wrong implements cluster.Leader.
 func (l *Leader) Issues() []cluster.Issue {
@@ -366,24 +366,24 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	list := t.parents.wrong(t.Now())
+	list := t.parents.issues(t.Now())
 	add := func(code, text string) {
 		if text != "" {
 			list = append(list, cluster.Issue{Code: code, Message: text})
 		}
 	}
-	customers, resolvers := t.dnsChecks.problems()
+	customers, resolvers := t.dnsChecker.problems()
 	add("rotation", strings.Join(t.rotator.problems(), "; "))
 	add("customer_dns", customers)
 	add("resolvers", resolvers)
-	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(l.deadlines, t.Now().Unix()))
-	list = append(list, lagging(l.laggingSigners(t))...)
-	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= listWaitsAfter/2 {
+	list = slices.Concat(list, t.secondaries.issues(), t.revokedKeys.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
+	list = append(list, laggingSignerIssues(l.laggingSigners(t))...)
+	if since := t.dnsChecker.prober.isolatedSince(); since != 0 && t.Now().Unix()-since >= waitIssueSeconds/2 {
 		list = append(list, cluster.Issue{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
 	}
-	if late := t.dnsChecks.lateness(); late > checksLate {
-		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", late.Round(time.Minute)))
+	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {
+		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", lag.Round(time.Minute)))
 	}
-	add("public_certificate", t.certificate.problem())
+	add("public_certificate", t.certRenewer.problem())
 	return list
 }

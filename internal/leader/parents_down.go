@@ -19,106 +19,106 @@ import (
 
 const (
 	// downAfter is how many checks in a row find a zone down until that counts.
-	downAfter = 2
+	zoneDownThreshold = 2
 	// upAfter is how long a zone must be found until keys may sign again whose records lead into it:
 	// caches may remember that it was not there.
-	upAfter = time.Hour
+	zoneRecoveryDelay = time.Hour
 	// healthKnown is how long the last clear check of a zone says something of it.
-	healthKnown = 5 * time.Minute
+	zoneHealthTTL = 5 * time.Minute
 )
 
 // resolves finds out whether resolvers find the zone.
-func (c *ParentCheck) resolves(m state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
-	refused, undelegated, validated, answers, ended := true, true, true, false, false
+func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+	bogus, undelegated, validated, answered, signaturesExpired := true, true, true, false, false
 	for _, s := range servers {
-		refused, undelegated, validated = refused && refusedFor(m, s, view), undelegated && len(s.NS) == 0, validated && len(s.DS) > 0
+		bogus, undelegated, validated = bogus && hasOnlyStaleDS(st, s, view), undelegated && len(s.NS) == 0, validated && len(s.DS) > 0
 	}
 	for _, h := range view.Hosts {
 		switch {
-		case !ours(m, c.Zone, h):
+		case !isOwnServer(st, c.Zone, h):
 		case validated && h.SignedUntil <= now.Unix():
-			ended = true
+			signaturesExpired = true
 		default:
-			answers = true
+			answered = true
 		}
 	}
 	switch {
 	case undelegated:
 		c.DownReason = "its parent does not delegate it"
-	case refused:
+	case bogus:
 		c.DownReason = "its parent has a DS record that fits no key of the zone"
-	case answers:
-		c.up = true
-	case ended:
+	case answered:
+		c.resolvable = true
+	case signaturesExpired:
 		c.DownReason = "its parent has a DS record, and the signatures of the zone have ended"
 	case len(view.Hosts) > 0:
 		c.DownReason = "no server of this cluster answers at the addresses that its parent gives"
-		c.unreached = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
+		c.onlyUnreachable = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	}
 }
 
 // zoneHealth is what checks found out about one platform zone.
 type zoneHealth struct {
-	downs   int       // checks in a row that found it down
-	upSince time.Time // zero: it was not found last time
-	last    time.Time // of a check that said either
+	numDown   int       // checks in a row that found it down
+	upSince   time.Time // zero: it was not found last time
+	checkedAt time.Time // of a check that said either
 }
 
-func (h *zoneHealth) note(c ParentCheck, now time.Time) {
+func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
 	switch {
 	case c.DownReason != "":
-		*h = zoneHealth{downs: h.downs + 1, last: now}
-	case c.up:
+		*h = zoneHealth{numDown: h.numDown + 1, checkedAt: now}
+	case c.resolvable:
 		if h.upSince.IsZero() {
 			h.upSince = now
 		}
-		h.downs, h.last = 0, now
+		h.numDown, h.checkedAt = 0, now
 	}
 }
 
-func (h *zoneHealth) up(now time.Time) bool {
-	return !h.upSince.IsZero() && now.Sub(h.last) < healthKnown
+func (h *zoneHealth) isUp(now time.Time) bool {
+	return !h.upSince.IsZero() && now.Sub(h.checkedAt) < zoneHealthTTL
 }
 
 // lost says why strangers may not find a platform zone; empty: they do, as far as anybody can say.
-func (w *parentChecks) lost(apex zone.Name, now time.Time) string {
-	if w.term.QueryParent == nil {
+func (pc *parentChecker) resolutionProblem(apex zone.Name, now time.Time) string {
+	if pc.term.QueryParent == nil {
 		return ""
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	z := w.zones[apex]
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
+	z := pc.zones[apex]
 	switch {
 	case z == nil:
-		return notAsked
-	case z.health.up(now), z.unknown == "" && z.last.Status == parentNone:
+		return parentNotCheckedMessage
+	case z.health.isUp(now), z.unknownReason == "" && z.last.Status == parentStatusNone:
 		return ""
 	}
-	return cmp.Or(z.last.DownReason, z.unknown, notAsked)
+	return cmp.Or(z.last.DownReason, z.unknownReason, parentNotCheckedMessage)
 }
 
-const notAsked = "the parent zone was not asked yet, or does not answer"
+const parentNotCheckedMessage = "the parent zone was not asked yet, or does not answer"
 
 // marks are the platform zones whose mark in the machine has to change.
-func (w *parentChecks) marks(m state.State, now time.Time) (list []platform.RecordZoneStatus) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list []platform.RecordZoneStatus) {
+	pc.mu.Lock()
+	defer pc.mu.Unlock()
 	// A zone counts as another one's stand-in only if it has no mark itself.
-	standIn := func(but zone.Name) bool {
-		for apex, z := range w.zones {
-			if p, ok := m.PlatformConfig().ZoneByApex(apex); ok && apex != but && p.UnresolvableSince == 0 && z.health.up(now) {
+	hasFallback := func(except zone.Name) bool {
+		for apex, z := range pc.zones {
+			if p, ok := st.PlatformConfig().ZoneByApex(apex); ok && apex != except && p.UnresolvableSince == 0 && z.health.isUp(now) {
 				return true
 			}
 		}
 		return false
 	}
-	for apex, z := range w.zones {
-		p, ok := m.PlatformConfig().ZoneByApex(apex)
+	for apex, z := range pc.zones {
+		p, ok := st.PlatformConfig().ZoneByApex(apex)
 		switch {
 		case !ok:
-		case p.UnresolvableSince == 0 && z.health.downs >= downAfter && standIn(apex) && m.StateCount(state.DomainVerified) > 0:
+		case p.UnresolvableSince == 0 && z.health.numDown >= zoneDownThreshold && hasFallback(apex) && st.StateCount(state.DomainVerified) > 0:
 			return []platform.RecordZoneStatus{{Apex: apex, Unresolvable: true}}
-		case p.UnresolvableSince != 0 && z.health.up(now) && (now.Sub(z.health.upSince) >= upAfter || !standIn(apex)):
+		case p.UnresolvableSince != 0 && z.health.isUp(now) && (now.Sub(z.health.upSince) >= zoneRecoveryDelay || !hasFallback(apex)):
 			list = append(list, platform.RecordZoneStatus{Apex: apex})
 		}
 	}
@@ -126,23 +126,23 @@ func (w *parentChecks) marks(m state.State, now time.Time) (list []platform.Reco
 }
 
 // tellMachine proposes the marks that have to change.
-func (w *parentChecks) tellMachine(now time.Time) {
-	m := w.term.Node.State()
-	for _, c := range w.marks(m, now) {
+func (pc *parentChecker) commitZoneStatus(now time.Time) {
+	st := pc.term.Node.State()
+	for _, c := range pc.zoneStatusChanges(st, now) {
 		if c.Unresolvable {
-			w.term.Logger.Error("resolvers cannot find a platform zone: signing moves to keys in the others", "zone", c.Apex.Host())
+			pc.term.Logger.Error("resolvers cannot find a platform zone: signing moves to keys in the others", "zone", c.Apex.Host())
 		}
-		w.propose(c.Apex, c)
+		pc.proposeZoneStatus(c.Apex, c)
 	}
-	for _, c := range w.above(m) {
-		w.propose(c.Apex, c)
+	for _, c := range pc.parentStatusChanges(st) {
+		pc.proposeZoneStatus(c.Apex, c)
 	}
 }
 
-func (w *parentChecks) propose(apex zone.Name, c state.Command) {
-	ctx, cancel := context.WithTimeout(w.term.ctx, writeTime)
+func (pc *parentChecker) proposeZoneStatus(apex zone.Name, c state.Command) {
+	ctx, cancel := context.WithTimeout(pc.term.ctx, proposeTimeout)
 	defer cancel()
-	if _, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, c); err != nil && w.term.ctx.Err() == nil {
-		w.term.Logger.Warn("the state of a platform zone is not committed; the leader tries again", "zone", apex.Host(), "error", err)
+	if _, _, err := pc.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, c); err != nil && pc.term.ctx.Err() == nil {
+		pc.term.Logger.Warn("the state of a platform zone is not committed; the leader tries again", "zone", apex.Host(), "error", err)
 	}
 }

@@ -14,158 +14,158 @@ import (
 )
 
 const (
-	rightDS, otherDS = "1 13 2 AA", "2 13 2 BB"
-	unsigned         = -1
+	currentDS, otherDS = "1 13 2 AA", "2 13 2 BB"
+	noSignatures       = -1
 )
 
 // signedZone is p-dns.test, which face1 signs and face2 copies.
-type signedZone struct {
-	ds, fitting []string
-	noKeys      string
-	wanted      string        // the DS record that face1 asks for
-	public      bool          // the nodes are not hidden
-	also        string        // what the parent lists beside the secondaries
-	covered     time.Duration // how long resolvers have found secondaries alone; 0: three days
-	left        int           // days that the signatures at face2 have left; 0: ten
-	silent      string        // why face2 does not answer
-	lacking     string        // who lacks the key
+type signedZoneCase struct {
+	ds, matchingDS    []string
+	keysProblem       string
+	requestedDS       string        // the DS record that face1 asks for
+	nodesPublic       bool          // the nodes are not hidden
+	extraNS           string        // what the parent lists beside the secondaries
+	fullySignedFor    time.Duration // how long resolvers have found secondaries alone; 0: three days
+	signatureDays     int           // days that the signatures at face2 have left; 0: ten
+	queryProblem      string        // why face2 does not answer
+	validationProblem string        // who lacks the key
 }
 
-func (z signedZone) check(t *testing.T) ParentCheck {
+func (z signedZoneCase) compare(t *testing.T) ParentCheck {
 	t.Helper()
-	_, n := newLeader(t, func(*Config) {})
-	apex, delegation := parseName(t, "p-dns.test."), "face1=203.0.113.1 face2=203.0.113.2 "+z.also
+	_, n := newTestLeader(t, func(*Config) {})
+	apex, delegation := parseName(t, "p-dns.test."), "face1=203.0.113.1 face2=203.0.113.2 "+z.extraNS
 	for i, label := range []string{"face1", "face2"} {
-		add := addBackup().(platform.PutSecondary)
+		add := putBackupSecondary().(platform.PutSecondary)
 		add.Name, add.Addresses, add.ServesDelegated, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, true, i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
 		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
-	if z.public {
-		delegation += bothServers
+	if z.nodesPublic {
+		delegation += defaultDelegation
 	} else {
 		settings := n.State().Settings()
 		settings.HiddenNodes = true
 		n.apply(state.SetSettings{Settings: settings}, platform.RecordParentStatus{Apex: apex, FullySigned: true})
 	}
-	if z.covered == 0 {
-		z.covered = 72 * time.Hour
+	if z.fullySignedFor == 0 {
+		z.fullySignedFor = 72 * time.Hour
 	}
-	now := time.Unix(n.State().Time(), 0).Add(z.covered)
+	now := time.Unix(n.State().Time(), 0).Add(z.fullySignedFor)
 	host := func(address string, days int) zone.ParentHost {
 		h := zone.ParentHost{Address: netip.MustParseAddr(address), Primary: parseName(t, "face1.p-dns.test.")}
-		if days != unsigned {
+		if days != noSignatures {
 			h.SignedUntil = now.AddDate(0, 0, days).Unix()
 		}
 		return h
 	}
-	if z.left == 0 {
-		z.left = 10
+	if z.signatureDays == 0 {
+		z.signatureDays = 10
 	}
-	said := parentSays(t, delegation)
-	said.DS = z.ds
-	face2 := host("203.0.113.2", z.left)
-	if z.silent != "" {
-		face2 = zone.ParentHost{Address: face2.Address, QueryProblem: z.silent}
+	parent := parentServerWith(t, delegation)
+	parent.DS = z.ds
+	face2 := host("203.0.113.2", z.signatureDays)
+	if z.queryProblem != "" {
+		face2 = zone.ParentHost{Address: face2.Address, QueryProblem: z.queryProblem}
 	}
 	return compareParent(n.State(), apex, zone.ParentView{
-		ValidationProblem: z.lacking,
-		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{said}, MatchingDS: z.fitting, KeysProblem: z.noKeys, RequestedDS: z.wanted,
+		ValidationProblem: z.validationProblem,
+		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{parent}, MatchingDS: z.matchingDS, KeysProblem: z.keysProblem, RequestedDS: z.requestedDS,
 		Hosts: []zone.ParentHost{host("203.0.113.1", 10)}, OperatorHosts: []zone.ParentHost{face2},
 	}, now)
 }
 
 // A DS record that fits a key of the server that signs is right. Any other makes resolvers refuse all answers, and is told.
-func TestDSRecordsAreComparedWithTheKeysOfTheServerThatSigns(t *testing.T) {
-	right, other := []string{rightDS}, []string{otherDS}
+func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
+	current, other := []string{currentDS}, []string{otherDS}
 	for name, c := range map[string]struct {
-		zone   signedZone
-		status string
-		down   bool
-		says   string
+		zone     signedZoneCase
+		status   string
+		down     bool
+		wantText string
 	}{
-		"it fits":                        {zone: signedZone{ds: right, fitting: right}, status: parentSame},
-		"there is none yet":              {zone: signedZone{fitting: right}, status: parentSame, says: "enter DS " + rightDS},
-		"none, and public nodes":         {zone: signedZone{fitting: right, public: true}, status: parentSame, says: "hide the nodes before"},
-		"it fits, public nodes":          {zone: signedZone{ds: right, fitting: right, public: true}, status: parentDiffers, says: "hide the nodes with"},
-		"an old one beside it":           {zone: signedZone{ds: []string{rightDS, otherDS}, fitting: right}, status: parentDiffers, says: otherDS + " fits no key of the zone any more"},
-		"another one alone":              {zone: signedZone{ds: other, fitting: right}, status: parentDiffers, down: true, says: "enter DS " + rightDS + " in its place"},
-		"two keys, the new one is young": {zone: signedZone{ds: right, fitting: []string{otherDS, rightDS}, wanted: rightDS}, status: parentSame},
-		"two keys, all know both": {zone: signedZone{ds: right, fitting: []string{rightDS, otherDS}, wanted: otherDS}, status: parentSame,
-			says: "enter DS " + otherDS + " in place of the old"},
-		"two keys, and the new DS record": {zone: signedZone{ds: other, fitting: []string{rightDS, otherDS}, wanted: otherDS}, status: parentSame},
-		"the parent has another digest":   {zone: signedZone{ds: []string{"1 13 4 CC"}, fitting: []string{rightDS, "1 13 4 CC"}, wanted: rightDS}, status: parentSame},
-		"the signer does not tell":        {zone: signedZone{ds: other, noKeys: "no reply"}, status: parentSame, says: "no reply"},
-		"another one, too early":          {zone: signedZone{ds: other, fitting: right, covered: time.Hour}, status: parentDiffers, down: true, says: "refuse every answer: remove it"},
-		"a face without signatures": {zone: signedZone{ds: right, fitting: right, left: unsigned}, status: parentDiffers,
-			says: "203.0.113.2 answers without signatures"},
-		"old signatures, and the signer is silent": {zone: signedZone{ds: right, noKeys: "no reply", left: 5}, status: parentDiffers,
-			says: "the signatures at 203.0.113.2 are old"},
+		"it fits":                        {zone: signedZoneCase{ds: current, matchingDS: current}, status: parentStatusSame},
+		"there is none yet":              {zone: signedZoneCase{matchingDS: current}, status: parentStatusSame, wantText: "enter DS " + currentDS},
+		"none, and public nodes":         {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: parentStatusSame, wantText: "hide the nodes before"},
+		"it fits, public nodes":          {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: parentStatusDiffers, wantText: "hide the nodes with"},
+		"an old one beside it":           {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: parentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
+		"another one alone":              {zone: signedZoneCase{ds: other, matchingDS: current}, status: parentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
+		"two keys, the new one is young": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: parentStatusSame},
+		"two keys, all know both": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame,
+			wantText: "enter DS " + otherDS + " in place of the old"},
+		"two keys, and the new DS record": {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame},
+		"the parent has another digest":   {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: parentStatusSame},
+		"the signer does not tell":        {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: parentStatusSame, wantText: "no reply"},
+		"another one, too early":          {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: parentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
+		"a face without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: parentStatusDiffers,
+			wantText: "203.0.113.2 answers without signatures"},
+		"old signatures, and the signer is silent": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: parentStatusDiffers,
+			wantText: "the signatures at 203.0.113.2 are old"},
 	} {
-		got := c.zone.check(t)
+		got := c.zone.compare(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
 		for _, d := range got.Differences {
 			text += d.Message + ": " + d.Remedy
 		}
-		if c.says == "" && text != "" {
+		if c.wantText == "" && text != "" {
 			t.Errorf("%s: %s", name, text)
 		}
-		if got.Status != c.status || got.DownReason != "" != c.down || !strings.Contains(text, c.says) {
+		if got.Status != c.status || got.DownReason != "" != c.down || !strings.Contains(text, c.wantText) {
 			t.Errorf("%s: %s, down %q: %s", name, got.Status, got.DownReason, text)
 		}
 	}
 }
 
 // If the DS record came while resolvers still get answers without signatures, they would refuse these.
-func TestDSRecordIsShownWhenAllAnswersAreSigned(t *testing.T) {
+func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 	for name, c := range map[string]struct {
-		zone signedZone
-		says string // empty: the DS record is shown
+		zone     signedZoneCase
+		wantText string // empty: the DS record is shown
 	}{
 		"all is done":                        {},
-		"the nodes were hidden an hour ago":  {signedZone{covered: time.Hour}, "resolvers may know answers without signatures until 20"},
-		"and two days ago":                   {signedZone{covered: secondaryForgotten}, ""},
-		"the parent lists a node":            {signedZone{also: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
-		"the parent lists somebody else":     {signedZone{also: "ns.old.example."}, "the parent lists ns.old.example"},
-		"a secondary has an unsigned copy":   {signedZone{left: unsigned}, "the secondary face2 gives no valid signature at 203.0.113.2"},
-		"a secondary does not answer":        {signedZone{silent: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
-		"a secondary lacks the key":          {signedZone{lacking: "face2 lacks it"}, "face2 lacks it"},
-		"a secondary has a copy that is old": {signedZone{left: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"the nodes were hidden an hour ago":  {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
+		"and two days ago":                   {signedZoneCase{fullySignedFor: delegationTTL}, ""},
+		"the parent lists a node":            {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
+		"the parent lists somebody else":     {signedZoneCase{extraNS: "ns.old.example."}, "the parent lists ns.old.example"},
+		"a secondary has an unsigned copy":   {signedZoneCase{signatureDays: noSignatures}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"a secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
+		"a secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
+		"a secondary has a copy that is old": {signedZoneCase{signatureDays: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
 	} {
-		c.zone.fitting = []string{rightDS}
-		got := c.zone.check(t)
-		if shown := len(got.DS) > 0; shown != (c.says == "") || strings.Contains(got.Detail, rightDS) != shown || !strings.Contains(got.Detail, c.says) {
+		c.zone.matchingDS = []string{currentDS}
+		got := c.zone.compare(t)
+		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDS) != shown || !strings.Contains(got.Detail, c.wantText) {
 			t.Errorf("%s: DS %q: %s", name, got.DS, got.Detail)
 		}
 	}
 }
 
 // If a secondary has an old copy, resolvers would refuse its answers by the DS record of a new key.
-func TestDSRecordOfANewKeyWaitsForEachSecondary(t *testing.T) {
-	keys, wanted := map[string][]string{"203.0.113.1": {rightDS, otherDS}}, otherDS
-	l, n := newLeader(t, func(c *Config) {
-		c.QueryDS = func(_ context.Context, at netip.Addr, _ zone.Name) ([]string, string, error) {
-			return keys[at.String()], wanted, nil
+func TestNewDSWaitsForAllSecondaries(t *testing.T) {
+	keys, requestedDS := map[string][]string{"203.0.113.1": {currentDS, otherDS}}, otherDS
+	l, n := newTestLeader(t, func(c *Config) {
+		c.QueryDS = func(_ context.Context, addr netip.Addr, _ zone.Name) ([]string, string, error) {
+			return keys[addr.String()], requestedDS, nil
 		}
 	})
 	for i, label := range []string{"face1", "face2"} {
-		add := addBackup().(platform.PutSecondary)
+		add := putBackupSecondary().(platform.PutSecondary)
 		add.Name, add.Addresses, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
 		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	for _, c := range []struct {
-		copied             []string // the keys that face2 has
-		asks, want, reason string
+		face2Keys               []string // the keys that face2 has
+		requested, want, reason string
 	}{
-		{[]string{rightDS}, otherDS, "", ""},
-		{[]string{rightDS, otherDS}, otherDS, otherDS, ""},
+		{[]string{currentDS}, otherDS, "", ""},
+		{[]string{currentDS, otherDS}, otherDS, otherDS, ""},
 		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot asks for no DS record once it is there
 		{nil, otherDS, "", "face2 has an old copy at 203.0.113.2"},
 	} {
-		keys["203.0.113.2"], wanted = c.copied, c.asks
+		keys["203.0.113.2"], requestedDS = c.face2Keys, c.requested
 		var view zone.ParentView
-		l.askSigner(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
+		l.querySigningSecondary(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
 		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 || !strings.Contains(view.ValidationProblem, c.reason) || c.reason == "" && view.ValidationProblem != "" {
 			t.Errorf("%+v: wanted is %q, lacking %q", c, view.RequestedDS, view.ValidationProblem)
 		}
@@ -173,80 +173,80 @@ func TestDSRecordOfANewKeyWaitsForEachSecondary(t *testing.T) {
 }
 
 // Signatures that have ended take a zone away as surely as a server that is off.
-func TestZoneWhoseSignaturesEndedIsDown(t *testing.T) {
-	_, n := newLeader(t, func(*Config) {})
+func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
+	_, n := newTestLeader(t, func(*Config) {})
 	now := time.Now()
-	said := parentSays(t, bothServers)
+	parent := parentServerWith(t, defaultDelegation)
 	for _, c := range []struct {
-		ds   []string
-		left time.Duration
-		down bool
-	}{{nil, -time.Hour, false}, {[]string{rightDS}, time.Hour, false}, {[]string{rightDS}, -time.Hour, true}} {
-		said.DS = c.ds
-		view := zone.ParentView{MatchingDS: []string{rightDS}, Servers: []zone.ParentServer{said}, Hosts: []zone.ParentHost{
-			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.left).Unix()}}}
-		if got := compareParent(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.up == c.down {
-			t.Errorf("DS %q, signatures end in %s: down %q", c.ds, c.left, got.DownReason)
+		ds       []string
+		validity time.Duration
+		down     bool
+	}{{nil, -time.Hour, false}, {[]string{currentDS}, time.Hour, false}, {[]string{currentDS}, -time.Hour, true}} {
+		parent.DS = c.ds
+		view := zone.ParentView{MatchingDS: []string{currentDS}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
+			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
+		if got := compareParent(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
+			t.Errorf("DS %q, signatures end in %s: down %q", c.ds, c.validity, got.DownReason)
 		}
 	}
 }
 
 // Whoever had hidden nodes before has given answers without signatures until now.
-func TestTwoDaysWithoutOtherNameServersBeginWithTheSignatures(t *testing.T) {
-	l, n := newLeader(t, func(*Config) {})
-	face := addBackup().(platform.PutSecondary)
-	face.ServesDelegated = true
-	n.apply(face, platform.RecordSecondaryStatus{Name: face.Name, Listed: new(true)})
-	other := addBackup().(platform.PutSecondary)
+func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
+	l, n := newTestLeader(t, func(*Config) {})
+	first := putBackupSecondary().(platform.PutSecondary)
+	first.ServesDelegated = true
+	n.apply(first, platform.RecordSecondaryStatus{Name: first.Name, Listed: new(true)})
+	other := putBackupSecondary().(platform.PutSecondary)
 	other.Name, other.Addresses, other.ServesDelegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, platform.SecondarySecretName("backup2")
 	n.apply(other, platform.RecordSecondaryStatus{Name: other.Name, Listed: new(true)})
 	settings := n.State().Settings()
 	settings.HiddenNodes = true
 	n.apply(state.SetSettings{Settings: settings})
-	w := l.term.Load().parents
-	w.due(time.Now())
-	w.note(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: parentSame, Servers: []zone.ParentServer{parentSays(t, "backup1=203.0.113.53")}}, time.Now())
-	if notes := w.above(n.State()); len(notes) != 0 {
-		t.Errorf("nobody signs, and the two days begin: %+v", notes)
+	checker := l.term.Load().parents
+	checker.dueZones(time.Now())
+	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: parentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
+	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
+		t.Errorf("nobody signs, and the two days begin: %+v", changes)
 	}
-	face.SignsZones, face.Secret = true, nil
-	n.apply(face)
-	if notes := w.above(n.State()); len(notes) != 1 || !notes[0].FullySigned {
-		t.Errorf("backup1 signs, and the two days do not begin: %+v", notes)
+	first.SignsZones, first.Secret = true, nil
+	n.apply(first)
+	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].FullySigned {
+		t.Errorf("backup1 signs, and the two days do not begin: %+v", changes)
 	}
 }
 
 // The next leader has to know it, too.
-func TestMachineRemembersADSRecordForTwoDays(t *testing.T) {
+func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, n := newLeader(t, func(c *Config) { c.Now = time.Now })
-		apex, w := parseName(t, "p-dns.test."), l.term.Load().parents
-		signer := addBackup().(platform.PutSecondary)
+		l, n := newTestLeader(t, func(c *Config) { c.Now = time.Now })
+		apex, checker := parseName(t, "p-dns.test."), l.term.Load().parents
+		signer := putBackupSecondary().(platform.PutSecondary)
 		signer.SignsZones = true
 		n.apply(signer)
-		w.due(time.Now())
+		checker.dueZones(time.Now())
 		check := func(ds ...string) time.Time {
-			said := parentSays(t, bothServers)
-			said.DS = ds
-			w.note(ParentCheck{Zone: apex, Status: parentSame, Servers: []zone.ParentServer{said}}, time.Now())
-			w.tellMachine(time.Now())
-			return rememberedDS(n.State(), apex, time.Now())
+			parent := parentServerWith(t, defaultDelegation)
+			parent.DS = ds
+			checker.recordCheck(ParentCheck{Zone: apex, Status: parentStatusSame, Servers: []zone.ParentServer{parent}}, time.Now())
+			checker.commitZoneStatus(time.Now())
+			return dsCachedUntil(n.State(), apex, time.Now())
 		}
 		if until := check(); !until.IsZero() {
 			t.Errorf("there was never one, and it is remembered until %s", until)
 		}
-		if check(rightDS).IsZero() {
+		if check(currentDS).IsZero() {
 			t.Error("there is one, and nobody remembers it")
 		}
 		time.Sleep(time.Hour)
-		gone := time.Now()
+		removedAt := time.Now()
 		for _, c := range []struct {
 			after time.Duration
 			until time.Time
-		}{{0, gone.Add(secondaryForgotten)}, {47 * time.Hour, gone.Add(secondaryForgotten)}, {time.Hour, time.Time{}}} {
+		}{{0, removedAt.Add(delegationTTL)}, {47 * time.Hour, removedAt.Add(delegationTTL)}, {time.Hour, time.Time{}}} {
 			time.Sleep(c.after)
 			if until := check(); !until.Equal(c.until) {
-				t.Errorf("%s after it went, it is remembered until %s, want %s", time.Since(gone), until, c.until)
+				t.Errorf("%s after it went, it is remembered until %s, want %s", time.Since(removedAt), until, c.until)
 			}
 		}
 		if n.entryCount() != 2 {

@@ -19,7 +19,7 @@ import (
 
 // parentSays is one server of test. with a delegation as text: name servers, each with its
 // addresses, such as "ns1=192.0.2.53 ns2=192.0.2.54".
-func parentSays(t *testing.T, delegation string) zone.ParentServer {
+func parentServerWith(t *testing.T, delegation string) zone.ParentServer {
 	t.Helper()
 	s := zone.ParentServer{Server: "a.nic.test./192.0.2.11"}
 	for field := range strings.FieldsSeq(delegation) {
@@ -38,59 +38,59 @@ func parentSays(t *testing.T, delegation string) zone.ParentServer {
 	return s
 }
 
-func faults(c ParentCheck) string {
-	var all []string
+func formatDifferences(c ParentCheck) string {
+	var parts []string
 	for _, d := range c.Differences {
-		all = append(all, d.Kind+" "+d.Name.Host())
+		parts = append(parts, d.Kind+" "+d.Name.Host())
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(parts, ", ")
 }
 
-const bothServers = "ns1=192.0.2.53 ns2=192.0.2.54"
+const defaultDelegation = "ns1=192.0.2.53 ns2=192.0.2.54"
 
 func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
-	_, n := newLeader(t, func(*Config) {})
+	_, n := newTestLeader(t, func(*Config) {})
 	apex := parseName(t, "p-dns.test.")
-	signed := parentSays(t, bothServers)
+	signed := parentServerWith(t, defaultDelegation)
 	signed.DS = []string{"1 13 2 AB"}
-	silent := zone.ParentServer{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"}
-	host := func(address, primary, answer, unknown string) zone.ParentHost {
-		h := zone.ParentHost{Address: netip.MustParseAddr(address), Answer: answer, QueryProblem: unknown}
+	unreachable := zone.ParentServer{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"}
+	host := func(address, primary, answer, queryProblem string) zone.ParentHost {
+		h := zone.ParentHost{Address: netip.MustParseAddr(address), Answer: answer, QueryProblem: queryProblem}
 		if primary != "" {
 			h.Primary = parseName(t, primary)
 		}
 		return h
 	}
 	for name, c := range map[string]struct {
-		servers []zone.ParentServer
-		hosts   []zone.ParentHost
-		status  string
-		faults  string
-		says    string // in what is said of it
+		servers   []zone.ParentServer
+		hosts     []zone.ParentHost
+		status    string
+		wantDiffs string
+		wantText  string // in what is said of it
 	}{
-		"as it should be": {servers: []zone.ParentServer{parentSays(t, bothServers)}, status: parentSame},
-		"stale glue": {servers: []zone.ParentServer{parentSays(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
-			status: parentDiffers, faults: "glue ns1.p-dns.test", says: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
-		"no glue": {servers: []zone.ParentServer{parentSays(t, "ns1 ns2=192.0.2.54")},
-			status: parentDiffers, faults: "glue ns1.p-dns.test", says: "the parent gives no address"},
-		"a name server that is missing": {servers: []zone.ParentServer{parentSays(t, "ns1=192.0.2.53")},
-			status: parentDiffers, faults: "missing ns2.p-dns.test", says: "add it, with 192.0.2.54"},
-		"one too many": {servers: []zone.ParentServer{parentSays(t, bothServers+" ns1.old.example.")},
-			status: parentDiffers, faults: "extra ns1.old.example", says: "remove it"},
-		"one of ours that was removed": {servers: []zone.ParentServer{parentSays(t, bothServers+" ns3=192.0.2.55")},
-			status: parentDiffers, faults: "extra ns3.p-dns.test"},
-		"DS, the worst, comes first": {servers: []zone.ParentServer{signed, parentSays(t, "ns1=192.0.2.53")},
-			status: parentDiffers, faults: "ds p-dns.test, missing ns2.p-dns.test", says: "1 of the 2 servers"},
-		"no delegation":                     {servers: []zone.ParentServer{parentSays(t, "")}, status: parentDiffers, faults: "undelegated p-dns.test"},
-		"one silent server":                 {servers: []zone.ParentServer{silent, parentSays(t, bothServers)}, status: parentSame, says: "i/o timeout"},
-		"all silent":                        {servers: []zone.ParentServer{silent}, status: parentUnknown, says: "i/o timeout"},
-		"the parent's servers serve it too": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentNone, says: "cannot be seen"},
-		"another server at our address": {servers: []zone.ParentServer{parentSays(t, bothServers)},
+		"as it should be": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: parentStatusSame},
+		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
+			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
+		"no glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
+			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives no address"},
+		"a name server that is missing": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
+			status: parentStatusDiffers, wantDiffs: "missing ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
+		"one too many": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
+			status: parentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "remove it"},
+		"one of ours that was removed": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
+			status: parentStatusDiffers, wantDiffs: "extra ns3.p-dns.test"},
+		"DS, the worst, comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
+			status: parentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 servers"},
+		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: parentStatusDiffers, wantDiffs: "undelegated p-dns.test"},
+		"one silent server":                 {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: parentStatusSame, wantText: "i/o timeout"},
+		"all silent":                        {servers: []zone.ParentServer{unreachable}, status: parentStatusUnknown, wantText: "i/o timeout"},
+		"the parent's servers serve it too": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentStatusNone, wantText: "cannot be seen"},
+		"another server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
-			status: parentDiffers, faults: "lame ns1.p-dns.test, lame ns2.p-dns.test", says: "REFUSED"},
-		"our address is silent, which may be this node's own network": {servers: []zone.ParentServer{parentSays(t, bothServers)},
+			status: parentStatusDiffers, wantDiffs: "lame ns1.p-dns.test, lame ns2.p-dns.test", wantText: "REFUSED"},
+		"our address is silent, which may be this node's own network": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""), host("192.0.2.54", "", "", "i/o timeout")},
-			status: parentSame, says: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
+			status: parentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := compareParent(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
@@ -98,18 +98,18 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			for _, d := range got.Differences {
 				text += d.Message + ": " + d.Remedy
 			}
-			if got.Status != c.status || faults(got) != c.faults || !strings.Contains(text, c.says) {
-				t.Errorf("%s: %q: %s", got.Status, faults(got), text)
+			if got.Status != c.status || formatDifferences(got) != c.wantDiffs || !strings.Contains(text, c.wantText) {
+				t.Errorf("%s: %q: %s", got.Status, formatDifferences(got), text)
 			}
 		})
 	}
 }
 
 // The parent and authd have different addresses for ns1. The side that does not answer is likely wrong.
-func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
-	_, n := newLeader(t, func(*Config) {})
+func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
+	_, n := newTestLeader(t, func(*Config) {})
 	apex, primary := parseName(t, "p-dns.test."), parseName(t, "ns1.p-dns.test.")
-	at := func(address string, answers bool) zone.ParentHost {
+	hostAt := func(address string, answers bool) zone.ParentHost {
 		h := zone.ParentHost{Address: netip.MustParseAddr(address), QueryProblem: "i/o timeout"}
 		if answers {
 			h.Primary, h.QueryProblem = primary, ""
@@ -117,9 +117,9 @@ func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
 		return h
 	}
 	for name, c := range map[string]struct {
-		parent       string
-		theirs, ours bool
-		do           string
+		parent                     string
+		glueAnswers, configAnswers bool
+		wantRemedy                 string
 	}{
 		"the registrar has an old address":    {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
 		"both answer: a move":                 {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
@@ -128,20 +128,20 @@ func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
 		"a new name server that is not there": {"ns2=192.0.2.54", false, false, "nothing at the registrar yet"},
 		"a new name server":                   {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
 	} {
-		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, c.parent)},
-			Hosts: []zone.ParentHost{at("192.0.2.9", c.theirs), at("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{at("192.0.2.53", c.ours)}}
+		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, c.parent)},
+			Hosts: []zone.ParentHost{hostAt("192.0.2.9", c.glueAnswers), hostAt("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{hostAt("192.0.2.53", c.configAnswers)}}
 		got := compareParent(n.State(), apex, view, time.Now())
-		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.do) {
+		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.wantRemedy) {
 			t.Errorf("%s: %+v", name, got.Differences)
 		}
 	}
 }
 
-func TestNewAddressesOfNameServersAreAsked(t *testing.T) {
-	l, n := newLeader(t, func(c *Config) {
-		c.QueryZoneHost = func(_ context.Context, at netip.Addr, apex zone.Name) zone.ParentHost {
-			h := zone.ParentHost{Address: at}
-			switch at.String() {
+func TestCheckServerAddresses(t *testing.T) {
+	l, n := newTestLeader(t, func(c *Config) {
+		c.QueryZoneHost = func(_ context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
+			h := zone.ParentHost{Address: addr}
+			switch addr.String() {
 			case "192.0.2.1":
 				h.Primary = parseName(t, "ns1."+apex.String())
 			case "192.0.2.2":
@@ -159,72 +159,72 @@ func TestNewAddressesOfNameServersAreAsked(t *testing.T) {
 		t.Fatal(err)
 	}
 	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server answers at 192.0.2.4"} {
-		says := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
-		if (says == "") != (want == "") || !strings.Contains(says, want) {
-			t.Errorf("%s: %q", address, says)
+		got := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
+		if (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Errorf("%s: %q", address, got)
 		}
 	}
 }
 
-func TestParentMayListSecondariesThatAnswer(t *testing.T) {
-	_, n := newLeader(t, func(*Config) {})
+func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
+	_, n := newTestLeader(t, func(*Config) {})
 	apex := parseName(t, "p-dns.test.")
-	const both = bothServers + " backup=203.0.113.53"
+	const both = defaultDelegation + " backup=203.0.113.53"
 	for _, c := range []struct {
-		do            state.Command
+		cmd           state.Command
 		with, without string // faults where the parent lists the secondary, and where it does not
 	}{
-		{do: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+		{cmd: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}}},
-		{do: platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
-		{do: platform.RemoveSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
-		{do: platform.RemoveSecondary{Name: "backup", Immediate: true}, with: "extra backup.p-dns.test"},
+		{cmd: platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
+		{cmd: platform.RemoveSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
+		{cmd: platform.RemoveSecondary{Name: "backup", Immediate: true}, with: "extra backup.p-dns.test"},
 	} {
-		if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, c.do); err != nil {
+		if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, c.cmd); err != nil {
 			t.Fatal(err)
 		}
-		for delegation, want := range map[string]string{both: c.with, bothServers: c.without} {
-			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, delegation)}}
-			if got := faults(compareParent(n.State(), apex, view, time.Now())); got != want {
-				t.Errorf("after %T, the parent has %s: %q, want %q", c.do, delegation, got, want)
+		for delegation, want := range map[string]string{both: c.with, defaultDelegation: c.without} {
+			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
+			if got := formatDifferences(compareParent(n.State(), apex, view, time.Now())); got != want {
+				t.Errorf("after %T, the parent has %s: %q, want %q", c.cmd, delegation, got, want)
 			}
 		}
 	}
 }
 
-func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
+func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	var view zone.ParentView
 	var failure error
-	l, n := newLeader(t, func(c *Config) {
+	l, n := newTestLeader(t, func(c *Config) {
 		c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
 		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // by chance, a leader may begin at once
 	})
 	apex := parseName(t, "p-dns.test.")
-	w := l.term.Load().parents
+	checker := l.term.Load().parents
 	now := time.Unix(1_800_000_000, 0)
-	if due := w.due(now); len(due) != 0 {
+	if due := checker.dueZones(now); len(due) != 0 {
 		t.Errorf("a new leader checks at once: %v", due)
 	}
-	now = now.Add(parentFirst)
-	if due := w.due(now); !slices.Equal(due, []zone.Name{apex}) {
+	now = now.Add(maxParentStartDelay)
+	if due := checker.dueZones(now); !slices.Equal(due, []zone.Name{apex}) {
 		t.Fatalf("due: %v", due)
 	}
-	type known struct {
+	type summary struct {
 		Differences int // that count
 		Unknown     bool
 	}
-	check := func(delegation string, err error) known {
+	check := func(delegation string, err error) summary {
 		t.Helper()
-		view = zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, delegation)}}
+		view = zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
 		failure = err
-		w.note(l.CheckParent(t.Context(), apex), now)
-		return known{len(w.zones[apex].believed), w.zones[apex].unknown != ""}
+		checker.recordCheck(l.CheckParent(t.Context(), apex), now)
+		return summary{len(checker.zones[apex].confirmed), checker.zones[apex].unknownReason != ""}
 	}
 	stale := "ns1=192.0.2.9 ns2=192.0.2.54"
 	if s := check(stale, nil); s.Differences != 0 || s.Unknown {
 		t.Errorf("believed at first sight: %+v", s)
 	}
-	if due := w.due(now.Add(2 * parentEvery)); len(due) != 1 {
+	if due := checker.dueZones(now.Add(2 * parentCheckInterval)); len(due) != 1 {
 		t.Error("what was found is not checked again soon")
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 0 || !s.Unknown {
@@ -233,62 +233,62 @@ func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
 		t.Errorf("found twice: %+v", s)
 	}
-	if said := l.Issues(); len(said) == 0 || said[0].Code != "parents" || !strings.Contains(said[0].Message, "192.0.2.9") {
-		t.Errorf("%+v", said)
+	if issues := l.Issues(); len(issues) == 0 || issues[0].Code != "parents" || !strings.Contains(issues[0].Message, "192.0.2.9") {
+		t.Errorf("%+v", issues)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {
 		t.Errorf("silence has mended it: %+v", s)
 	}
-	if s := check(bothServers, nil); s.Differences != 0 || s.Unknown {
+	if s := check(defaultDelegation, nil); s.Differences != 0 || s.Unknown {
 		t.Errorf("mended: %+v", s)
 	}
-	if said := l.Issues(); len(said) > 0 {
-		t.Errorf("%+v", said)
+	if issues := l.Issues(); len(issues) > 0 {
+		t.Errorf("%+v", issues)
 	}
-	if due := w.due(now.Add(parentEvery / 2)); len(due) != 0 {
+	if due := checker.dueZones(now.Add(parentCheckInterval / 2)); len(due) != 0 {
 		t.Error("a parent that has it right is asked too often")
 	}
 
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
-	if c := l.CheckParent(t.Context(), apex); c.Status != parentNone || !strings.Contains(c.Detail, "authd dev") {
+	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusNone || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("a cluster to try things with: %+v", c)
 	}
 }
 
-func TestOneCheckOfAParentIsSharedByAllWhoAskMeanwhile(t *testing.T) {
+func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
-	began, answer := make(chan struct{}, 100), make(chan struct{})
-	ask := func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
-		began <- struct{}{}
+	started, release := make(chan struct{}, 100), make(chan struct{})
+	queryParent := func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
+		started <- struct{}{}
 		select {
-		case <-answer:
-			return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, bothServers)}}, nil
+		case <-release:
+			return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}}, nil
 		case <-ctx.Done():
 			return zone.ParentView{}, ctx.Err()
 		}
 	}
-	l, _ := newLeader(t, func(c *Config) { c.QueryParent = ask })
+	l, _ := newTestLeader(t, func(c *Config) { c.QueryParent = queryParent })
 	// These begin a check or join one, and go away at once. The check goes on.
-	gone, leave := context.WithCancel(t.Context())
-	leave()
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
 	for range 20 {
-		if c := l.CheckParent(gone, apex); c.Status != parentUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
+		if c := l.CheckParent(canceled, apex); c.Status != parentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
 			t.Errorf("for one who went away: %+v", c)
 		}
 	}
-	<-began
-	found := make(chan ParentCheck)
-	go func() { found <- l.CheckParent(t.Context(), apex) }()
-	close(answer)
-	if c := <-found; c.Status != parentSame {
+	<-started
+	result := make(chan ParentCheck)
+	go func() { result <- l.CheckParent(t.Context(), apex) }()
+	close(release)
+	if c := <-result; c.Status != parentStatusSame {
 		t.Errorf("%+v", c)
 	}
 	// The last may have come when the check had ended.
-	if more := len(began); more > 1 {
-		t.Errorf("%d more checks of the parent were begun", more)
+	if extra := len(started); extra > 1 {
+		t.Errorf("%d more checks of the parent were begun", extra)
 	}
-	before := len(began)
-	if c := l.CheckParent(t.Context(), apex); c.Status != parentSame || len(began) != before+1 {
+	before := len(started)
+	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusSame || len(started) != before+1 {
 		t.Errorf("what was found is given again later: %+v", c)
 	}
 }

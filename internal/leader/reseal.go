@@ -25,29 +25,29 @@ import (
 const (
 	// resealWalk is how many domains one pass through the machine covers, at some
 	// microseconds each.
-	resealWalk = 5000
+	maxResealScan = 5000
 	// resealPause is the rest after a batch that was not taken.
-	resealPause = time.Second
+	resealRetryDelay = time.Second
 	// oldPart is how much of a sealed key tells it apart: version and nonce.
-	oldPart = 14
+	sealedPrefixLen = 14
 )
 
 // runReseal seals anew what is not under the chosen version.
 func (r *rotator) runReseal() {
-	var from state.ID
+	var cursor state.ID
 	for {
 		changed := r.term.Node.Changed()
-		if m := r.term.Node.State(); m.ResealBacklog() > 0 && r.term.ctx.Err() == nil {
-			next, ok := r.resealSome(m, from)
-			if from = next; !ok && !r.term.sleep(resealPause) {
+		if st := r.term.Node.State(); st.ResealBacklog() > 0 && r.term.ctx.Err() == nil {
+			next, ok := r.resealBatch(st, cursor)
+			if cursor = next; !ok && !r.term.sleep(resealRetryDelay) {
 				return
 			}
 			continue
 		}
-		from = state.ID{}
+		cursor = state.ID{}
 		select {
 		case <-changed:
-			if !r.term.sleep(minPause) {
+			if !r.term.sleep(minRoundDelay) {
 				return
 			}
 		case <-time.After(r.term.MaxRoundInterval):
@@ -59,68 +59,68 @@ func (r *rotator) runReseal() {
 
 // resealSome proposes the next batch, and says where to go on and whether that went
 // well. At the end it begins anew: what changed meanwhile is behind it.
-func (r *rotator) resealSome(m state.State, from state.ID) (next state.ID, ok bool) {
-	if _, err := keyring.CheckKEK(m, r.term.KEKs); err != nil {
+func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
+	if _, err := keyring.CheckKEK(st, r.term.KEKs); err != nil {
 		r.term.Logger.Error("sealing a private key anew", "error", err)
-		return from, false
+		return cursor, false
 	}
 	// The root secret is in the first batch, so that the next leader can check its new version.
-	c := state.Reseal{Keys: append(r.resealedAuthority(m), r.resealedSecrets(m)...)}
-	walked := 0
-	for d := range m.Domains(from) {
-		if walked == resealWalk || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeys {
+	c := state.Reseal{Keys: append(r.resealCAKey(st), r.resealSecrets(st)...)}
+	scanned := 0
+	for d := range st.Domains(cursor) {
+		if scanned == maxResealScan || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeys {
 			next = d.ID
 			break
 		}
-		walked++
-		c.Keys = append(c.Keys, r.resealedHalves(m.KEKVersion(), d)...)
+		scanned++
+		c.Keys = append(c.Keys, r.resealDomainKeys(st.KEKVersion(), d)...)
 	}
 	if len(c.Keys) == 0 {
 		return next, next != (state.ID{})
 	}
-	results := r.send([]state.Command{c})
+	results := r.proposeCommands([]state.Command{c})
 	if len(results) != 1 || results[0].Rejection != nil {
-		return from, false
+		return cursor, false
 	}
 	return next, true
 }
 
 // resealedHalves seals the halves of a domain anew that are under another version.
-func (r *rotator) resealedHalves(version uint16, d *state.Domain) (halves []state.ResealedKey) {
+func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []state.ResealedKey) {
 	for _, k := range d.Ring().Keys {
-		if len(k.Sealed) <= oldPart || keys.SealedVersion(k.Sealed) == version {
+		if len(k.Sealed) <= sealedPrefixLen || keys.SealedVersion(k.Sealed) == version {
 			continue
 		}
-		b := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
-		sealed, err := r.resealed(version, b, k.Sealed)
+		binding := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
+		sealed, err := r.reseal(version, binding, k.Sealed)
 		if err != nil {
 			r.term.Logger.Error("sealing a private key anew", "domain", d.Name.String(), "error", err)
 			continue
 		}
-		halves = append(halves, state.ResealedKey{Domain: d.ID, Key: k.ID, OldPrefix: bytes.Clone(k.Sealed[:oldPart]), Sealed: sealed})
+		list = append(list, state.ResealedKey{Domain: d.ID, Key: k.ID, OldPrefix: bytes.Clone(k.Sealed[:sealedPrefixLen]), Sealed: sealed})
 	}
-	return halves
+	return list
 }
 
 // resealedAuthority seals the key of the cluster's CA anew, where that is due.
-func (r *rotator) resealedAuthority(m state.State) []state.ResealedKey {
-	a := m.Nodes().CA()
-	if len(a.SealedKey) <= oldPart || keys.SealedVersion(a.SealedKey) == m.KEKVersion() {
+func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
+	a := st.Nodes().CA()
+	if len(a.SealedKey) <= sealedPrefixLen || keys.SealedVersion(a.SealedKey) == st.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.resealed(m.KEKVersion(), keyring.CABinding(), a.SealedKey)
+	sealed, err := r.reseal(st.KEKVersion(), keyring.CABinding(), a.SealedKey)
 	if err != nil {
 		r.term.Logger.Error("sealing the key of the cluster's CA anew", "error", err)
 		return nil
 	}
-	return []state.ResealedKey{{OldPrefix: bytes.Clone(a.SealedKey[:oldPart]), Sealed: sealed}}
+	return []state.ResealedKey{{OldPrefix: bytes.Clone(a.SealedKey[:sealedPrefixLen]), Sealed: sealed}}
 }
 
-func (r *rotator) resealed(version uint16, b keys.SealBinding, sealed []byte) ([]byte, error) {
-	compact, err := r.term.KEKs.Open(b, sealed)
+func (r *rotator) reseal(version uint16, binding keys.SealBinding, sealed []byte) ([]byte, error) {
+	plaintext, err := r.term.KEKs.Open(binding, sealed)
 	if err != nil {
 		return nil, err
 	}
-	defer clear(compact)
-	return r.term.KEKs.SealWithVersion(r.term.Random, version, b, compact)
+	defer clear(plaintext)
+	return r.term.KEKs.SealWithVersion(r.term.Random, version, binding, plaintext)
 }

@@ -15,18 +15,18 @@ import (
 
 // switchRest is how long the leader waits before it asks again whether all mail servers have
 // switched to a newer key.
-const switchRest = 5 * time.Second
+const switchPollInterval = 5 * time.Second
 
 // maxLagging bounds the old keys for which the leader remembers who uses them.
-const maxLagging = 1000
+const maxLaggingKeys = 1000
 
 // runRetired asks the nodes about retired keys that are due to be revoked. If a node does not
 // say what it saw, these keys wait, and nothing else does.
-func (r *rotator) runRetired() {
+func (r *rotator) runRevocations() {
 	for {
 		select {
-		case c := <-r.retire:
-			r.retired(c)
+		case batch := <-r.revokeCh:
+			r.revokeRetiredKeys(batch)
 			r.wake()
 		case <-r.term.ctx.Done():
 			return
@@ -34,16 +34,16 @@ func (r *rotator) runRetired() {
 	}
 }
 
-func (r *rotator) retired(c confirmation) {
-	m := r.term.Node.State()
+func (r *rotator) revokeRetiredKeys(batch taskBatch) {
+	st := r.term.Node.State()
 	if !r.term.Node.ClockTrusted() {
 		return
 	}
 	now := r.term.Now().Unix()
-	var asks []keyusage.KeyRef
-	var overdue, of []state.DueTask
-	for _, t := range c.tasks {
-		d, ok := m.Domain(t.Domain)
+	var refs []keyusage.KeyRef
+	var overdue, pending []state.DueTask
+	for _, t := range batch.tasks {
+		d, ok := st.Domain(t.Domain)
 		if !ok {
 			continue
 		}
@@ -51,68 +51,68 @@ func (r *rotator) retired(c confirmation) {
 		k, ok := ring.KeyByID(t.Step.KeyID)
 		switch {
 		case !ok:
-		case r.waitBeforeRevoking(m, t, now, nil) == 0:
+		case r.revocationDelay(st, t, now, nil) == 0:
 			overdue = append(overdue, t)
 		default:
-			asks, of = append(asks, keyusage.KeyRef{Domain: t.Domain, Key: k.ID}), append(of, t)
+			refs, pending = append(refs, keyusage.KeyRef{Domain: t.Domain, Key: k.ID}), append(pending, t)
 		}
 	}
 	if len(overdue) > 0 {
 		// Their time is up, whatever the nodes saw.
-		r.propose(overdue, func(t state.DueTask) (state.Command, error) {
+		r.proposeTasks(overdue, func(t state.DueTask) (state.Command, error) {
 			return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 		})
 	}
-	if len(asks) == 0 {
+	if len(refs) == 0 {
 		r.mu.Lock()
-		r.silent = ""
+		r.usageProblem = ""
 		r.mu.Unlock()
 		return
 	}
-	uses := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, asks)
+	reports := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, refs)
 	now = r.term.Now().Unix() // a node that did not answer was waited for
 	var ready []state.DueTask
-	missing := ""
-	for i, t := range of {
-		e := uses[i].Usage(policyOf(m, t.Domain).EffectiveCacheTTL(m.Time()), now)
-		if !e.Complete {
-			missing = strings.Join(uses[i].UnreachableNodes, ", ")
+	unreachable := ""
+	for i, t := range pending {
+		usage := reports[i].Usage(keyPolicyOf(st, t.Domain).EffectiveCacheTTL(st.Time()), now)
+		if !usage.Complete {
+			unreachable = strings.Join(reports[i].UnreachableNodes, ", ")
 		}
-		if d, ok := m.Domain(t.Domain); ok && m.HasUncountedQueries(d) {
-			e.LastQueryAt = now
+		if d, ok := st.Domain(t.Domain); ok && st.HasUncountedQueries(d) {
+			usage.LastQueryAt = now
 		}
-		r.noteLagging(asks[i], ofPlatform(uses[i].SignersOnOldKey(policyOf(m, t.Domain).EffectiveCacheTTL(m.Time()), now)))
-		if rested := r.waitBeforeRevoking(m, t, now, &e); rested > 0 {
-			r.postpone(t, rested)
+		r.setLaggingSigners(refs[i], platformSigners(reports[i].SignersOnOldKey(keyPolicyOf(st, t.Domain).EffectiveCacheTTL(st.Time()), now)))
+		if delay := r.revocationDelay(st, t, now, &usage); delay > 0 {
+			r.postpone(t, delay)
 			continue
 		}
-		t.Step.Usage = &e
+		t.Step.Usage = &usage
 		ready = append(ready, t)
 	}
 	r.mu.Lock()
-	r.silent = ""
-	if missing != "" {
-		r.silent = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(of)-len(ready), missing)
+	r.usageProblem = ""
+	if unreachable != "" {
+		r.usageProblem = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(pending)-len(ready), unreachable)
 	}
 	r.mu.Unlock()
-	r.propose(ready, func(t state.DueTask) (state.Command, error) {
+	r.proposeTasks(ready, func(t state.DueTask) (state.Command, error) {
 		return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 	})
 }
 
 // noteLagging notes which of the platform's mail servers still use an old key that is due to be revoked.
-func (r *rotator) noteLagging(k keyusage.KeyRef, on []keyusage.SignerFetch) {
+func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.SignerFetch) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(on) == 0 {
+	if len(fetches) == 0 {
 		delete(r.lagging, k)
-	} else if _, there := r.lagging[k]; there || len(r.lagging) < maxLagging {
-		r.lagging[k] = on
+	} else if _, exists := r.lagging[k]; exists || len(r.lagging) < maxLaggingKeys {
+		r.lagging[k] = fetches
 	}
 }
 
 // lagging names the mail servers that keep old keys from being revoked.
-func lagging(signers map[keyusage.Signer]int) (list []cluster.Issue) {
+func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.AddressString())
 		list = append(list, cluster.Issue{Code: "mail_server_lags", Subject: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
@@ -124,49 +124,49 @@ func lagging(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 // laggingSigners counts the old keys that each mail server still uses, of those that are due to be revoked.
 // It knows of maxLagging keys.
 func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
-	m, by := t.Node.State(), make(map[keyusage.Signer]int)
+	st, counts := t.Node.State(), make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
 	defer t.rotator.mu.Unlock()
-	for of, on := range t.rotator.lagging {
-		d, ok := m.Domain(of.Domain)
+	for ref, fetches := range t.rotator.lagging {
+		d, ok := st.Domain(ref.Domain)
 		if ok {
-			k, there := d.Ring().KeyByID(of.Key)
-			ok = there && k.Stage == keys.Retired
+			k, exists := d.Ring().KeyByID(ref.Key)
+			ok = exists && k.Stage == keys.Retired
 		}
 		if !ok {
-			delete(t.rotator.lagging, of)
+			delete(t.rotator.lagging, ref)
 			continue
 		}
-		for _, s := range on {
-			by[s.Signer]++
+		for _, s := range fetches {
+			counts[s.Signer]++
 		}
 	}
-	return by
+	return counts
 }
 
 // waitBeforeRevoking is how long to wait before the leader checks the key again; 0 if the
 // key can be revoked now.
-func (r *rotator) waitBeforeRevoking(m state.State, t state.DueTask, now int64, e *keys.Usage) time.Duration {
-	d, ok := m.Domain(t.Domain)
+func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, usage *keys.Usage) time.Duration {
+	d, ok := st.Domain(t.Domain)
 	if !ok {
 		return r.term.RejectionBackoff
 	}
-	policy := policyOf(m, t.Domain)
+	policy := keyPolicyOf(st, t.Domain)
 	ring := d.Ring()
 	k, _ := ring.KeyByID(t.Step.KeyID)
-	switch _, err := ring.RevocableAt(k.ID, now, policy, e); {
+	switch _, err := ring.RevocableAt(k.ID, now, policy, usage); {
 	case err == nil:
 		return 0
 	case k.RevokeDeadline != 0:
-		return min(switchRest, time.Duration(max(k.RevokeDeadline-now, 0))*time.Second)
+		return min(switchPollInterval, time.Duration(max(k.RevokeDeadline-now, 0))*time.Second)
 	}
 	return r.term.RejectionBackoff
 }
 
 // policyOf is the policy that a domain's keys follow.
-func policyOf(m state.State, id state.ID) keys.Policy {
-	if d, ok := m.Domain(id); ok {
-		if pool, ok := m.PlatformConfig().Pool(d.Pool); ok {
+func keyPolicyOf(st state.State, id state.ID) keys.Policy {
+	if d, ok := st.Domain(id); ok {
+		if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
 			return pool.Policy
 		}
 	}

@@ -23,19 +23,19 @@ import (
 
 const (
 	// secondaryGather is how long the leader gathers changes before it tells a secondary.
-	secondaryGather = 200 * time.Millisecond
+	notifyBatchDelay = 200 * time.Millisecond
 	// secondaryFirst is the pause before the leader asks a secondary again that lacks a change. It doubles up to
 	// secondaryEvery, and begins anew when the secondary gets on.
-	secondaryFirst = 500 * time.Millisecond
+	minSerialPollInterval = 500 * time.Millisecond
 	// secondaryEvery is the time between two checks of a secondary that has everything, or does not answer.
-	secondaryEvery = 30 * time.Second
+	maxSerialPollInterval = 30 * time.Second
 	// secondaryAsk bounds one question.
-	secondaryAsk = 3 * time.Second
+	secondaryQueryTimeout = 3 * time.Second
 	// secondaryLag is how long a secondary may lack changes before that is a problem.
-	secondaryLag = 5 * time.Minute
+	maxSecondaryLag = 5 * time.Minute
 	// secondaryForgotten is how long a secondary that is leaving still counts after the last server stopped
 	// naming it. That is the TTL of delegations in the largest parent zones. Our own NS records have half of it.
-	secondaryForgotten = 48 * time.Hour
+	delegationTTL = 48 * time.Hour
 	// SecondaryPort is where secondaries answer DNS, as all name servers.
 	SecondaryPort = 53
 )
@@ -74,7 +74,7 @@ type SecondaryState struct {
 // Refuses says whether the secondary has lacked a change of one domain's zone for so long that it must refuse the zone. Only
 // that domain waits for it.
 func (s SecondaryState) IsRejectingZone(now int64) bool {
-	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(secondaryLag/time.Second)
+	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(maxSecondaryLag/time.Second)
 }
 
 // Has says whether the secondary has a change that was made at a time of the cluster. serial is the zone's, as the
@@ -84,78 +84,80 @@ func (s SecondaryState) HasChange(at int64, serial uint32) bool {
 }
 
 // secondaries follows each secondary while the term goes on.
-type secondaries struct {
+type secondaryMonitor struct {
 	term *term
 
-	mu  sync.Mutex // guards all, and what is in it
-	all map[site]*follower
+	mu       sync.Mutex // guards all, and what is in it
+	watchers map[secondarySite]*secondaryWatcher
 }
 
 // site is a secondary at its addresses. While it moves, there are two.
-type site struct{ name, addresses string }
+type secondarySite struct{ name, addresses string }
 
-func siteOf(s *platform.Secondary) site { return site{s.Name, fmt.Sprint(s.Addresses)} }
+func siteOf(s *platform.Secondary) secondarySite {
+	return secondarySite{s.Name, fmt.Sprint(s.Addresses)}
+}
 
 // sites are the secondaries, and once more those that move, as new ones at their next addresses.
-func sites(m state.State) map[site]*platform.Secondary {
-	all := make(map[site]*platform.Secondary)
-	for one := range m.PlatformConfig().Secondaries() {
-		if next, ok := one.AfterMove(); ok {
-			all[siteOf(&next)] = &next
+func secondarySites(st state.State) map[secondarySite]*platform.Secondary {
+	bySite := make(map[secondarySite]*platform.Secondary)
+	for sec := range st.PlatformConfig().Secondaries() {
+		if moved, ok := sec.AfterMove(); ok {
+			bySite[siteOf(&moved)] = &moved
 		}
-		all[siteOf(one)] = one
+		bySite[siteOf(sec)] = sec
 	}
-	return all
+	return bySite
 }
 
 // follower follows one secondary at one site. Its goroutine alone changes it.
-type follower struct {
-	*secondaries
-	site
-	zones map[zone.Name]*followed
-	delegated
+type secondaryWatcher struct {
+	*secondaryMonitor
+	secondarySite
+	zones map[zone.Name]*secondaryZone
+	delegatedZones
 
 	// joining: it answers all zones, and is about to get into the NS records. Keys wait for it from now on. need are
 	// the serials that it must reach: keys were confirmed without it until then.
-	joining bool
-	need    map[zone.Name]uint32
-	needAt  uint64 // the index of the machine whose delegated zones it must have
+	joining         bool
+	requiredSerials map[zone.Name]uint32
+	requiredIndex   uint64 // the index of the machine whose delegated zones it must have
 	// unnamed is since when no server names it, if it is leaving.
-	unnamed time.Time
+	unreferencedSince time.Time
 	// count are the addresses that count, as of the last check; nil: there was none.
-	count []netip.Addr
+	effectiveAddrs []netip.Addr
 }
 
 // followed is a secondary's copy of one zone.
-type followed struct {
+type secondaryZone struct {
 	SecondaryState
-	next  time.Time     // when it is asked again
-	pause time.Duration // until the question after that
+	nextPollAt time.Time     // when it is asked again
+	backoff    time.Duration // until the question after that
 	// ahead is a serial later than ours that it had last time. Once is no proof: it may have copied the zone from a
 	// node that is a moment ahead of this one.
-	ahead uint32
+	aheadSerial uint32
 	// unsigned: Problem is ErrUnsigned, which keeps the secondary from nothing.
 	unsigned bool
 	// joining: the zone is new, and the secondary is about to get into its NS records. As in follower, keys wait for it from now on, and need
 	// is the serial that it must reach.
-	joining bool
-	need    uint32
+	joining        bool
+	requiredSerial uint32
 }
 
-func newSecondaries(t *term) *secondaries {
-	return &secondaries{term: t, all: make(map[site]*follower)}
+func newSecondaryMonitor(t *term) *secondaryMonitor {
+	return &secondaryMonitor{term: t, watchers: make(map[secondarySite]*secondaryWatcher)}
 }
 
 // run starts a follower for each secondary.
-func (s *secondaries) run() {
+func (s *secondaryMonitor) run() {
 	for {
 		changed := s.term.Node.Changed()
-		for at := range sites(s.term.Node.State()) {
+		for site := range secondarySites(s.term.Node.State()) {
 			s.mu.Lock()
-			if s.all[at] == nil {
-				f := &follower{secondaries: s, site: at, zones: make(map[zone.Name]*followed)}
-				s.all[at] = f
-				s.term.wg.Go(f.run)
+			if s.watchers[site] == nil {
+				w := &secondaryWatcher{secondaryMonitor: s, secondarySite: site, zones: make(map[zone.Name]*secondaryZone)}
+				s.watchers[site] = w
+				s.term.wg.Go(w.run)
 			}
 			s.mu.Unlock()
 		}
@@ -164,119 +166,119 @@ func (s *secondaries) run() {
 		case <-s.term.ctx.Done():
 			return
 		}
-		if !s.term.sleep(secondaryGather) {
+		if !s.term.sleep(notifyBatchDelay) {
 			return
 		}
 	}
 }
 
 // run follows one secondary until it is removed, or has moved away.
-func (f *follower) run() {
+func (w *secondaryWatcher) run() {
 	for {
-		changed := f.term.Node.Changed()
-		m := f.term.Node.State()
-		one, ok := sites(m)[f.site]
+		changed := w.term.Node.Changed()
+		st := w.term.Node.State()
+		sec, ok := secondarySites(st)[w.secondarySite]
 		if !ok {
-			f.mu.Lock()
-			delete(f.all, f.site)
-			f.mu.Unlock()
+			w.mu.Lock()
+			delete(w.watchers, w.secondarySite)
+			w.mu.Unlock()
 			return
 		}
-		f.round(m, one)
+		w.runRound(st, sec)
 		select {
 		case <-changed:
-		case <-time.After(max(f.soonest().Sub(f.term.Now()), secondaryGather)):
-		case <-f.term.ctx.Done():
+		case <-time.After(max(w.nextPollTime().Sub(w.term.Now()), notifyBatchDelay)):
+		case <-w.term.ctx.Done():
 			return
 		}
-		if !f.term.sleep(secondaryGather) {
+		if !w.term.sleep(notifyBatchDelay) {
 			return
 		}
 	}
 }
 
 // soonest is when a zone is due to be asked about.
-func (f *follower) soonest() time.Time {
-	soonest := f.term.Now().Add(max(secondaryEvery, f.term.MinRoundInterval))
+func (w *secondaryWatcher) nextPollTime() time.Time {
+	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.MinRoundInterval))
 	switch {
-	case f.silent || len(f.lacks) == 0:
-	case len(f.turn) > 0:
-		return f.term.Now()
-	case f.next.Before(soonest):
-		soonest = f.next
+	case w.catalogUnreachable || len(w.staleZones) == 0:
+	case len(w.queue) > 0:
+		return w.term.Now()
+	case w.nextPassAt.Before(earliest):
+		earliest = w.nextPassAt
 	}
-	for _, z := range f.zones {
-		if z.next.Before(soonest) {
-			soonest = z.next
+	for _, z := range w.zones {
+		if z.nextPollAt.Before(earliest) {
+			earliest = z.nextPollAt
 		}
 	}
-	return soonest
+	return earliest
 }
 
 // round goes through all zones that are due, and proposes what follows.
-func (f *follower) round(m state.State, one *platform.Secondary) {
-	f.mu.Lock()
-	due := f.due(m, one)
-	f.mu.Unlock()
-	if slices.ContainsFunc(due, func(p platform.ZoneSerial) bool { return f.zones[p.Apex].behind() }) {
-		f.everywhere(m.Index()) // if a node is away, the secondary copies the zone from another one
+func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
+	w.mu.Lock()
+	due := w.dueZones(st, sec)
+	w.mu.Unlock()
+	if slices.ContainsFunc(due, func(p platform.ZoneSerial) bool { return w.zones[p.Apex].isBehind() }) {
+		w.waitForAllNodes(st.Index()) // if a node is away, the secondary copies the zone from another one
 	}
 	for _, p := range due {
-		f.check(m, one, p)
+		w.checkZone(st, sec, p)
 	}
-	f.checkDelegated(f.reached(one))
-	f.join(one)
-	f.joinZones(one)
-	f.leave(m, one)
+	w.checkDelegatedZones(w.effectiveSecondary(sec))
+	w.listIfReady(sec)
+	w.listInPendingZones(sec)
+	w.removeIfForgotten(st, sec)
 }
 
 // due are the zones to ask about. It takes new ones in, and forgets those that are gone.
-func (f *follower) due(m state.State, one *platform.Secondary) (list []platform.ZoneSerial) {
-	now, before := f.term.Now(), f.zones
-	f.zones = make(map[zone.Name]*followed)
-	for p := range m.PlatformConfig().ZonesFollowedBy(one) {
-		z := before[p.Apex]
+func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
+	now, old := w.term.Now(), w.zones
+	w.zones = make(map[zone.Name]*secondaryZone)
+	for p := range st.PlatformConfig().ZonesFollowedBy(sec) {
+		z := old[p.Apex]
 		if z == nil {
-			z = &followed{SecondaryState: SecondaryState{Name: f.name, Zone: p.Apex}, next: now}
+			z = &secondaryZone{SecondaryState: SecondaryState{Name: w.name, Zone: p.Apex}, nextPollAt: now}
 		}
-		f.zones[p.Apex] = z
-		if z.want(m, p, now) || !now.Before(z.next) {
+		w.zones[p.Apex] = z
+		if z.setWantSerial(st, p, now) || !now.Before(z.nextPollAt) {
 			list = append(list, p)
 		}
 	}
-	f.takeIn(m, one)
+	w.addChangedZones(st, sec)
 	return list
 }
 
 // want notes the serial that the nodes have, and says whether it is news for a secondary that had everything.
-func (z *followed) want(m state.State, p platform.ZoneSerial, now time.Time) (news bool) {
-	had := z.Serial != 0 && !z.behind()
-	if z.PrimarySerial = p.Serial; !z.behind() {
-		z.BehindSince, z.SyncedUntil = 0, m.Time()
+func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
+	wasCurrent := z.Serial != 0 && !z.isBehind()
+	if z.PrimarySerial = p.Serial; !z.isBehind() {
+		z.BehindSince, z.SyncedUntil = 0, st.Time()
 		return false
 	}
 	if z.BehindSince == 0 {
 		z.BehindSince = now.Unix()
 	}
-	if had {
-		z.pause = secondaryFirst
+	if wasCurrent {
+		z.backoff = minSerialPollInterval
 	}
-	return had
+	return wasCurrent
 }
 
 // behind says whether the secondary lacks a change (RFC 1982 section 3.2).
-func (z *followed) behind() bool { return z.Serial == 0 || int32(z.PrimarySerial-z.Serial) > 0 }
+func (z *secondaryZone) isBehind() bool { return z.Serial == 0 || int32(z.PrimarySerial-z.Serial) > 0 }
 
 // everywhere waits until all serving nodes have a change, and says whether they do. A secondary that asked a node
 // without it would believe that it has everything.
-func (f *follower) everywhere(index uint64) bool {
-	ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
+func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
+	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	missing := make(chan struct{}, 1)
-	for _, member := range f.term.Serving.List() {
+	for _, member := range w.term.Serving.List() {
 		wg.Go(func() {
-			if _, err := f.term.Serving.ConfirmApplied(ctx, member, index); err != nil {
+			if _, err := w.term.Serving.ConfirmApplied(ctx, member, index); err != nil {
 				select {
 				case missing <- struct{}{}:
 				default:
@@ -289,78 +291,78 @@ func (f *follower) everywhere(index uint64) bool {
 }
 
 // check tells the secondary of a change that it lacks, and asks it for its serial.
-func (f *follower) check(m state.State, one *platform.Secondary, p platform.ZoneSerial) {
-	z := f.zones[p.Apex]
+func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p platform.ZoneSerial) {
+	z := w.zones[p.Apex]
 	var problem string
 	unsigned := false
-	if z.behind() {
-		ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
+	if z.isBehind() {
+		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 		// If another secondary signs the zone, this one copies it from there, and may refuse what the nodes tell it.
-		signer, signed := m.PlatformConfig().SigningSecondary()
-		follows := signed && signer.Name != f.name && p.Apex != zone.CatalogName
-		if err := f.term.SendNotify(ctx, f.reached(one), p.Apex); err != nil && !follows {
+		signer, signed := st.PlatformConfig().SigningSecondary()
+		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
+		if err := w.term.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
 			problem, unsigned = oneLine(err.Error()), errors.Is(err, ErrUnsignedReply)
 		}
 		cancel()
 	}
-	serial, silent, err := f.serialReached(one, p.Apex)
+	serial, ignored, err := w.queryEffectiveSerial(sec, p.Apex)
 	if err != nil {
 		problem, unsigned = oneLine(err.Error()), false
-	} else if why := f.notSigned(m, f.reached(one), p.Apex); why != "" {
-		problem, unsigned = why, false
+	} else if reason := w.checkSignatures(st, w.effectiveSecondary(sec), p.Apex); reason != "" {
+		problem, unsigned = reason, false
 	}
-	f.mu.Lock()
-	now := f.term.Now()
-	z.Problem, z.unsigned, z.IgnoredAddresses = problem, unsigned, silent
+	w.mu.Lock()
+	now := w.term.Now()
+	z.Problem, z.unsigned, z.IgnoredAddresses = problem, unsigned, ignored
 	if err == nil {
-		got := z.Serial != serial
+		advanced := z.Serial != serial
 		z.Serial, z.AnsweredAt = serial, now.Unix()
-		if got {
-			z.pause = secondaryFirst
+		if advanced {
+			z.backoff = minSerialPollInterval
 		}
 	}
-	if z.want(m, p, now); unsigned && !z.behind() {
+	if z.setWantSerial(st, p, now); unsigned && !z.isBehind() {
 		z.Problem, z.unsigned = "", false
 	}
 	if p.Apex == zone.CatalogName {
-		f.noteAnswer(m, one, err == nil)
+		w.recordCatalogReply(st, sec, err == nil)
 	}
-	if z.behind() || err != nil {
-		z.next, z.pause = now.Add(z.pause), min(max(2*z.pause, secondaryFirst), max(secondaryEvery, f.term.MinRoundInterval))
+	if z.isBehind() || err != nil {
+		z.nextPollAt, z.backoff = now.Add(z.backoff), min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.MinRoundInterval))
 	} else {
-		z.next, z.pause = now.Add(max(secondaryEvery, f.term.MinRoundInterval)), secondaryFirst
+		z.nextPollAt, z.backoff = now.Add(max(maxSerialPollInterval, w.term.MinRoundInterval)), minSerialPollInterval
 	}
-	f.mu.Unlock()
+	w.mu.Unlock()
 	if err == nil {
-		f.raise(z, p.Apex, serial)
+		w.raiseSerialIfAhead(z, p.Apex, serial)
 	}
 }
 
 // raise raises a zone's serial if the secondary has a later one: it would never take a copy with an earlier one.
-func (f *follower) raise(z *followed, apex zone.Name, serial uint32) {
-	own, ok := f.term.Node.State().PlatformConfig().SerialOf(apex)
-	if !ok || int32(serial-own) <= 0 {
-		z.ahead = 0
+func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
+	ours, ok := w.term.Node.State().PlatformConfig().SerialOf(apex)
+	if !ok || int32(serial-ours) <= 0 {
+		z.aheadSerial = 0
 		return
 	}
-	if z.ahead != serial {
-		z.ahead, z.next = serial, f.term.Now().Add(secondaryFirst)
+	if z.aheadSerial != serial {
+		z.aheadSerial, z.nextPollAt = serial, w.term.Now().Add(minSerialPollInterval)
 		return
 	}
-	f.term.Logger.Warn("a secondary has a later serial than the nodes; theirs is raised past it", "secondary", f.name, "zone", apex.Host(), "serial", serial, "ours", own)
-	f.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
+	w.term.Logger.Warn("a secondary has a later serial than the nodes; theirs is raised past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "ours", ours)
+	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
-func (f *follower) propose(c state.Command) { f.proposeIf(state.Condition{}, c) }
+func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Condition{}, c) }
 
-func (f *follower) proposeIf(condition state.Condition, c state.Command) {
-	ctx, cancel := context.WithTimeout(f.term.ctx, writeTime)
+func (w *secondaryWatcher) proposeIf(condition state.Condition, c state.Command) {
+	ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
 	defer cancel()
-	results, _, err := f.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)
+	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)
 	switch {
-	case err != nil && f.term.ctx.Err() == nil:
-		f.term.Logger.Warn("a change of a secondary is not committed; the leader tries again", "secondary", f.name, "error", err)
+	case err != nil && w.term.ctx.Err() == nil:
+		w.term.Logger.Warn("a change of a secondary is not committed; the leader tries again", "secondary", w.name, "error", err)
 	case err == nil && results[0].Rejection != nil:
-		f.term.Logger.Warn("a change of a secondary was refused", "secondary", f.name, "reason", results[0].Rejection.Message)
+		w.term.Logger.Warn("a change of a secondary was refused", "secondary", w.name, "reason", results[0].Rejection.Message)
 	}
 }

@@ -23,13 +23,13 @@ import (
 const (
 	// preserveDomains and preserveShare say how many registered domains with bad news within preserveWindow are too
 	// many: so many at least, and one in so many of the domains that are verified.
-	preserveDomains = 20
-	preserveShare   = 100
-	preserveWindow  = 3600 // seconds
+	preserveMinDomains    = 20
+	preserveDomainDivisor = 100
+	preserveWindowSeconds = 3600 // seconds
 	// preserveTime is how long bad news waits then, in seconds from the first check.
-	preserveTime = 6 * 3600
+	preserveHoldSeconds = 6 * 3600
 	// preserveEvery is the time between two counts, in seconds.
-	preserveEvery = 10
+	preserveRecountSeconds = 10
 )
 
 // selfPreservation holds bad news back.
@@ -38,115 +38,115 @@ type selfPreservation struct {
 
 	mu sync.Mutex // guards what follows
 	// bad are the domains that would lose their state after a check. No second check has refuted that.
-	bad map[state.ID]badDomain
+	failing map[state.ID]failingDomain
 	// There were too many of them from from until until. wide: they are too many also without those of the
 	// tenant that has most.
-	from, until int64
-	wide        bool
+	activeFrom, activeUntil int64
+	isWidespread            bool
 	// well are the last tenants for whom a check found the records of a verified domain: two different ones.
-	well      [2]wellTenant
-	confirmed int64 // when an operator last said that the news is true
-	next      int64 // when to count again
+	healthy     [2]healthyTenant
+	confirmedAt int64 // when an operator last said that the news is true
+	nextCountAt int64 // when to count again
 }
 
-type badDomain struct {
+type failingDomain struct {
 	tenant     string
 	registered zone.Name
 	at         int64
 }
 
-type wellTenant struct {
+type healthyTenant struct {
 	tenant string
 	at     int64
 }
 
 // note counts a domain that has bad news.
-func (p *selfPreservation) note(d *state.Domain, at int64) {
+func (p *selfPreservation) recordFailure(d *state.Domain, at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.bad == nil {
-		p.bad = make(map[state.ID]badDomain)
+	if p.failing == nil {
+		p.failing = make(map[state.ID]failingDomain)
 	}
-	if _, known := p.bad[d.ID]; !known {
+	if _, known := p.failing[d.ID]; !known {
 		registered := d.PaidDomain
 		if registered == "" {
 			registered = d.Name
 		}
-		p.bad[d.ID] = badDomain{d.Tenant, registered, at}
+		p.failing[d.ID] = failingDomain{d.Tenant, registered, at}
 	}
 }
 
 // found notes that a tenant's domain has its records.
-func (p *selfPreservation) found(tenant string, at int64) {
+func (p *selfPreservation) recordHealthy(tenant string, at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.well[0].tenant != tenant {
-		p.well[1] = p.well[0]
+	if p.healthy[0].tenant != tenant {
+		p.healthy[1] = p.healthy[0]
 	}
-	p.well[0] = wellTenant{tenant, at}
+	p.healthy[0] = healthyTenant{tenant, at}
 }
 
 // forget takes a domain back: its news was not true.
-func (p *selfPreservation) forget(id state.ID) {
+func (p *selfPreservation) clearFailure(id state.ID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.bad, id)
+	delete(p.failing, id)
 }
 
 // weigh counts the domains with bad news of the last hour.
-func (p *selfPreservation) weigh(m state.State, now int64) {
+func (p *selfPreservation) evaluate(st state.State, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if now < p.next {
+	if now < p.nextCountAt {
 		return
 	}
-	p.next = now + preserveEvery
-	bad := p.registered(now)
-	by, most := make(map[string]int), 0
-	for _, tenant := range bad {
-		by[tenant]++
-		most = max(most, by[tenant])
+	p.nextCountAt = now + preserveRecountSeconds
+	failing := p.failingRegisteredDomains(now)
+	perTenant, largest := make(map[string]int), 0
+	for _, tenant := range failing {
+		perTenant[tenant]++
+		largest = max(largest, perTenant[tenant])
 	}
-	live := m.StateCount(state.DomainVerified) + m.StateCount(state.DomainDegraded)
-	limit := max(preserveDomains, live/preserveShare)
-	if len(bad) < limit {
+	live := st.StateCount(state.DomainVerified) + st.StateCount(state.DomainDegraded)
+	limit := max(preserveMinDomains, live/preserveDomainDivisor)
+	if len(failing) < limit {
 		return
 	}
-	p.wide = len(bad)-most >= limit
-	if p.until == 0 || p.until+preserveTime < now {
-		p.from = now - preserveWindow
-		p.logger.Warn("records of many customers seem to be gone; that counts in six hours, or once an operator confirms it", "domains", len(p.bad))
+	p.isWidespread = len(failing)-largest >= limit
+	if p.activeUntil == 0 || p.activeUntil+preserveHoldSeconds < now {
+		p.activeFrom = now - preserveWindowSeconds
+		p.logger.Warn("records of many customers seem to be gone; that counts in six hours, or once an operator confirms it", "domains", len(p.failing))
 	}
-	p.until = now
+	p.activeUntil = now
 }
 
 // registered are the registered domains with bad news of the last hour, each with one tenant of it.
-func (p *selfPreservation) registered(now int64) map[zone.Name]string {
-	bad := make(map[zone.Name]string)
-	for id, d := range p.bad {
-		if d.at <= now-preserveWindow {
-			delete(p.bad, id)
-		} else if tenant, ok := bad[d.registered]; !ok || d.tenant < tenant {
-			bad[d.registered] = d.tenant
+func (p *selfPreservation) failingRegisteredDomains(now int64) map[zone.Name]string {
+	failing := make(map[zone.Name]string)
+	for id, d := range p.failing {
+		if d.at <= now-preserveWindowSeconds {
+			delete(p.failing, id)
+		} else if tenant, ok := failing[d.registered]; !ok || d.tenant < tenant {
+			failing[d.registered] = d.tenant
 		}
 	}
-	return bad
+	return failing
 }
 
 // holds says whether bad news of a tenant's domain has to wait that a check first brought at a time.
-func (p *selfPreservation) holds(tenant string, since int64) bool {
+func (p *selfPreservation) shouldHold(tenant string, since int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	othersWell := slices.ContainsFunc(p.well[:], func(w wellTenant) bool { return w.tenant != "" && w.tenant != tenant && w.at > since })
-	return since >= p.from && since <= p.until && since > p.confirmed && (p.wide || !othersWell)
+	othersHealthy := slices.ContainsFunc(p.healthy[:], func(h healthyTenant) bool { return h.tenant != "" && h.tenant != tenant && h.at > since })
+	return since >= p.activeFrom && since <= p.activeUntil && since > p.confirmedAt && (p.isWidespread || !othersHealthy)
 }
 
 // confirm lets all news pass that came until now.
-func (p *selfPreservation) confirm(now int64) {
+func (p *selfPreservation) confirmAll(now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.confirmed = now
-	p.bad = nil
+	p.confirmedAt = now
+	p.failing = nil
 }
 
 // problem is for the checks.
@@ -157,5 +157,5 @@ func (p *selfPreservation) problem(preserved int) string {
 		return ""
 	}
 	return fmt.Sprintf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain gone",
-		time.Unix(p.from+preserveWindow, 0).UTC().Format("15:04 UTC"), preserved)
+		time.Unix(p.activeFrom+preserveWindowSeconds, 0).UTC().Format("15:04 UTC"), preserved)
 }

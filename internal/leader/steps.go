@@ -16,98 +16,98 @@ import (
 const (
 	// pageTasks and maxPages bound how many due tasks a round looks at. Many of them may wait
 	// for a node.
-	pageTasks = 256
-	maxPages  = 64
+	taskPageSize = 256
+	maxTaskPages = 64
 	// beyondPages is how many more pages a round looks at when it has enough keys to make.
 	// After a theft of all keys, other due tasks stand behind thousands of keys to be made.
-	beyondPages = 4
+	maxLookaheadPages = 4
 	// roundSteps and roundKeys bound what one round proposes. Few keys at a time,
 	// because each may have to be made first.
-	roundSteps = 64
-	roundKeys  = 16
+	maxStepsPerRound = 64
+	maxKeysPerRound  = 16
 	// shareKeys is how many of them are one tenant's: fairqueue.Room leaves the others for tasks behind its own. Anybody can say at any time that
 	// the keys of all their domains were stolen.
-	shareKeys     = roundKeys / 2
-	roundConfirms = 2048
+	maxTenantKeysPerRound = maxKeysPerRound / 2
+	maxConfirmsPerRound   = 2048
 
 	// minPause is the shortest time between rounds that had nothing to do. Without it, every
 	// applied log entry would start a round.
-	minPause = 100 * time.Millisecond
+	minRoundDelay = 100 * time.Millisecond
 	// longestSleep is the longest time between two rounds. A task that becomes due by time
 	// alone waits that long.
-	longestSleep = 10 * time.Second
+	defaultMaxRoundInterval = 10 * time.Second
 	// writeTime bounds a write.
-	writeTime = time.Minute
+	proposeTimeout = time.Minute
 	// restShare: after a round that had nothing to do, the rotator rests this many times as
 	// long as the round took. After an import, a round looks at many thousands of tasks.
-	restShare = 9
+	idlePauseFactor = 9
 	// roundTime is how long a round prepares steps, so that a domain that needs a key more urgently
 	// does not wait long for the next round.
-	roundTime = 200 * time.Millisecond
+	prepareTimeout = 200 * time.Millisecond
 	// keyTime is how long a round waits for a key to be made.
-	keyTime = 5 * time.Second
+	keyGenTimeout = 5 * time.Second
 	// confirmTime is how long the leader waits for the members' answers before it makes a new
 	// list of keys to confirm.
-	confirmTime = 5 * time.Second
+	propagationTimeout = 5 * time.Second
 	// propagationPause is the pause before the leader asks nodes again that have not confirmed new
 	// keys. It doubles up to longestSleep, because a node may be away for weeks.
-	propagationPause = 500 * time.Millisecond
+	minPropagationBackoff = 500 * time.Millisecond
 	// refusedRest is how long a refused step is postponed.
-	refusedRest = 30 * time.Second
+	defaultRejectionBackoff = 30 * time.Second
 	// otherKeys is how many more keys a round tries if a new key is refused because it is
 	// already in use. With good random numbers, that never happens.
-	otherKeys = 3
+	maxDuplicateKeyRetries = 3
 )
 
 // rotator proposes the steps of keys and domains that are due. It decides nothing:
 // state.Machine.DueAfter says what is due, and Apply checks that again.
 type rotator struct {
-	term    *term
-	kick    chan struct{}
-	confirm chan confirmation
-	retire  chan confirmation
+	term      *term
+	wakeCh    chan struct{}
+	confirmCh chan taskBatch
+	revokeCh  chan taskBatch
 	// Only run's goroutine uses these: the task behind which the next round begins, and the
 	// one behind which findBeyond goes on.
-	from, beyond state.DueTask
+	cursor, lookaheadCursor state.DueTask
 
 	// mu guards what follows.
-	mu      sync.Mutex
-	waiting string // what confirmations wait for; empty: nothing
-	silent  string // whose key usage is missing; empty: nobody's
-	lagging map[keyusage.KeyRef][]keyusage.SignerFetch
-	resting map[rest]time.Time
+	mu                 sync.Mutex
+	propagationProblem string // what confirmations wait for; empty: nothing
+	usageProblem       string // whose key usage is missing; empty: nobody's
+	lagging            map[keyusage.KeyRef][]keyusage.SignerFetch
+	postponedUntil     map[taskKey]time.Time
 }
 
 // confirmation is a list of tasks that need answers of all serving nodes first.
-type confirmation struct {
+type taskBatch struct {
 	tasks []state.DueTask
 	index uint64 // of the machine that had these tasks
 }
 
 // rest identifies a step that was refused.
-type rest struct {
+type taskKey struct {
 	domain state.ID
 	step   keys.Step
 	expire bool
 }
 
 // restOf identifies a task whatever its key usage.
-func restOf(t state.DueTask) rest {
+func taskKeyOf(t state.DueTask) taskKey {
 	t.Step.Usage = nil
-	return rest{t.Domain, t.Step, t.Expire}
+	return taskKey{t.Domain, t.Step, t.Expire}
 }
 
 func newRotator(t *term) *rotator {
 	return &rotator{
-		term: t, kick: make(chan struct{}, 1), confirm: make(chan confirmation), retire: make(chan confirmation),
-		resting: make(map[rest]time.Time), lagging: make(map[keyusage.KeyRef][]keyusage.SignerFetch),
+		term: t, wakeCh: make(chan struct{}, 1), confirmCh: make(chan taskBatch), revokeCh: make(chan taskBatch),
+		postponedUntil: make(map[taskKey]time.Time), lagging: make(map[keyusage.KeyRef][]keyusage.SignerFetch),
 	}
 }
 
 // wake starts a round soon.
 func (r *rotator) wake() {
 	select {
-	case r.kick <- struct{}{}:
+	case r.wakeCh <- struct{}{}:
 	default:
 	}
 }
@@ -116,16 +116,16 @@ func (r *rotator) wake() {
 func (r *rotator) run() {
 	for {
 		changed := r.term.Node.Changed()
-		began := time.Now()
-		if r.round() && r.term.ctx.Err() == nil {
+		start := time.Now()
+		if r.runRound() && r.term.ctx.Err() == nil {
 			continue
 		}
-		if !r.term.sleep(max(minPause, restShare*time.Since(began))) {
+		if !r.term.sleep(max(minRoundDelay, idlePauseFactor*time.Since(start))) {
 			return
 		}
 		select {
 		case <-changed:
-		case <-r.kick:
+		case <-r.wakeCh:
 		case <-time.After(r.term.MaxRoundInterval):
 		case <-r.term.ctx.Done():
 			return
@@ -134,148 +134,148 @@ func (r *rotator) run() {
 }
 
 // work is what a round found to do.
-type work struct {
-	steps    []state.DueTask // need nothing from outside
-	publish  []state.DueTask // need a key
-	confirms confirmation    // need the members
-	retires  confirmation    // need what the members saw
+type roundWork struct {
+	steps   []state.DueTask // need nothing from outside
+	publish []state.DueTask // need a key
+	confirm taskBatch       // need the members
+	revoke  taskBatch       // need what the members saw
 	// busy are the domains in publish: one key at a time, since each is sealed for the
 	// next place in its ring.
-	busy map[state.ID]bool
-	room *fairqueue.Semaphore // for publish
-	m    state.State
+	publishing map[state.ID]bool
+	keyQuota   *fairqueue.Semaphore // for publish
+	material   state.State
 }
 
 // round proposes what is due and says whether there was anything.
-func (r *rotator) round() bool {
-	m := r.term.Node.State()
+func (r *rotator) runRound() bool {
+	material := r.term.Node.State()
 	if !r.term.Node.ClockTrusted() {
 		return false
 	}
-	w := r.find(m)
-	if len(w.confirms.tasks) > 0 {
+	w := r.findWork(material)
+	if len(w.confirm.tasks) > 0 {
 		select {
-		case r.confirm <- w.confirms:
+		case r.confirmCh <- w.confirm:
 		default: // earlier ones are waited for
 		}
 	}
-	if len(w.retires.tasks) > 0 {
+	if len(w.revoke.tasks) > 0 {
 		select {
-		case r.retire <- w.retires:
+		case r.revokeCh <- w.revoke:
 		default:
 		}
 	}
-	did := r.propose(w.steps, func(t state.DueTask) (state.Command, error) {
+	progressed := r.proposeTasks(w.steps, func(t state.DueTask) (state.Command, error) {
 		if t.Expire {
 			return state.ExpireDomain{ID: t.Domain}, nil
 		}
 		return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 	})
-	did = r.beginPlanned(m) || did
-	did = r.cookieSecret(m) || did
-	did = r.rootSecret(m) || did
-	if m.IsRescheduling() {
-		did = r.send([]state.Command{state.Reschedule{}}) != nil || did
+	progressed = r.advancePlannedRotations(material) || progressed
+	progressed = r.renewCookieSecret(material) || progressed
+	progressed = r.ensureRootSecret(material) || progressed
+	if material.IsRescheduling() {
+		progressed = r.proposeCommands([]state.Command{state.Reschedule{}}) != nil || progressed
 	}
-	return r.publishAll(w.publish) || did
+	return r.publishKeys(w.publish) || progressed
 }
 
 // publishAll publishes standby keys. If a key is refused because it is in use, it tries
 // another key before it postpones the step.
-func (r *rotator) publishAll(tasks []state.DueTask) bool {
-	did := false
-	for range otherKeys {
-		changed, taken := r.proposeEach(tasks, r.publish, keyTaken)
-		did = did || changed
-		if tasks = taken; len(tasks) == 0 {
-			return did
+func (r *rotator) publishKeys(tasks []state.DueTask) bool {
+	progressed := false
+	for range maxDuplicateKeyRetries {
+		changed, duplicates := r.proposeTasksWithRetry(tasks, r.newPublishCommand, isDuplicateKey)
+		progressed = progressed || changed
+		if tasks = duplicates; len(tasks) == 0 {
+			return progressed
 		}
 	}
-	return r.propose(tasks, r.publish) || did
+	return r.proposeTasks(tasks, r.newPublishCommand) || progressed
 }
 
 // keyTaken says whether a publication was refused for its key alone.
-func keyTaken(t state.DueTask, refusal *apply.Rejection) bool {
-	return t.Step.Kind == keys.StepPublish && refusal.Kind == apply.KindConflict && refusal.Field == "keys"
+func isDuplicateKey(t state.DueTask, rejection *apply.Rejection) bool {
+	return t.Step.Kind == keys.StepPublish && rejection.Kind == apply.KindConflict && rejection.Field == "keys"
 }
 
 // shareOf says whose part of something scarce a tenant uses.
-func shareOf(m state.State, tenant string) string {
-	if t, ok := m.Accounts().Tenant(tenant); ok {
+func quotaBucketOf(material state.State, tenant string) string {
+	if t, ok := material.Accounts().Tenant(tenant); ok {
 		return t.QuotaBucket()
 	}
 	return ""
 }
 
 // find draws up what there is to do, past tasks that only wait.
-func (r *rotator) find(m state.State) (w work) {
-	w.confirms.index, w.retires.index = m.Index(), m.Index()
+func (r *rotator) findWork(material state.State) (w roundWork) {
+	w.confirm.index, w.revoke.index = material.Index(), material.Index()
 	now := r.term.Now().Unix()
-	w.busy, w.room, w.m = make(map[state.ID]bool), fairqueue.NewSemaphore(roundKeys), m
-	last := r.from
-	for range maxPages {
-		page := m.DueTasksAfter(last, pageTasks, now)
+	w.publishing, w.keyQuota, w.material = make(map[state.ID]bool), fairqueue.NewSemaphore(maxKeysPerRound), material
+	last := r.cursor
+	for range maxTaskPages {
+		page := material.DueTasksAfter(last, taskPageSize, now)
 		for _, t := range page {
-			r.sort(&w, t)
+			r.addTask(&w, t)
 		}
-		done := len(page) < pageTasks || len(w.steps) >= roundSteps
-		if !done && len(w.publish) >= shareKeys {
+		done := len(page) < taskPageSize || len(w.steps) >= maxStepsPerRound
+		if !done && len(w.publish) >= maxTenantKeysPerRound {
 			if last := page[len(page)-1]; !last.IsLowPriority() { // behind it are only more keys
-				r.findBeyond(m, now, last, &w)
+				r.lookAhead(material, now, last, &w)
 			}
 			done = true
 		}
 		if done {
-			r.from = state.DueTask{}
+			r.cursor = state.DueTask{}
 			return w
 		}
 		last = page[len(page)-1]
 	}
 	// More wait than one round looks at: the next goes on behind them.
-	r.from = last
+	r.cursor = last
 	return w
 }
 
 // findBeyond looks for tasks behind a long list of keys to be made. Those keys wait for the
 // key generator, but the tasks behind them need not. The next round goes on where this one
 // stopped.
-func (r *rotator) findBeyond(m state.State, now int64, last state.DueTask, w *work) {
-	if r.beyond.IsQueuedAfter(last) {
-		last = r.beyond
+func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask, w *roundWork) {
+	if r.lookaheadCursor.IsQueuedAfter(last) {
+		last = r.lookaheadCursor
 	}
-	for range beyondPages {
-		page := m.DueTasksAfter(last, pageTasks, now)
+	for range maxLookaheadPages {
+		page := material.DueTasksAfter(last, taskPageSize, now)
 		for _, t := range page {
-			r.sort(w, t)
+			r.addTask(w, t)
 		}
-		if len(page) < pageTasks {
-			r.beyond = state.DueTask{}
+		if len(page) < taskPageSize {
+			r.lookaheadCursor = state.DueTask{}
 			return
 		}
-		if last = page[len(page)-1]; len(w.steps) >= roundSteps {
+		if last = page[len(page)-1]; len(w.steps) >= maxStepsPerRound {
 			break
 		}
 	}
-	r.beyond = last
+	r.lookaheadCursor = last
 }
 
 // sort puts a task where it belongs, if there is room for it.
-func (r *rotator) sort(w *work, t state.DueTask) {
+func (r *rotator) addTask(w *roundWork, t state.DueTask) {
 	switch {
-	case r.rests(t):
-	case !r.mayStep(t):
+	case r.isPostponed(t):
+	case !r.isReadyForStep(t):
 	case !t.Expire && t.Step.Kind == keys.StepRevoke:
-		if len(w.retires.tasks) < keyusage.MaxKeysPerRequest {
-			w.retires.tasks = append(w.retires.tasks, t)
+		if len(w.revoke.tasks) < keyusage.MaxKeysPerRequest {
+			w.revoke.tasks = append(w.revoke.tasks, t)
 		}
 	case !t.Expire && t.Step.Kind == keys.StepConfirm:
-		if len(w.confirms.tasks) < roundConfirms {
-			w.confirms.tasks = append(w.confirms.tasks, t)
+		if len(w.confirm.tasks) < maxConfirmsPerRound {
+			w.confirm.tasks = append(w.confirm.tasks, t)
 		}
 	case !t.Expire && t.Step.Kind == keys.StepPublish:
 		// Keys that can wait get rounds of their own: a round proposes its keys together.
-		if !w.busy[t.Domain] && (!t.IsLowPriority() || len(w.publish) == 0 || w.publish[0].IsLowPriority()) && w.room.TryAcquire(shareOf(w.m, t.Tenant), 1) {
-			w.busy[t.Domain] = true
+		if !w.publishing[t.Domain] && (!t.IsLowPriority() || len(w.publish) == 0 || w.publish[0].IsLowPriority()) && w.keyQuota.TryAcquire(quotaBucketOf(w.material, t.Tenant), 1) {
+			w.publishing[t.Domain] = true
 			w.publish = append(w.publish, t)
 		}
 	default:
@@ -284,64 +284,66 @@ func (r *rotator) sort(w *work, t state.DueTask) {
 }
 
 // publish makes the key of a standby.
-func (r *rotator) publish(t state.DueTask) (state.Command, error) {
-	ctx, cancel := context.WithTimeout(r.term.ctx, keyTime)
+func (r *rotator) newPublishCommand(t state.DueTask) (state.Command, error) {
+	ctx, cancel := context.WithTimeout(r.term.ctx, keyGenTimeout)
 	defer cancel()
-	m, err := r.term.Keyring.GenerateNextKeys(ctx, fairqueue.Flow{Bucket: "rotator"}, t.Domain, []keys.Algorithm{t.Step.Algorithm})
+	material, err := r.term.Keyring.GenerateNextKeys(ctx, fairqueue.Flow{Bucket: "rotator"}, t.Domain, []keys.Algorithm{t.Step.Algorithm})
 	if err != nil {
 		return nil, err
 	}
-	return state.StepKey{Domain: t.Domain, Step: t.Step, Material: &m[0]}, nil
+	return state.StepKey{Domain: t.Domain, Step: t.Step, Material: &material[0]}, nil
 }
 
 // propose turns tasks into commands and proposes them. Those that are refused
 // rest for a while. It says whether any changed something.
-func (r *rotator) propose(tasks []state.DueTask, command func(state.DueTask) (state.Command, error)) bool {
-	did, _ := r.proposeEach(tasks, command, func(state.DueTask, *apply.Rejection) bool { return false })
-	return did
+func (r *rotator) proposeTasks(tasks []state.DueTask, newCommand func(state.DueTask) (state.Command, error)) bool {
+	progressed, _ := r.proposeTasksWithRetry(tasks, newCommand, func(state.DueTask, *apply.Rejection) bool { return false })
+	return progressed
 }
 
 // proposeEach is propose for callers that retry some refused tasks themselves. It returns
 // the tasks for which again says so, and does not postpone them.
-func (r *rotator) proposeEach(tasks []state.DueTask, command func(state.DueTask) (state.Command, error), again func(state.DueTask, *apply.Rejection) bool) (did bool, back []state.DueTask) {
-	var of []state.DueTask
+func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(state.DueTask) (state.Command, error), shouldRetry func(state.DueTask, *apply.Rejection) bool) (progressed bool, retry []state.DueTask) {
+	var proposed []state.DueTask
 	var commands []state.Command
-	began := time.Now()
+	start := time.Now()
 	for _, t := range tasks {
-		if len(commands) > 0 && time.Since(began) > roundTime {
+		if len(commands) > 0 && time.Since(start) > prepareTimeout {
 			break // the others are still due
 		}
-		c, err := command(t)
+		c, err := newCommand(t)
 		if err != nil {
 			r.term.Logger.Warn("rotation step cannot be prepared", "id", t.Domain, "step", t.Step.Kind, "error", err)
-			r.failed(t)
+			r.retryLater(t)
 			continue
 		}
-		of, commands = append(of, t), append(commands, c)
+		proposed, commands = append(proposed, t), append(commands, c)
 	}
 	if len(commands) == 0 {
 		return false, nil
 	}
-	for i, result := range r.send(commands) {
+	for i, result := range r.proposeCommands(commands) {
 		if result.Rejection != nil {
-			r.term.Logger.Info("rotation step refused", "id", of[i].Domain, "step", of[i].Step.Kind, "reason", result.Rejection.Message)
-			if again(of[i], result.Rejection) {
-				back = append(back, of[i])
+			r.term.Logger.Info("rotation step refused", "id", proposed[i].Domain, "step", proposed[i].Step.Kind, "reason", result.Rejection.Message)
+			if shouldRetry(proposed[i], result.Rejection) {
+				retry = append(retry, proposed[i])
 			} else {
-				r.failed(of[i])
+				r.retryLater(proposed[i])
 			}
 		}
-		did = did || result.Changed
+		progressed = progressed || result.Changed
 	}
-	return did, back
+	return progressed, retry
 }
 
 // send proposes as the rotator; nil where it did not work.
-func (r *rotator) send(commands []state.Command) []state.Result { return r.sendFor("", commands) }
+func (r *rotator) proposeCommands(commands []state.Command) []state.Result {
+	return r.proposeWithReason("", commands)
+}
 
 // sendFor is send with a reason for the audit.
-func (r *rotator) sendFor(reason string, commands []state.Command) []state.Result {
-	ctx, cancel := context.WithTimeout(r.term.ctx, writeTime)
+func (r *rotator) proposeWithReason(reason string, commands []state.Command) []state.Result {
+	ctx, cancel := context.WithTimeout(r.term.ctx, proposeTimeout)
 	defer cancel()
 	results, _, err := r.term.Node.Propose(ctx, cluster.Actor{ID: "rotator", Reason: reason}, commands...)
 	if err != nil && r.term.ctx.Err() == nil {
@@ -351,61 +353,61 @@ func (r *rotator) sendFor(reason string, commands []state.Command) []state.Resul
 }
 
 // failed has a step tried again later. No step can be left out, so this wait has no deadline.
-func (r *rotator) failed(t state.DueTask) {
+func (r *rotator) retryLater(t state.DueTask) {
 	if d, ok := r.term.Node.State().Domain(t.Domain); ok {
-		r.term.over(d.Name.Host(), failingStep, 0)
+		r.term.waitExpired(d.Name.Host(), waitFailingStep, 0)
 	}
 	r.postpone(t, r.term.RejectionBackoff)
 }
 
 // postpone keeps a task out of the next rounds, for a time.
-func (r *rotator) postpone(t state.DueTask, rested time.Duration) {
+func (r *rotator) postpone(t state.DueTask, delay time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for k, until := range r.resting {
+	for k, until := range r.postponedUntil {
 		if now.After(until) {
-			delete(r.resting, k)
+			delete(r.postponedUntil, k)
 		}
 	}
-	r.resting[restOf(t)] = now.Add(rested)
+	r.postponedUntil[taskKeyOf(t)] = now.Add(delay)
 }
 
-func (r *rotator) rests(t state.DueTask) bool {
+func (r *rotator) isPostponed(t state.DueTask) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	until, ok := r.resting[restOf(t)]
+	until, ok := r.postponedUntil[taskKeyOf(t)]
 	return ok && time.Now().Before(until)
 }
 
 // runConfirm asks the nodes whether they answer with published standby keys. If a node
 // cannot be reached, these keys wait, and nothing else does.
-func (r *rotator) runConfirm() {
-	pause := propagationPause
+func (r *rotator) runConfirmations() {
+	backoff := minPropagationBackoff
 	for {
 		select {
-		case c := <-r.confirm:
-			ctx, cancel := context.WithTimeout(r.term.ctx, confirmTime)
-			passed := r.term.propagation.pass(ctx, c)
+		case batch := <-r.confirmCh:
+			ctx, cancel := context.WithTimeout(r.term.ctx, propagationTimeout)
+			passed := r.term.propagation.checkKeys(ctx, batch)
 			cancel()
-			reason := r.term.propagation.reason()
+			reason := r.term.propagation.waitSummary()
 			r.mu.Lock()
-			news := reason != r.waiting
-			r.waiting = reason
+			changed := reason != r.propagationProblem
+			r.propagationProblem = reason
 			r.mu.Unlock()
-			if news && reason != "" {
+			if changed && reason != "" {
 				r.term.Logger.Warn("standby keys are not confirmed yet", "reason", reason)
 			}
 			if len(passed) == 0 {
-				if !r.term.sleep(pause) {
+				if !r.term.sleep(backoff) {
 					return
 				}
-				pause = max(min(2*pause, r.term.MaxRoundInterval), propagationPause)
+				backoff = max(min(2*backoff, r.term.MaxRoundInterval), minPropagationBackoff)
 				r.wake()
 				continue
 			}
-			pause = propagationPause
-			r.confirmed(passed)
+			backoff = minPropagationBackoff
+			r.confirmKeys(passed)
 			r.wake()
 		case <-r.term.ctx.Done():
 			return
@@ -414,20 +416,20 @@ func (r *rotator) runConfirm() {
 }
 
 // confirmed proposes that keys are confirmed. If an emergency goes on without a secondary, the audit says so.
-func (r *rotator) confirmed(passed map[string][]state.DueTask) {
-	for without, tasks := range passed {
-		if without == "" {
-			r.propose(tasks, func(t state.DueTask) (state.Command, error) {
+func (r *rotator) confirmKeys(passed map[string][]state.DueTask) {
+	for skipped, tasks := range passed {
+		if skipped == "" {
+			r.proposeTasks(tasks, func(t state.DueTask) (state.Command, error) {
 				return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 			})
 			continue
 		}
-		r.term.Logger.Error("an emergency continues, although not all secondaries answer the new keys: until they do, some receivers cannot verify mail", "without", without, "keys", len(tasks))
+		r.term.Logger.Error("an emergency continues, although not all secondaries answer the new keys: until they do, some receivers cannot verify mail", "without", skipped, "keys", len(tasks))
 		commands := make([]state.Command, len(tasks))
 		for i, t := range tasks {
 			commands[i] = state.StepKey{Domain: t.Domain, Step: t.Step}
 		}
-		r.sendFor("the emergency continues without "+without+", which did not answer the new key within ten minutes", commands)
+		r.proposeWithReason("the emergency continues without "+skipped+", which did not answer the new key within ten minutes", commands)
 	}
 }
 
@@ -436,7 +438,7 @@ func (r *rotator) problems() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []string
-	for _, p := range []string{r.waiting, r.silent} {
+	for _, p := range []string{r.propagationProblem, r.usageProblem} {
 		if p != "" {
 			list = append(list, p)
 		}

@@ -20,131 +20,131 @@ import (
 // not got the old one's trouble, and otherwise the wait ends in the first term that lasts as long as the deadline.
 
 // awaited is what something waits for, as the end of the sentence "X waits for …".
-type awaited string
+type waitReason string
 
 const (
-	agreedCheck        awaited = "a DNS check that two nodes agree on"
-	lastCheck          awaited = "a last DNS check"
-	secondNode         awaited = "another node that reaches its name servers"
-	silentHost         awaited = "name servers that answer for nobody"
-	confirmedLoss      awaited = "an operator to confirm that many records are gone"
-	copiedZone         awaited = "a new secondary to copy a delegated zone"
-	copiedPlatformZone awaited = "a new secondary to copy a platform zone"
-	emergencyCopy      awaited = "secondaries to answer the key of an emergency"
-	failingStep        awaited = "a step of its keys that fails each time"
+	waitAgreedCheck           waitReason = "a DNS check that two nodes agree on"
+	waitFinalCheck            waitReason = "a last DNS check"
+	waitSecondNode            waitReason = "another node that reaches its name servers"
+	waitUnreachableProvider   waitReason = "name servers that answer for nobody"
+	waitOperatorConfirmation  waitReason = "an operator to confirm that many records are gone"
+	waitDelegatedZoneTransfer waitReason = "a new secondary to copy a delegated zone"
+	waitPlatformZoneTransfer  waitReason = "a new secondary to copy a platform zone"
+	waitEmergencyPropagation  waitReason = "secondaries to answer the key of an emergency"
+	waitFailingStep           waitReason = "a step of its keys that fails each time"
 )
 
 // deadline is how a wait ends, and who tells of it.
-type deadline struct {
-	most     time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
-	ownEntry bool          // something else than the entry "waits" tells of it
+type waitPolicy struct {
+	timeout     time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
+	hasOwnIssue bool          // something else than the entry "waits" tells of it
 }
 
 // deadlines has all waits. TestNoWaitLastsAsLongAsItsTrouble takes away each deadline in turn.
-func deadlines() map[awaited]deadline {
-	return map[awaited]deadline{
-		agreedCheck:        {most: 24 * time.Hour},
-		lastCheck:          {most: 24 * time.Hour},
-		secondNode:         {most: 24 * time.Hour},
-		silentHost:         {most: 3 * 24 * time.Hour, ownEntry: true},                            // the domain is doubted
-		confirmedLoss:      {most: preserveTime * time.Second, ownEntry: true},                    // customer_dns
-		copiedZone:         {most: secondaryLag, ownEntry: true},                                  // secondary_behind
-		copiedPlatformZone: {most: secondaryLag, ownEntry: true},                                  // secondary_behind
-		emergencyCopy:      {most: state.EmergencySecondaryTimeout * time.Second, ownEntry: true}, // rotation
-		failingStep:        {},
+func defaultWaitPolicies() map[waitReason]waitPolicy {
+	return map[waitReason]waitPolicy{
+		waitAgreedCheck:           {timeout: 24 * time.Hour},
+		waitFinalCheck:            {timeout: 24 * time.Hour},
+		waitSecondNode:            {timeout: 24 * time.Hour},
+		waitUnreachableProvider:   {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                            // the domain is doubted
+		waitOperatorConfirmation:  {timeout: preserveHoldSeconds * time.Second, hasOwnIssue: true},             // customer_dns
+		waitDelegatedZoneTransfer: {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
+		waitPlatformZoneTransfer:  {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
+		waitEmergencyPropagation:  {timeout: state.EmergencySecondaryTimeout * time.Second, hasOwnIssue: true}, // rotation
+		waitFailingStep:           {},
 	}
 }
 
 // over says whether what has waited long enough for whom. since is when the wait began, in seconds since 1970; 0: when the leader first asked.
-func (t *term) over(what string, whom awaited, since int64) bool {
-	end, now := t.leader.deadlines[whom], t.Now().Unix()
-	if !end.ownEntry {
-		since = t.waits.note(wait{what, whom}, cmp.Or(since, now), now)
+func (t *term) waitExpired(subject string, reason waitReason, since int64) bool {
+	policy, now := t.leader.waitPolicies[reason], t.Now().Unix()
+	if !policy.hasOwnIssue {
+		since = t.waits.recordWait(waitKey{subject, reason}, cmp.Or(since, now), now)
 	}
-	return end.most != 0 && time.Duration(now-since)*time.Second >= end.most
+	return policy.timeout != 0 && time.Duration(now-since)*time.Second >= policy.timeout
 }
 
 const (
 	// listWaitsAfter is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended, in seconds.
-	listWaitsAfter = 3600
-	waitForgotten  = 1800
+	waitIssueSeconds  = 3600
+	waitForgetSeconds = 1800
 	// maxWaits bounds the waits that are remembered, and maxNamedWaits those that the list names.
 	maxWaits      = 10_000
 	maxNamedWaits = 3
 )
 
 // wait is one thing that waits, such as a domain, and what for.
-type wait struct {
-	what string
-	whom awaited
+type waitKey struct {
+	subject string
+	reason  waitReason
 }
 
 // waitList has what waits now.
-type waitList struct {
-	mu     sync.Mutex // guards what follows
-	all    map[wait]struct{ since, last int64 }
-	tidied int64 // when a full list was last searched for waits that have ended
+type waitTracker struct {
+	mu          sync.Mutex // guards what follows
+	active      map[waitKey]struct{ since, lastSeen int64 }
+	lastSweepAt int64 // when a full list was last searched for waits that have ended
 }
 
 // note says that something is put off once more, and gives since when it waits. That is began if the wait is new.
-func (w *waitList) note(one wait, began, now int64) (since int64) {
+func (w *waitTracker) recordWait(key waitKey, start, now int64) (since int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	times, known := w.all[one]
-	if !known && len(w.all) >= maxWaits {
-		if now-w.tidied >= 60 {
-			w.tidied = now
-			w.forget(now)
+	times, known := w.active[key]
+	if !known && len(w.active) >= maxWaits {
+		if now-w.lastSweepAt >= 60 {
+			w.lastSweepAt = now
+			w.removeEnded(now)
 		}
-		if len(w.all) >= maxWaits {
-			return began
+		if len(w.active) >= maxWaits {
+			return start
 		}
 	}
-	if now-times.last > waitForgotten || began < now {
-		times.since = began
+	if now-times.lastSeen > waitForgetSeconds || start < now {
+		times.since = start
 	}
-	if times.last = now; w.all == nil {
-		w.all = make(map[wait]struct{ since, last int64 })
+	if times.lastSeen = now; w.active == nil {
+		w.active = make(map[waitKey]struct{ since, lastSeen int64 })
 	}
-	w.all[one] = times
+	w.active[key] = times
 	return times.since
 }
 
-func (w *waitList) forget(now int64) {
-	for one, times := range w.all {
-		if now-times.last > waitForgotten {
-			delete(w.all, one)
+func (w *waitTracker) removeEnded(now int64) {
+	for key, times := range w.active {
+		if now-times.lastSeen > waitForgetSeconds {
+			delete(w.active, key)
 		}
 	}
 }
 
 // wrong names what has waited longest, for each kind of wait.
-func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.Issue) {
+func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (list []cluster.Issue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.forget(now)
-	kinds := map[awaited][]wait{}
-	for one, times := range w.all {
-		if times.last-times.since >= listWaitsAfter {
-			kinds[one.whom] = append(kinds[one.whom], one)
+	w.removeEnded(now)
+	byReason := map[waitReason][]waitKey{}
+	for key, times := range w.active {
+		if times.lastSeen-times.since >= waitIssueSeconds {
+			byReason[key.reason] = append(byReason[key.reason], key)
 		}
 	}
-	for whom, long := range kinds {
-		slices.SortFunc(long, func(a, b wait) int {
-			return cmp.Or(cmp.Compare(w.all[a].since, w.all[b].since), strings.Compare(a.what, b.what))
+	for reason, waits := range byReason {
+		slices.SortFunc(waits, func(a, b waitKey) int {
+			return cmp.Or(cmp.Compare(w.active[a].since, w.active[b].since), strings.Compare(a.subject, b.subject))
 		})
 		var names []string
-		for _, one := range long[:min(len(long), maxNamedWaits)] {
-			names = append(names, one.what)
+		for _, key := range waits[:min(len(waits), maxNamedWaits)] {
+			names = append(names, key.subject)
 		}
-		if more := len(long) - len(names); more > 0 {
+		if more := len(waits) - len(names); more > 0 {
 			names = append(names, fmt.Sprintf("%d more", more))
 		}
-		message := strings.Join(names, ", ") + " waits for " + string(whom)
-		if most := ends[whom].most; most != 0 {
-			message += fmt.Sprintf(", for %.0f hours at most", most.Hours())
+		message := strings.Join(names, ", ") + " waits for " + string(reason)
+		if timeout := policies[reason].timeout; timeout != 0 {
+			message += fmt.Sprintf(", for %.0f hours at most", timeout.Hours())
 		}
-		list = append(list, cluster.Issue{Code: "waits", Subject: string(whom), Since: w.all[long[0]].since, Message: message})
+		list = append(list, cluster.Issue{Code: "waits", Subject: string(reason), Since: w.active[waits[0]].since, Message: message})
 	}
 	slices.SortFunc(list, func(a, b cluster.Issue) int { return strings.Compare(a.Subject, b.Subject) })
 	return list

@@ -15,125 +15,127 @@ import (
 )
 
 // inYears runs a test on a platform with some domains whose keys are ready. change comes before the leader begins.
-func inYears(t *testing.T, domains int, change func(*years), test func(*testing.T, *years, []*state.Domain)) {
+func withSimulation(t *testing.T, domains int, configure func(*simulation), test func(*testing.T, *simulation, []*state.Domain)) {
 	synctest.Test(t, func(t *testing.T) {
-		y := newYears(t, 1)
-		list := y.settle(domains)
-		change(y)
-		y.lead()
-		defer func() { y.fall() }()
+		sim := newSimulation(t, 1)
+		list := sim.addConfiguredDomains(domains)
+		configure(sim)
+		sim.startTerm()
+		defer func() { sim.endTerm() }()
 		time.Sleep(day + 2*hour)
-		test(t, y, list)
+		test(t, sim, list)
 	})
 }
 
-func (y *years) stateOf(d *state.Domain) string {
-	if d, ok := y.State().Domain(d.ID); ok {
+func (sim *simulation) stateOf(d *state.Domain) string {
+	if d, ok := sim.State().Domain(d.ID); ok {
 		return d.State.String()
 	}
 	return "gone"
 }
 
 // rotate begins a planned rotation of all domains, in stages.
-func (y *years) rotate(id byte, canary ...uint8) {
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(y.State().DomainCount()), CanaryStages: canary, PauseDuration: 60}
-	y.must(state.StartRotation{ID: state.ID{0: id}, RotationSpec: spec})
+func (sim *simulation) startPlannedRotation(id byte, canary ...uint8) {
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(sim.State().DomainCount()), CanaryStages: canary, PauseDuration: 60}
+	sim.mustApply(state.StartRotation{ID: state.ID{0: id}, RotationSpec: spec})
 }
 
-func (y *years) rotates(id byte) bool {
-	r, _ := y.State().Rotations().Get(state.ID{0: id})
+func (sim *simulation) isRotating(id byte) bool {
+	r, _ := sim.State().Rotations().Get(state.ID{0: id})
 	return r.State != state.RotationDone
 }
 
 // addRefusing adds a secondary that refuses one zone. It gives a function that says whether the secondary is still not in the NS records.
-func (y *years) addRefusing(apex zone.Name) func() bool {
-	y.set(func() { y.reject = apex; delete(y.copies, apex) })
-	add := addBackup().(platform.PutSecondary)
+func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
+	sim.locked(func() { sim.rejectedZone = apex; delete(sim.secondaryZones, apex) })
+	add := putBackupSecondary().(platform.PutSecondary)
 	add.Name, add.Secret.Name, add.Addresses, add.ServesDelegated = "backup2", platform.SecondarySecretName("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
-	y.must(add)
-	return func() bool { s, _ := y.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
+	sim.mustApply(add)
+	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
 }
 
 // Some trouble lasts for ever. What waits for its end goes on all the same, at its deadline. Without that deadline, it would not.
-func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
+func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	verified := func(y *years, d *state.Domain) func() bool { return func() bool { return y.stateOf(d) == "verified" } }
-	cases := map[awaited]struct {
-		domains int
-		ends    time.Duration
-		trouble func(*years, []*state.Domain) (waits func() bool)
+	verified := func(sim *simulation, d *state.Domain) func() bool {
+		return func() bool { return sim.stateOf(d) == "verified" }
+	}
+	cases := map[waitReason]struct {
+		domains     int
+		deadline    time.Duration
+		injectFault func(*simulation, []*state.Domain) (isWaiting func() bool)
 	}{
-		agreedCheck: {1, day + 2*hour, func(y *years, _ []*state.Domain) func() bool {
-			y.see(func() { y.lies[0] = true })
-			y.rotate(1, 100)
-			return func() bool { return y.rotates(1) }
+		waitAgreedCheck: {1, day + 2*hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			sim.changeVisibility(func() { sim.resolverLies[0] = true })
+			sim.startPlannedRotation(1, 100)
+			return func() bool { return sim.isRotating(1) }
 		}},
-		lastCheck: {0, 15*day + hour, func(y *years, _ []*state.Domain) func() bool {
-			d := y.join()
+		waitFinalCheck: {0, 15*day + hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			d := sim.addDomain()
 			time.Sleep(14*day - hour)
-			y.see(func() { y.busy = zoneOf(d.Name) })
-			return func() bool { return y.stateOf(d) == "pending" }
+			sim.changeVisibility(func() { sim.busyZone = registrableOf(d.Name) })
+			return func() bool { return sim.stateOf(d) == "pending" }
 		}},
-		secondNode: {1, 2*day + hour, func(y *years, list []*state.Domain) func() bool {
-			y.see(func() { y.blind = [3]bool{1: true, 2: true} })
-			y.edit(list[0], noRecord)
-			return verified(y, list[0])
+		waitSecondNode: {1, 2*day + hour, func(sim *simulation, list []*state.Domain) func() bool {
+			sim.changeVisibility(func() { sim.nodeIsolated = [3]bool{1: true, 2: true} })
+			sim.setRecords(list[0], noRecords)
+			return verified(sim, list[0])
 		}},
-		silentHost: {residents, 4*day + 3*hour, func(y *years, list []*state.Domain) func() bool {
-			for !alone(zoneOf(list[0].Name)) {
+		waitUnreachableProvider: {numSimDomains, 4*day + 3*hour, func(sim *simulation, list []*state.Domain) func() bool {
+			for !hasOwnServers(registrableOf(list[0].Name)) {
 				list = list[1:]
 			}
-			y.see(func() { y.dead[zoneOf(list[0].Name)] = true })
-			y.join() // its checks show that this node reaches other name servers
-			return verified(y, list[0])
+			sim.changeVisibility(func() { sim.deadZones[registrableOf(list[0].Name)] = true })
+			sim.addDomain() // its checks show that this node reaches other name servers
+			return verified(sim, list[0])
 		}},
-		confirmedLoss: {preserveDomains, 8 * hour, func(y *years, list []*state.Domain) func() bool {
+		waitOperatorConfirmation: {preserveMinDomains, 8 * hour, func(sim *simulation, list []*state.Domain) func() bool {
 			for _, d := range list {
-				y.edit(d, noRecord)
-				y.leader.term.Load().dnsChecks.again([]state.ID{d.ID})
+				sim.setRecords(d, noRecords)
+				sim.leader.term.Load().dnsChecker.recheck([]state.ID{d.ID})
 			}
-			return verified(y, list[0])
+			return verified(sim, list[0])
 		}},
-		copiedZone: {residents, hour, func(y *years, list []*state.Domain) func() bool {
+		waitDelegatedZoneTransfer: {numSimDomains, hour, func(sim *simulation, list []*state.Domain) func() bool {
 			for list[0].Mode != zone.ModeDelegated {
 				list = list[1:]
 			}
-			return y.addRefusing(list[0].Name)
+			return sim.addRejectingSecondary(list[0].Name)
 		}},
-		copiedPlatformZone: {0, hour, func(y *years, _ []*state.Domain) func() bool {
-			apex := parseName(y.t, "q-dns.example.")
-			y.must(platform.PutZone{Apex: apex, Contact: parseName(y.t, "hostmaster.p-dns.test.")})
-			return y.addRefusing(apex)
+		waitPlatformZoneTransfer: {0, hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			apex := parseName(sim.t, "q-dns.example.")
+			sim.mustApply(platform.PutZone{Apex: apex, Contact: parseName(sim.t, "hostmaster.p-dns.test.")})
+			return sim.addRejectingSecondary(apex)
 		}},
-		emergencyCopy: {1, 6 * hour, func(y *years, _ []*state.Domain) func() bool {
-			y.set(func() { y.down = true })
+		waitEmergencyPropagation: {1, 6 * hour, func(sim *simulation, _ []*state.Domain) func() bool {
+			sim.locked(func() { sim.secondaryDown = true })
 			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: 1}
-			y.must(state.StartRotation{ID: state.ID{0: 1}, RotationSpec: spec})
-			return func() bool { return y.rotates(1) }
+			sim.mustApply(state.StartRotation{ID: state.ID{0: 1}, RotationSpec: spec})
+			return func() bool { return sim.isRotating(1) }
 		}},
 	}
-	for whom, end := range deadlines() {
-		c, ok := cases[whom]
-		if ok != (end.most != 0) {
-			t.Errorf("the wait for %s: its deadline is %s, and it has a case: %t", whom, end.most, ok)
+	for reason, policy := range defaultWaitPolicies() {
+		c, ok := cases[reason]
+		if ok != (policy.timeout != 0) {
+			t.Errorf("the wait for %s: its deadline is %s, and it has a case: %t", reason, policy.timeout, ok)
 		}
 		if !ok {
 			continue
 		}
-		for _, most := range []time.Duration{end.most, 0} {
-			t.Run(string(whom)+"/"+most.String(), func(t *testing.T) {
-				inYears(t, c.domains, func(y *years) { y.leader.deadlines[whom] = deadline{most, end.ownEntry} }, func(t *testing.T, y *years, list []*state.Domain) {
-					began := time.Now()
-					waits := c.trouble(y, list)
-					time.Sleep(c.ends - time.Since(began))
-					said := y.leader.Issues()
-					if waits() != (most == 0) {
-						t.Errorf("after %s, it waits: %t. The list has %+v", c.ends, waits(), said)
+		for _, timeout := range []time.Duration{policy.timeout, 0} {
+			t.Run(string(reason)+"/"+timeout.String(), func(t *testing.T) {
+				withSimulation(t, c.domains, func(sim *simulation) { sim.leader.waitPolicies[reason] = waitPolicy{timeout, policy.hasOwnIssue} }, func(t *testing.T, sim *simulation, list []*state.Domain) {
+					start := time.Now()
+					isWaiting := c.injectFault(sim, list)
+					time.Sleep(c.deadline - time.Since(start))
+					issues := sim.leader.Issues()
+					if isWaiting() != (timeout == 0) {
+						t.Errorf("after %s, it waits: %t. The list has %+v", c.deadline, isWaiting(), issues)
 					}
-					if told := strings.Contains(codes(said), "waits "+string(whom)); most == 0 && told == end.ownEntry {
-						t.Errorf("the list has %+v", said)
+					if reported := strings.Contains(issueCodes(issues), "waits "+string(reason)); timeout == 0 && reported == policy.hasOwnIssue {
+						t.Errorf("the list has %+v", issues)
 					}
 				})
 			})
@@ -141,145 +143,145 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 	}
 }
 
-func TestAStepThatFailsIsTold(t *testing.T) {
-	inYears(t, 1, func(y *years) { y.noKeys = true }, func(t *testing.T, y *years, _ []*state.Domain) {
-		if said := y.leader.Issues(); len(said) != 1 || said[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
-			t.Errorf("the list has %+v", said)
+func TestFailingStepRaisesIssue(t *testing.T) {
+	withSimulation(t, 1, func(sim *simulation) { sim.keyGenFails = true }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		if issues := sim.leader.Issues(); len(issues) != 1 || issues[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
+			t.Errorf("the list has %+v", issues)
 		}
-		y.heal()
+		sim.clearFaults()
 		time.Sleep(hour)
-		if said := y.leader.Issues(); len(said) != 0 {
-			t.Errorf("there are keys again, and the list has %+v", said)
+		if issues := sim.leader.Issues(); len(issues) != 0 {
+			t.Errorf("there are keys again, and the list has %+v", issues)
 		}
 	})
 }
 
 // The second of two rotations waits for a day, until all receivers know its keys. That is as it should be.
-func TestAHealthyRotationIsNotWrong(t *testing.T) {
-	inYears(t, 3, func(*years) {}, func(t *testing.T, y *years, _ []*state.Domain) {
-		began := time.Now()
+func TestHealthyRotationRaisesNoIssue(t *testing.T) {
+	withSimulation(t, 3, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		start := time.Now()
 		for id := range byte(2) {
-			for y.rotate(id+1, 100); y.rotates(id + 1); time.Sleep(hour) {
-				if said := y.leader.Issues(); len(said) != 0 || time.Since(began) > 30*day {
-					t.Fatalf("after %s, the list has %+v", time.Since(began), said)
+			for sim.startPlannedRotation(id+1, 100); sim.isRotating(id + 1); time.Sleep(hour) {
+				if issues := sim.leader.Issues(); len(issues) != 0 || time.Since(start) > 30*day {
+					t.Fatalf("after %s, the list has %+v", time.Since(start), issues)
 				}
 			}
 		}
-		if time.Since(began) < day {
-			t.Errorf("the rotations took only %s", time.Since(began))
+		if time.Since(start) < day {
+			t.Errorf("the rotations took only %s", time.Since(start))
 		}
 	})
 }
 
 // The leader can't send DNS queries, or its resolver names the wrong servers. The other nodes see what there is.
-func TestABlindLeaderVerifiesNewCustomers(t *testing.T) {
-	for _, blind := range []bool{true, false} {
-		inYears(t, 0, func(y *years) { y.blind[0], y.lies[0] = blind, !blind }, func(t *testing.T, y *years, _ []*state.Domain) {
-			d := y.settle(1)[0]
+func TestHelpersVerifyDomainsWhenLeaderCannot(t *testing.T) {
+	for _, isolated := range []bool{true, false} {
+		withSimulation(t, 0, func(sim *simulation) { sim.nodeIsolated[0], sim.resolverLies[0] = isolated, !isolated }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+			d := sim.addConfiguredDomains(1)[0]
 			time.Sleep(hour)
-			if is, said := y.stateOf(d), codes(y.leader.Issues()); is != "verified" || strings.Contains(said, "no_dns") != blind {
-				t.Errorf("blind %t: after an hour, it is %s, and the list has %q", blind, is, said)
+			if got, issues := sim.stateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "no_dns") != isolated {
+				t.Errorf("blind %t: after an hour, it is %s, and the list has %q", isolated, got, issues)
 			}
-			y.edit(d, noRecord)
+			sim.setRecords(d, noRecords)
 			time.Sleep(5 * day)
-			if is := y.stateOf(d); is != "lost" {
-				t.Errorf("blind %t: five days without records, and it is %s", blind, is)
+			if got := sim.stateOf(d); got != "lost" {
+				t.Errorf("blind %t: five days without records, and it is %s", isolated, got)
 			}
-			y.edit(d, everyRecord)
+			sim.setRecords(d, allRecords)
 			time.Sleep(day)
-			if is := y.stateOf(d); is != "verified" {
-				t.Errorf("blind %t: the records are back for a day, and it is %s", blind, is)
+			if got := sim.stateOf(d); got != "verified" {
+				t.Errorf("blind %t: the records are back for a day, and it is %s", isolated, got)
 			}
 		})
 	}
 }
 
 // One node's resolver still finds records that are gone for the two others.
-func TestOneNodeBringsNoLostDomainBack(t *testing.T) {
-	inYears(t, 0, func(*years) {}, func(t *testing.T, y *years, _ []*state.Domain) {
-		d := y.settle(1)[0]
+func TestOneNodeCannotReverifyLostDomain(t *testing.T) {
+	withSimulation(t, 0, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		d := sim.addConfiguredDomains(1)[0]
 		time.Sleep(hour)
-		y.edit(d, noRecord)
+		sim.setRecords(d, noRecords)
 		time.Sleep(5 * day)
-		y.see(func() { y.lies = [3]bool{true, false, true} })
-		y.edit(d, everyRecord)
+		sim.changeVisibility(func() { sim.resolverLies = [3]bool{true, false, true} })
+		sim.setRecords(d, allRecords)
 		time.Sleep(3 * day)
-		if is := y.stateOf(d); is != "lost" {
-			t.Errorf("one node of three sees its records, and it is %s", is)
+		if got := sim.stateOf(d); got != "lost" {
+			t.Errorf("one node of three sees its records, and it is %s", got)
 		}
 	})
 }
 
 // The customer adds the records in the last moment, and only one node sees them.
-func TestAllNodesTakeTheLastCheck(t *testing.T) {
+func TestFinalCheckBeforeExpiryUsesAllNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for sees := range 3 {
-		inYears(t, 0, func(y *years) { y.lies = [3]bool{sees != 0, sees != 1, sees != 2} }, func(t *testing.T, y *years, _ []*state.Domain) {
-			d := y.join()
+	for seeingNode := range 3 {
+		withSimulation(t, 0, func(sim *simulation) { sim.resolverLies = [3]bool{seeingNode != 0, seeingNode != 1, seeingNode != 2} }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+			d := sim.addDomain()
 			time.Sleep(time.Until(time.Unix(d.DeleteAt, 0)) - time.Second)
-			y.edit(d, everyRecord)
+			sim.setRecords(d, allRecords)
 			time.Sleep(hour)
-			if is := y.stateOf(d); is != "verified" {
-				t.Errorf("node-%d sees the records, and the domain is %s", sees+1, is)
+			if got := sim.stateOf(d); got != "verified" {
+				t.Errorf("node-%d sees the records, and the domain is %s", seeingNode+1, got)
 			}
 		})
 	}
 }
 
-func TestARotationInStagesEndsWithoutLostAndPendingDomains(t *testing.T) {
-	inYears(t, 6, func(*years) {}, func(t *testing.T, y *years, list []*state.Domain) {
+func TestStagedRotationSkipsLostAndPendingDomains(t *testing.T) {
+	withSimulation(t, 6, func(*simulation) {}, func(t *testing.T, sim *simulation, list []*state.Domain) {
 		for _, d := range list[:4] {
-			y.edit(d, noRecord)
-			y.join()
+			sim.setRecords(d, noRecords)
+			sim.addDomain()
 		}
 		time.Sleep(5 * day)
-		y.rotate(1, 30, 100)
+		sim.startPlannedRotation(1, 30, 100)
 		time.Sleep(2 * day)
-		m := y.State()
-		if r, _ := m.Rotations().Get(state.ID{0: 1}); y.rotates(1) || r.Switched != 2 || m.StateCount(state.DomainLost) != 4 || m.StateCount(state.DomainPending) != 4 {
-			t.Errorf("%d are lost, %d are pending: %+v", m.StateCount(state.DomainLost), m.StateCount(state.DomainPending), r)
+		st := sim.State()
+		if r, _ := st.Rotations().Get(state.ID{0: 1}); sim.isRotating(1) || r.Switched != 2 || st.StateCount(state.DomainLost) != 4 || st.StateCount(state.DomainPending) != 4 {
+			t.Errorf("%d are lost, %d are pending: %+v", st.StateCount(state.DomainLost), st.StateCount(state.DomainPending), r)
 		}
 	})
 }
 
 // One node's resolver says that nothing is there. No healthy domain is ever degraded for that.
-func TestOneLyingResolverDegradesNobody(t *testing.T) {
+func TestOneLyingResolverDegradesNoDomain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	for liar := range 3 {
 		synctest.Test(t, func(t *testing.T) {
-			y := newYears(t, 1)
-			y.settle(residents)
-			y.lead()
-			defer y.fall()
+			sim := newSimulation(t, 1)
+			sim.addConfiguredDomains(numSimDomains)
+			sim.startTerm()
+			defer sim.endTerm()
 			time.Sleep(2 * day)
-			y.set(func() { y.lies[liar] = true })
+			sim.locked(func() { sim.resolverLies[liar] = true })
 			for range 10 * 24 {
 				time.Sleep(hour)
-				if n := y.State().StateCount(state.DomainVerified); n != residents {
-					t.Fatalf("node-%d lies, and %d of %d domains are verified", liar+1, n, residents)
+				if n := sim.State().StateCount(state.DomainVerified); n != numSimDomains {
+					t.Fatalf("node-%d lies, and %d of %d domains are verified", liar+1, n, numSimDomains)
 				}
 			}
 		})
 	}
 }
 
-func TestNobodyWaitsForASecondarysCopyOfAZoneThatIsGone(t *testing.T) {
-	inYears(t, residents, func(*years) {}, func(t *testing.T, y *years, list []*state.Domain) {
+func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
+	withSimulation(t, numSimDomains, func(*simulation) {}, func(t *testing.T, sim *simulation, list []*state.Domain) {
 		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
-		y.set(func() { y.reject = d.Name })
-		y.must(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
-		y.must(state.DeleteDomain{ID: d.ID})
+		sim.locked(func() { sim.rejectedZone = d.Name })
+		sim.mustApply(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
+		sim.mustApply(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)
-		if wrong := codes(y.leader.Issues()); !strings.Contains(wrong, "secondary_behind") {
-			t.Errorf("the secondary refuses the zone, and the list has %q", wrong)
+		if got := issueCodes(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
+			t.Errorf("the secondary refuses the zone, and the list has %q", got)
 		}
 		time.Sleep(17 * day)
-		if wrong := codes(y.leader.Issues()); strings.Contains(wrong, "secondary_behind") {
-			t.Errorf("the zone is gone, and the list has %q", wrong)
+		if got := issueCodes(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
+			t.Errorf("the zone is gone, and the list has %q", got)
 		}
 	})
 }

@@ -20,15 +20,15 @@ import (
 )
 
 const (
-	idle      = 5 * time.Minute // between two rounds of the leader's work
-	hour      = time.Hour
-	day       = 24 * hour
-	residents = 12 // domains that there are
+	simRoundInterval = 5 * time.Minute // between two rounds of the leader's work
+	hour             = time.Hour
+	day              = 24 * hour
+	numSimDomains    = 12 // domains that there are
 )
 
 // Trouble, then a month in which the platform is healthy, again and again, without an operator. Then nothing waits, each domain is what its
 // customer's DNS says, and what stayed wrong for long was told. AUTHD_YEARS=10 lets five seeds live for as many years.
-func TestYearsWithoutAnOperator(t *testing.T) {
+func TestLongSimulationWithoutOperator(t *testing.T) {
 	days, seeds := 180, 1
 	if testing.Short() {
 		days = 45
@@ -39,267 +39,267 @@ func TestYearsWithoutAnOperator(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would run all the time
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed", seed+1), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { live(t, uint64(seed+1), time.Duration(days)*day) })
+			synctest.Test(t, func(t *testing.T) { runSimulation(t, uint64(seed+1), time.Duration(days)*day) })
 		})
 	}
 }
 
-func live(t *testing.T, seed uint64, life time.Duration) {
-	y := newYears(t, seed)
-	y.settle(residents)
-	y.lead()
-	defer func() { y.fall() }()
-	began := time.Now()
+func runSimulation(t *testing.T, seed uint64, duration time.Duration) {
+	sim := newSimulation(t, seed)
+	sim.addConfiguredDomains(numSimDomains)
+	sim.startTerm()
+	defer func() { sim.endTerm() }()
+	start := time.Now()
 	time.Sleep(3 * day)
-	for d := range y.State().Domains(state.ID{}) { // a healthy world is quiet
+	for d := range sim.State().Domains(state.ID{}) { // a healthy world is quiet
 		if d.State != state.DomainVerified {
 			t.Fatalf("to begin with, %s is %s: %+v", d.Name.Host(), d.State, d.Observed)
 		}
 	}
-	if said := y.leader.Issues(); len(said) > 0 {
-		t.Fatalf("to begin with, the list has %+v", said)
+	if issues := sim.leader.Issues(); len(issues) > 0 {
+		t.Fatalf("to begin with, the list has %+v", issues)
 	}
-	for episode := 1; time.Since(began) < life; episode++ {
-		y.trouble(episode)
-		y.heal()
+	for episode := 1; time.Since(start) < duration; episode++ {
+		sim.runFaultyPeriod(episode)
+		sim.clearFaults()
 		time.Sleep(30 * day)
-		if len(y.unrest()) > 0 {
+		if len(sim.remainingAnomalies()) > 0 {
 			time.Sleep(hour) // a scheduled switch may be waiting for its DNS check at this very moment
 		}
-		for _, f := range y.unrest() {
-			t.Errorf("seed %d, episode %d: after a healthy month, %s: %s", seed, episode, f.kind, f.what)
+		for _, a := range sim.remainingAnomalies() {
+			t.Errorf("seed %d, episode %d: after a healthy month, %s: %s", seed, episode, a.kind, a.subject)
 		}
-		y.operator()
+		sim.resetEpisode()
 	}
-	y.set(func() { t.Logf("seed %d: %v", seed, y.count) })
+	sim.locked(func() { t.Logf("seed %d: %v", seed, sim.eventCounts) })
 }
 
 // trouble lets some days of it happen. Each hour, what has been wrong for long must have been told.
-func (y *years) trouble(episode int) {
-	wrong := map[string]time.Time{}
-	told := map[string]bool{}
-	for range 24 * (3 + y.r.IntN(12)) {
-		if y.r.IntN(3) == 0 {
-			y.happen()
+func (sim *simulation) runFaultyPeriod(episode int) {
+	firstSeen := map[string]time.Time{}
+	reported := map[string]bool{}
+	for range 24 * (3 + sim.rng.IntN(12)) {
+		if sim.rng.IntN(3) == 0 {
+			sim.injectRandomEvent()
 		}
 		time.Sleep(hour)
-		now := map[string]time.Time{}
-		for _, f := range y.wrong() {
-			since, ok := wrong[f.kind+f.what]
-			if !ok || f.domain != nil && y.seeing() < 2 || f.domain == nil && since.Before(y.led) { // nobody can know, or a new leader counts anew
+		current := map[string]time.Time{}
+		for _, a := range sim.currentAnomalies() {
+			since, ok := firstSeen[a.kind+a.subject]
+			if !ok || a.domain != nil && sim.numNodesSeeingDNS() < 2 || a.domain == nil && since.Before(sim.termStart) { // nobody can know, or a new leader counts anew
 				since = time.Now()
 			}
-			now[f.kind+f.what] = since
-			if time.Since(since) > f.bound && !told[f.what] && !y.voice(f, since) {
-				told[f.what] = true
-				y.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), f.kind, f.what, codes(y.leader.Issues()))
+			current[a.kind+a.subject] = since
+			if time.Since(since) > a.maxUnreported && !reported[a.subject] && !sim.wasReported(a, since) {
+				reported[a.subject] = true
+				sim.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
 			}
 		}
-		wrong = now
+		firstSeen = current
 	}
 }
 
 // happen is one thing that happens.
-func (y *years) happen() {
-	d := y.any()
+func (sim *simulation) injectRandomEvent() {
+	d := sim.randomDomain()
 	if d == nil {
-		y.settle(1)
+		sim.addConfiguredDomains(1)
 		return
 	}
-	did := y.note
-	tenant := fmt.Sprint("t", y.r.IntN(3))
-	id := state.ID{0: 0xff, 1: byte(y.r.Uint32()), 2: byte(y.r.Uint32()), 3: byte(y.r.Uint32())}
+	count := sim.countEvent
+	tenant := fmt.Sprint("t", sim.rng.IntN(3))
+	id := state.ID{0: 0xff, 1: byte(sim.rng.Uint32()), 2: byte(sim.rng.Uint32()), 3: byte(sim.rng.Uint32())}
 	scope := state.RotationScope{Tenant: tenant}
-	if y.r.IntN(2) == 0 {
+	if sim.rng.IntN(2) == 0 {
 		scope = state.RotationScope{All: true}
 	}
-	total := uint32(y.State().DomainCount())
-	switch y.r.IntN(29) {
+	total := uint32(sim.State().DomainCount())
+	switch sim.rng.IntN(29) {
 	case 0, 1:
-		did("records deleted")
-		y.edit(d, noRecord)
+		count("records deleted")
+		sim.setRecords(d, noRecords)
 	case 2:
-		did("records half there")
-		y.edit(d, func(i int) bool { return y.r.IntN(2) == 0 })
+		count("records half there")
+		sim.setRecords(d, func(i int) bool { return sim.rng.IntN(2) == 0 })
 	case 3, 4:
-		did("records added")
-		y.edit(d, everyRecord)
+		count("records added")
+		sim.setRecords(d, allRecords)
 	case 5:
-		did("zone dies or comes back")
-		y.see(func() { y.dead[zoneOf(d.Name)] = !y.dead[zoneOf(d.Name)] })
+		count("zone dies or comes back")
+		sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = !sim.deadZones[registrableOf(d.Name)] })
 	case 6:
-		did("domain added")
-		if d := y.join(); y.born%2 == 0 { // its customer adds the records in the last second
-			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { y.edit(d, everyRecord) })
+		count("domain added")
+		if d := sim.addDomain(); sim.numDomainsCreated%2 == 0 { // its customer adds the records in the last second
+			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setRecords(d, allRecords) })
 		}
 	case 7:
-		did("domain leaves")
-		y.apply("api", state.DeleteDomain{ID: d.ID})
+		count("domain leaves")
+		sim.apply("api", state.DeleteDomain{ID: d.ID})
 	case 8:
-		did("tenant suspended or not")
-		t, _ := y.State().Accounts().Tenant(tenant)
-		is := !t.Suspended
-		y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &is})
+		count("tenant suspended or not")
+		t, _ := sim.State().Accounts().Tenant(tenant)
+		suspended := !t.Suspended
+		sim.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &suspended})
 	case 9, 10:
-		did("node silent or not")
-		y.see(func() { i := 1 + y.r.IntN(2); y.quiet[i] = !y.quiet[i] && !y.quiet[3-i] })
+		count("node silent or not")
+		sim.changeVisibility(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
 	case 11, 12:
-		did("node sees no DNS or does")
-		y.see(func() { i := y.r.IntN(3); y.blind[i] = !y.blind[i] })
+		count("node sees no DNS or does")
+		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.nodeIsolated[i] = !sim.nodeIsolated[i] })
 	case 13:
-		did("resolver lies or not")
-		y.see(func() { i := y.r.IntN(3); y.lies[i] = !y.lies[i] })
+		count("resolver lies or not")
+		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.resolverLies[i] = !sim.resolverLies[i] })
 	case 14:
-		did("another leader")
-		y.fall()
+		count("another leader")
+		sim.endTerm()
 		time.Sleep(20 * time.Second)
-		y.lead()
+		sim.startTerm()
 	case 15:
-		did("secondary down or up")
-		y.set(func() { y.down = !y.down })
+		count("secondary down or up")
+		sim.locked(func() { sim.secondaryDown = !sim.secondaryDown })
 	case 16:
-		did("secondary rejects a zone")
-		y.set(func() {
-			if y.reject = ""; d.Mode == zone.ModeDelegated {
-				y.reject = d.Name
+		count("secondary rejects a zone")
+		sim.locked(func() {
+			if sim.rejectedZone = ""; d.Mode == zone.ModeDelegated {
+				sim.rejectedZone = d.Name
 			}
 		})
 	case 17, 18:
-		did("planned rotation")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
+		count("planned rotation")
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
 	case 19:
-		did("drill")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
+		count("drill")
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
 	case 20:
-		did("emergency of many")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, StoreCompromised: y.r.IntN(3) == 0, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: total}})
+		count("emergency of many")
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, StoreCompromised: sim.rng.IntN(3) == 0, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: total}})
 	case 21:
-		did("emergency of one")
-		y.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
+		count("emergency of one")
+		sim.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	case 22:
-		did("backup saved")
-		y.backup = y.State()
+		count("backup saved")
+		sim.backup = sim.State()
 	case 23:
-		if y.backup.Index() != 0 {
-			did("backup restored")
-			y.restore()
+		if sim.backup.Index() != 0 {
+			count("backup restored")
+			sim.restoreBackup()
 		}
 	case 24:
-		did("records moved to a wrong name")
-		y.mislead(d)
+		count("records moved to a wrong name")
+		sim.pointRecordsAtWrongTarget(d)
 	case 25:
-		did("secondary lags or not")
-		y.set(func() { y.lag = []time.Duration{0, 2 * time.Minute, hour}[y.r.IntN(3)] })
+		count("secondary lags or not")
+		sim.locked(func() { sim.transferDelay = []time.Duration{0, 2 * time.Minute, hour}[sim.rng.IntN(3)] })
 	case 26:
-		did("key generator fails or not")
-		y.set(func() { y.noKeys = !y.noKeys && y.r.IntN(2) == 0 })
+		count("key generator fails or not")
+		sim.locked(func() { sim.keyGenFails = !sim.keyGenFails && sim.rng.IntN(2) == 0 })
 	case 27:
-		if y.r.IntN(4) == 0 { // no command removes a tenant: a platform removes its domains, and suspends it
-			did("tenant removed")
-			for d := range y.State().Domains(state.ID{}) {
+		if sim.rng.IntN(4) == 0 { // no command removes a tenant: a platform removes its domains, and suspends it
+			count("tenant removed")
+			for d := range sim.State().Domains(state.ID{}) {
 				if d.Tenant == tenant {
-					y.apply("api", state.DeleteDomain{ID: d.ID})
+					sim.apply("api", state.DeleteDomain{ID: d.ID})
 				}
 			}
-			y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: new(true)})
+			sim.apply("api", accounts.PatchTenant{ID: tenant, Suspended: new(true)})
 		}
 	case 28:
-		did("domain added with its records")
-		y.settle(1)
+		count("domain added with its records")
+		sim.addConfiguredDomains(1)
 	}
 }
 
-func (y *years) restore() {
+func (sim *simulation) restoreBackup() {
 	var b bytes.Buffer
-	must(y.t, y.backup.WriteSnapshot(&b))
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	s, err := state.LoadRestore(&b, y.machine, max(y.machine.Time(), time.Now().Unix()), false)
-	must(y.t, err)
-	next, _ := s.Finish(y.machine)
-	y.replace(next.WithIndex(y.machine.Index() + 1))
-	y.see(func() {}) // what the leader knew since the backup is lost
+	must(sim.t, sim.backup.WriteSnapshot(&b))
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	s, err := state.LoadRestore(&b, sim.st, max(sim.st.Time(), time.Now().Unix()), false)
+	must(sim.t, err)
+	next, _ := s.Finish(sim.st)
+	sim.setState(next.WithIndex(sim.st.Index() + 1))
+	sim.changeVisibility(func() {}) // what the leader knew since the backup is lost
 }
 
 // heal repairs all that is the platform's, and some customers' DNS.
-func (y *years) heal() {
-	y.see(func() {
-		y.quiet, y.blind, y.lies, y.down, y.lag, y.reject, y.noKeys = [3]bool{}, [3]bool{}, [3]bool{}, false, 0, "", false
+func (sim *simulation) clearFaults() {
+	sim.changeVisibility(func() {
+		sim.nodeDown, sim.nodeIsolated, sim.resolverLies, sim.secondaryDown, sim.transferDelay, sim.rejectedZone, sim.keyGenFails = [3]bool{}, [3]bool{}, [3]bool{}, false, 0, "", false
 	})
 	for i := range 3 {
 		no := false
-		y.apply("api", accounts.PatchTenant{ID: fmt.Sprint("t", i), Suspended: &no})
+		sim.apply("api", accounts.PatchTenant{ID: fmt.Sprint("t", i), Suspended: &no})
 	}
 }
 
 // operator removes customers who are gone for good, and brings new ones. It ends what stands, so that each episode finds its own faults.
-func (y *years) operator() {
-	for r := range y.State().Rotations().All() {
+func (sim *simulation) resetEpisode() {
+	for r := range sim.State().Rotations().All() {
 		if !r.HasEnded() {
-			y.apply("api", state.ControlRotation{ID: r.ID, Verb: state.VerbAbort})
+			sim.apply("api", state.ControlRotation{ID: r.ID, Verb: state.VerbAbort})
 		}
 	}
-	for d := range y.State().Domains(state.ID{}) {
+	for d := range sim.State().Domains(state.ID{}) {
 		if d.State != state.DomainVerified {
-			y.see(func() { y.dead[zoneOf(d.Name)] = false })
-			if y.r.IntN(2) == 0 {
-				y.edit(d, everyRecord)
+			sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = false })
+			if sim.rng.IntN(2) == 0 {
+				sim.setRecords(d, allRecords)
 			} else {
-				y.apply("api", state.DeleteDomain{ID: d.ID, Immediate: true})
+				sim.apply("api", state.DeleteDomain{ID: d.ID, Immediate: true})
 			}
 		}
 	}
-	y.settle(residents - y.State().DomainCount())
+	sim.addConfiguredDomains(numSimDomains - sim.State().DomainCount())
 	time.Sleep(2 * 24 * hour)
 }
 
 // fault is something that is not as it should be.
-type fault struct {
-	kind, what string
-	domain     *state.Domain
-	bound      time.Duration // how long it may be so in silence
-	code       string        // of the entry that tells of it, besides "waits"; empty: none does
+type anomaly struct {
+	kind, subject string
+	domain        *state.Domain
+	maxUnreported time.Duration // how long it may be so in silence
+	code          string        // of the entry that tells of it, besides "waits"; empty: none does
 }
 
 // truth is the state that a domain should have by its customer's DNS.
-func (y *years) truth(d *state.Domain) (found, of int, dead bool) {
-	y.w.Lock()
-	defer y.w.Unlock()
+func (sim *simulation) actualRecords(d *state.Domain) (found, total int, dead bool) {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
 	for _, r := range d.CustomerRecords() {
 		if r.Purpose == state.PurposeDelegation || r.Purpose == state.PurposeDKIM {
-			of++
-			if slices.Contains(y.leads[r.Owner], r.Target) {
+			total++
+			if slices.Contains(sim.targets[r.Owner], r.Target) {
 				found++
 			}
 		}
 	}
-	return found, of, y.dead[zoneOf(d.Name)]
+	return found, total, sim.deadZones[registrableOf(d.Name)]
 }
 
 // wrong is what is wrong now, while there is trouble.
-func (y *years) wrong() (list []fault) {
-	for d := range y.State().Domains(state.ID{}) {
-		found, _, dead := y.truth(d)
+func (sim *simulation) currentAnomalies() (list []anomaly) {
+	for d := range sim.State().Domains(state.ID{}) {
+		found, _, dead := sim.actualRecords(d)
 		works := found > 0 && !dead
 		switch {
 		case d.State == state.DomainVerified && !works:
 			kind := "a domain counts as verified, and its records are gone"
 			if dead {
-				kind = fmt.Sprintf("a domain counts as verified, and its zone is dead (own servers %t)", alone(zoneOf(d.Name)))
+				kind = fmt.Sprintf("a domain counts as verified, and its zone is dead (own servers %t)", hasOwnServers(registrableOf(d.Name)))
 			}
-			bound := 4 * day // each domain is checked once a day, and the leader may be blind at that time
+			maxUnreported := 4 * day // each domain is checked once a day, and the leader may be blind at that time
 			if dead {
-				bound = 5 * day // so long may a DNS host be down
+				maxUnreported = 5 * day // so long may a DNS host be down
 			}
-			list = append(list, fault{kind, d.Name.Host(), d, bound, ""})
+			list = append(list, anomaly{kind, d.Name.Host(), d, maxUnreported, ""})
 		case (d.State == state.DomainDegraded || d.State == state.DomainLost) && works:
-			list = append(list, fault{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour, ""})
+			list = append(list, anomaly{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour, ""})
 		}
 	}
-	m := y.State()
-	for _, task := range m.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
-		d, _ := m.Domain(task.Domain)
-		late := fault{kind: "a step is late: " + task.Step.Kind.String(), what: d.Name.Host(), bound: 90 * time.Minute}
+	st := sim.State()
+	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
+		d, _ := st.Domain(task.Domain)
+		late := anomaly{kind: "a step is late: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreported: 90 * time.Minute}
 		switch {
 		case task.Expire:
 			late.kind = "a domain ends late"
@@ -307,22 +307,22 @@ func (y *years) wrong() (list []fault) {
 			continue
 		case task.Step.Kind == keys.StepConfirm:
 			late.code = "rotation"
-		case task.Step.Kind == keys.StepPublish && y.noKeys: // the keys are made in turn, so only the first domains are named
-			late.code = "waits " + string(failingStep)
+		case task.Step.Kind == keys.StepPublish && sim.keyGenFails: // the keys are made in turn, so only the first domains are named
+			late.code = "waits " + string(waitFailingStep)
 		}
 		list = append(list, late)
 	}
-	for r := range m.Rotations().All() {
-		if r.State == state.RotationRunning && !r.Emergency && !y.goesOn(m, r) { // the API tells of emergencies
-			list = append(list, fault{kind: "a rotation waits, and none of its domains has a step to come", what: r.ID.String(), bound: hour})
+	for r := range st.Rotations().All() {
+		if r.State == state.RotationRunning && !r.Emergency && !sim.canProgress(st, r) { // the API tells of emergencies
+			list = append(list, anomaly{kind: "a rotation waits, and none of its domains has a step to come", subject: r.ID.String(), maxUnreported: hour})
 		}
 	}
 	return list
 }
 
 // goesOn says whether a rotation waits for a domain that has a step to come. If that step is late, it is a fault of its own.
-func (y *years) goesOn(m state.State, r *state.BulkRotation) bool {
-	for d := range m.Domains(state.ID{}) {
+func (sim *simulation) canProgress(st state.State, r *state.BulkRotation) bool {
+	for d := range st.Domains(state.ID{}) {
 		if r.Outcome(d) == state.OutcomeWaiting && d.DueAt != 0 {
 			return true
 		}
@@ -331,36 +331,36 @@ func (y *years) goesOn(m state.State, r *state.BulkRotation) bool {
 }
 
 // seeing is how many nodes see what customers' DNS has.
-func (y *years) seeing() int {
-	y.w.Lock()
-	defer y.w.Unlock()
-	see := 0
-	for i := range y.quiet {
-		if !y.quiet[i] && !y.blind[i] && !y.lies[i] {
-			see++
+func (sim *simulation) numNodesSeeingDNS() int {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	n := 0
+	for i := range sim.nodeDown {
+		if !sim.nodeDown[i] && !sim.nodeIsolated[i] && !sim.resolverLies[i] {
+			n++
 		}
 	}
-	return see
+	return n
 }
 
 // voice says whether anybody was told of it.
-func (y *years) voice(f fault, since time.Time) bool {
-	m := y.State()
-	for _, w := range y.leader.Issues() {
-		if codes([]cluster.Issue{w}) == f.code || f.domain != nil && (w.Code == "customer_dns" || w.Code == "resolvers" || w.Code == "no_dns") {
+func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
+	st := sim.State()
+	for _, issue := range sim.leader.Issues() {
+		if issueCodes([]cluster.Issue{issue}) == a.code || a.domain != nil && (issue.Code == "customer_dns" || issue.Code == "resolvers" || issue.Code == "no_dns") {
 			return true
 		}
-		if w.Code == "waits" && y.waitsFor(f.what, awaited(w.Subject)) {
+		if issue.Code == "waits" && sim.isReportedWait(a.subject, waitReason(issue.Subject)) {
 			return true
 		}
 	}
-	if f.domain == nil {
+	if a.domain == nil {
 		return false
 	}
-	if slices.Contains(y.leader.SuspectDomains(y.t.Context()), f.domain.ID) {
+	if slices.Contains(sim.leader.SuspectDomains(sim.t.Context()), a.domain.ID) {
 		return true
 	}
-	for e := range m.AuditLog().EventsOfDomain(f.domain.ID.String()) {
+	for e := range st.AuditLog().EventsOfDomain(a.domain.ID.String()) {
 		if e.Time.Before(since) {
 			break
 		}
@@ -372,22 +372,22 @@ func (y *years) voice(f fault, since time.Time) bool {
 }
 
 // waitsFor says whether something is in an entry "waits", which has room for only three names.
-func (y *years) waitsFor(what string, whom awaited) bool {
-	w := &y.leader.term.Load().waits
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	times := w.all[wait{what, whom}]
-	return times.last-times.since >= listWaitsAfter
+func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
+	tracker := &sim.leader.term.Load().waits
+	tracker.mu.Lock()
+	defer tracker.mu.Unlock()
+	times := tracker.active[waitKey{subject, reason}]
+	return times.lastSeen-times.since >= waitIssueSeconds
 }
 
 // unrest is what still waits, or does not fit, after a month of health.
-func (y *years) unrest() (list []fault) {
-	m, now := y.State(), time.Now().Unix()
+func (sim *simulation) remainingAnomalies() (list []anomaly) {
+	st, now := sim.State(), time.Now().Unix()
 	add := func(kind, format string, args ...any) {
-		list = append(list, fault{kind: kind, what: fmt.Sprintf(format, args...)})
+		list = append(list, anomaly{kind: kind, subject: fmt.Sprintf(format, args...)})
 	}
-	for d := range m.Domains(state.ID{}) {
-		found, of, dead := y.truth(d)
+	for d := range st.Domains(state.ID{}) {
+		found, total, dead := sim.actualRecords(d)
 		want := state.DomainVerified
 		switch {
 		case d.State == state.DomainDeleting:
@@ -400,15 +400,15 @@ func (y *years) unrest() (list []fault) {
 			want = state.DomainPending
 		}
 		if d.State != want && !(dead && d.State == state.DomainLost) {
-			why := ""
-			if dead && alone(zoneOf(d.Name)) {
-				why = " (its own name servers are dead)"
+			detail := ""
+			if dead && hasOwnServers(registrableOf(d.Name)) {
+				detail = " (its own name servers are dead)"
 			} else if dead {
-				why = " (dead at a host that answers for others)"
+				detail = " (dead at a host that answers for others)"
 			}
-			add(fmt.Sprintf("a domain is %s and should be %s%s", d.State, want, why), "%s (mode %v), %d of %d records, dead %t, seen %+v, silent %d", d.Name.Host(), d.Mode, found, of, dead, d.Observed, d.UnreachableSince)
+			add(fmt.Sprintf("a domain is %s and should be %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, seen %+v, silent %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.UnreachableSince)
 		}
-		if d.State == state.DomainVerified && found == of && !dead {
+		if d.State == state.DomainVerified && found == total && !dead {
 			ring := d.Ring()
 			if _, ok := ring.ActiveKey(keys.RSA2048); !ok {
 				add("a domain with all records has no key that signs", "%s %+v", d.Name.Host(), ring)
@@ -424,51 +424,51 @@ func (y *years) unrest() (list []fault) {
 			}
 		}
 	}
-	for r := range m.Rotations().All() {
+	for r := range st.Rotations().All() {
 		if r.HasEnded() {
 			continue
 		}
 		add(fmt.Sprintf("a rotation is %s", r.State), "%+v", r)
 	}
 	late := map[string]int{}
-	for _, task := range m.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
-		d, _ := m.Domain(task.Domain)
-		what := "end"
+	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
+		d, _ := st.Domain(task.Domain)
+		step := "end"
 		if !task.Expire {
-			what = task.Step.Kind.String()
+			step = task.Step.Kind.String()
 		}
-		late[fmt.Sprintf("a step is overdue: %s, at a domain that is %s", what, d.State)]++
+		late[fmt.Sprintf("a step is overdue: %s, at a domain that is %s", step, d.State)]++
 	}
 	for k, n := range late {
 		add(k, "%d", n)
 	}
-	for _, w := range y.leader.PropagationWaits() {
-		add("a key waits for "+w.Node, "since %s: %s", time.Unix(w.Since, 0).UTC(), w.Reason)
+	for _, wait := range sim.leader.PropagationWaits() {
+		add("a key waits for "+wait.Node, "since %s: %s", time.Unix(wait.Since, 0).UTC(), wait.Reason)
 	}
-	for _, w := range y.leader.Issues() {
-		add("the list has "+w.Code, "%s", w.Message)
+	for _, issue := range sim.leader.Issues() {
+		add("the list has "+issue.Code, "%s", issue.Message)
 	}
-	for _, s := range y.leader.SecondaryStates() {
+	for _, s := range sim.leader.LocalSecondaryStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
 			add("a secondary is behind", "%+v", s)
 		}
 	}
-	y.set(func() {
-		for apex, serial := range y.serve(m).serials {
-			if has := y.copies[apex]; (has == nil || has.serials[apex] != serial) && now-m.Time() > 60 { // else it is copying the last change
+	sim.locked(func() {
+		for apex, serial := range sim.servedByNodes(st).serials {
+			if data := sim.secondaryZones[apex]; (data == nil || data.serials[apex] != serial) && now-st.Time() > 60 { // else it is copying the last change
 				add("the secondary does not have what the nodes have", "%s", apex.Host())
 			}
 		}
 	})
-	l := y.leader.term.Load().dnsChecks
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.awaited > 0 || l.counts.preserved > 0 {
-		add("the leader waits for DNS checks", "%d awaited, %d preserved", l.awaited, l.counts.preserved)
+	checker := sim.leader.term.Load().dnsChecker
+	checker.mu.Lock()
+	defer checker.mu.Unlock()
+	if checker.numBlockedSwitches > 0 || checker.counts.preserved > 0 {
+		add("the leader waits for DNS checks", "%d awaited, %d preserved", checker.numBlockedSwitches, checker.counts.preserved)
 	}
-	for id, w := range l.known {
-		if d, ok := m.Domain(id); ok && w.bad != nil {
-			add("bad news waits for a second check, at a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(w.bad.since, 0).UTC())
+	for id, e := range checker.entries {
+		if d, ok := st.Domain(id); ok && e.failure != nil {
+			add("bad news waits for a second check, at a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.failure.since, 0).UTC())
 		}
 	}
 	return list

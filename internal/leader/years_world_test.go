@@ -32,111 +32,111 @@ import (
 
 // years is a platform that lives for years without an operator: the whole leader, three nodes, a secondary,
 // customers who edit their DNS. Everything around the leader can fail.
-type years struct {
+type simulation struct {
 	*fakeNode // holds the machine
 	t         testing.TB
-	r         *mrand.Rand
+	rng       *mrand.Rand
 	leader    *Leader
-	end       context.CancelFunc
+	cancel    context.CancelFunc
 	done      chan struct{}
-	led       time.Time // when the term began
+	termStart time.Time // when the term began
 
-	news chan struct{} // closed at each change; fakeNode.mu guards it
+	changed chan struct{} // closed at each change; fakeNode.mu guards it
 
-	w     sync.Mutex // guards what follows
-	leads map[zone.Name][]zone.Name
-	cut   map[zone.Name]bool // they are name servers
-	dead  map[zone.Name]bool
-	quiet [3]bool   // nodes that do not answer the leader. The leader is 0
-	blind [3]bool   // nodes that reach no customer's name server
-	lies  [3]bool   // nodes whose resolvers say that nothing is there
-	busy  zone.Name // whose name servers have no time for anybody
+	envMu        sync.Mutex // guards what follows
+	targets      map[zone.Name][]zone.Name
+	isDelegation map[zone.Name]bool // they are name servers
+	deadZones    map[zone.Name]bool
+	nodeDown     [3]bool   // nodes that do not answer the leader. The leader is 0
+	nodeIsolated [3]bool   // nodes that reach no customer's name server
+	resolverLies [3]bool   // nodes whose resolvers say that nothing is there
+	busyZone     zone.Name // whose name servers have no time for anybody
 	// gone is when a customer removed the record that pointed to a name, and unsure when the leader last could not know of such changes.
-	gone   map[zone.Name]time.Time
-	unsure time.Time
-	down   bool          // the secondary
-	lag    time.Duration // until it has copied a zone
-	reject zone.Name
-	copies map[zone.Name]*served // what it has of each zone
-	latest *served               // what the nodes have
-	noKeys bool                  // the key generator fails
-	backup state.State
-	born   int
-	count  map[string]int
+	removedAt         map[zone.Name]time.Time
+	lastBlindSpot     time.Time
+	secondaryDown     bool          // the secondary
+	transferDelay     time.Duration // until it has copied a zone
+	rejectedZone      zone.Name
+	secondaryZones    map[zone.Name]*servedData // what it has of each zone
+	primaryData       *servedData               // what the nodes have
+	keyGenFails       bool                      // the key generator fails
+	backup            state.State
+	numDomainsCreated int
+	eventCounts       map[string]int
 }
 
 // served is what a machine has in DNS.
-type served struct {
-	index   uint64
-	serials map[zone.Name]uint32
-	texts   map[zone.Name]string // of keys
+type servedData struct {
+	index      uint64
+	serials    map[zone.Name]uint32
+	keyRecords map[zone.Name]string // of keys
 }
 
 // serve gives what the nodes have in DNS. Call it with w.
-func (y *years) serve(m state.State) *served {
-	if y.latest != nil && y.latest.index >= m.Index() {
-		return y.latest
+func (sim *simulation) servedByNodes(st state.State) *servedData {
+	if sim.primaryData != nil && sim.primaryData.index >= st.Index() {
+		return sim.primaryData
 	}
-	y.latest = &served{m.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
-	for one := range m.PlatformConfig().Secondaries() {
-		for _, z := range slices.AppendSeq(m.DelegatedZonesChangedSince(state.Empty()), m.PlatformConfig().ZonesFollowedBy(one)) {
-			y.latest.serials[z.Apex] = z.Serial
+	sim.primaryData = &servedData{st.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
+	for sec := range st.PlatformConfig().Secondaries() {
+		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()), st.PlatformConfig().ZonesFollowedBy(sec)) {
+			sim.primaryData.serials[z.Apex] = z.Serial
 		}
 	}
-	for d := range m.Domains(state.ID{}) {
+	for d := range st.Domains(state.ID{}) {
 		for _, k := range d.Ring().Keys {
 			if name, err := d.KeyName(k); err == nil {
-				y.latest.texts[name] = k.Payload
+				sim.primaryData.keyRecords[name] = k.Payload
 			}
 		}
 	}
-	return y.latest
+	return sim.primaryData
 }
 
 // copyOf is the secondary's copy of the zone that has a name; nil: it has none. Call it with w.
-func (y *years) copyOf(name zone.Name) *served {
+func (sim *simulation) secondaryCopyOf(name zone.Name) *servedData {
 	for ; name.NumLabels() > 1; name = name.Parent() {
-		if has := y.copies[name]; has != nil {
-			return has
+		if data := sim.secondaryZones[name]; data != nil {
+			return data
 		}
 	}
 	return nil
 }
 
 // eyes are how one node sees the customers' DNS.
-type eyes struct {
-	*years
+type nodeProber struct {
+	*simulation
 	node int
 }
 
-func (e eyes) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
-	e.w.Lock()
-	defer e.w.Unlock()
+func (p nodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	p.envMu.Lock()
+	defer p.envMu.Unlock()
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
-		t, z := &traces[i], zoneOf(q.Name)
+		t, z := &traces[i], registrableOf(q.Name)
 		t.Question, t.Zone = q, z
-		if z == e.busy {
+		if z == p.busyZone {
 			dnsprobe.MarkServerBusy(ctx)
 		}
-		first := hostOf(z)
+		first := firstServerOf(z)
 		for server := first; server < first+2; server++ {
-			if e.dead[z] || z == e.busy || e.blind[e.node] {
+			if p.deadZones[z] || z == p.busyZone || p.nodeIsolated[p.node] {
 				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
 				continue
 			}
 			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to := e.leads[q.Name]; len(to) > 0 && !e.lies[e.node] {
+			if to := p.targets[q.Name]; len(to) > 0 && !p.resolverLies[p.node] {
 				v.TTL = 3600
 				switch {
-				case e.cut[q.Name] && q.Type == zone.TypeNS:
+				case p.isDelegation[q.Name] && q.Type == zone.TypeNS:
 					v.Outcome = dnsprobe.OutcomeRecords
 					for _, n := range to {
 						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), Name: n})
 					}
-				case e.cut[q.Name]:
+				case p.isDelegation[q.Name]:
 					v.Outcome = dnsprobe.OutcomeNoData
-				case to[0] == astray:
+				case to[0] == wrongTarget:
 					v.Aliases = to[:1]
 				default:
 					v.Outcome, v.Aliases = dnsprobe.OutcomeOwnZone, to[:1]
@@ -151,17 +151,17 @@ func (e eyes) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Tr
 }
 
 // astray is where customers point their records by mistake.
-var astray, _ = zone.ParseName("mail.elsewhere.test.")
+var wrongTarget, _ = zone.ParseName("mail.elsewhere.test.")
 
 // hostOf are the servers of a zone. Two of three zones are at one large DNS host, the others have servers of their own.
-func hostOf(z zone.Name) int {
-	if alone(z) {
-		return 100 + serversOf(z)
+func firstServerOf(z zone.Name) int {
+	if hasOwnServers(z) {
+		return 100 + providerServerOf(z)
 	}
 	return 0
 }
 
-func alone(z zone.Name) bool {
+func hasOwnServers(z zone.Name) bool {
 	sum := 0
 	for i := range len(z) {
 		sum += int(z[i])
@@ -169,189 +169,189 @@ func alone(z zone.Name) bool {
 	return sum%3 == 0
 }
 
-func (eyes) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (nodeProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
-func (eyes) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
-func (eyes) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (nodeProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (nodeProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
-func (y *years) apply(who string, commands ...state.Command) []state.Result {
-	y.mu.Lock()
-	defer y.mu.Unlock()
+func (sim *simulation) apply(actor string, commands ...state.Command) []state.Result {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: max(y.machine.Time(), time.Now().Unix()), Actor: who, Command: c}
+		entries[i] = state.Entry{At: max(sim.st.Time(), time.Now().Unix()), Actor: actor, Command: c}
 	}
-	m, results, _ := y.machine.Apply(y.machine.Index()+1, entries)
-	y.entries += len(commands)
+	st, results, _ := sim.st.Apply(sim.st.Index()+1, entries)
+	sim.numProposed += len(commands)
 	for i, c := range commands {
-		if end, ok := c.(state.ExpireDomain); ok && results[i].Changed {
-			y.checkEnd(m, end.ID)
+		if expire, ok := c.(state.ExpireDomain); ok && results[i].Changed {
+			sim.checkExpiry(st, expire.ID)
 		}
 	}
-	for d := range m.Domains(state.ID{}) {
-		if old, ok := y.machine.Domain(d.ID); ok && m.CanSign(d) && old.Answers != d.Answers {
-			y.checkSwitch(old, d, commands[0])
+	for d := range st.Domains(state.ID{}) {
+		if old, ok := sim.st.Domain(d.ID); ok && st.CanSign(d) && old.Answers != d.Answers {
+			sim.checkKeySwitch(old, d, commands[0])
 		}
 	}
-	y.replace(m)
+	sim.setState(st)
 	return results
 }
 
 // checkEnd fails if a pending domain ends although a node can see all its records. Call it with mu.
-func (y *years) checkEnd(after state.State, id state.ID) {
-	d, ok := y.machine.Domain(id)
+func (sim *simulation) checkExpiry(after state.State, id state.ID) {
+	d, ok := sim.st.Domain(id)
 	if _, stays := after.Domain(id); !ok || stays || d.State != state.DomainPending {
 		return
 	}
-	y.note("pending domain ended")
-	if found, of, dead := y.truth(d); found == of && !dead && y.seeing() > 0 {
-		y.t.Errorf("%s: %s ended, and all of its records were there", today(), d.Name.Host())
+	sim.countEvent("pending domain ended")
+	if found, total, deadZones := sim.actualRecords(d); found == total && !deadZones && sim.numNodesSeeingDNS() > 0 {
+		sim.t.Errorf("%s: %s ended, and all of its records were there", nowString(), d.Name.Host())
 	}
 }
 
 // checkSwitch fails if a key begins to sign that a receiver cannot find, and if the leader could have known that. Call it with mu.
-func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
-	was := old.Ring()
-	before, _ := was.ActiveKey(keys.RSA2048)
+func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
+	oldRing := old.Ring()
+	before, _ := oldRing.ActiveKey(keys.RSA2048)
 	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok || k.ID == before.ID {
 		return
 	}
-	y.note("key began to sign")
+	sim.countEvent("key began to sign")
 	name, err := d.KeyName(k)
-	must(y.t, err)
-	y.w.Lock()
-	defer y.w.Unlock()
-	if has := y.copyOf(name); has != nil && has.texts[name] != k.Payload && !was.PendingSwitch[k.Algorithm].IsEmergency() {
-		y.t.Errorf("%s: %s signs with key %d, and the secondary does not have it", today(), d.Name.Host(), k.ID)
+	must(sim.t, err)
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	if data := sim.secondaryCopyOf(name); data != nil && data.keyRecords[name] != k.Payload && !oldRing.PendingSwitch[k.Algorithm].IsEmergency() {
+		sim.t.Errorf("%s: %s signs with key %d, and the secondary does not have it", nowString(), d.Name.Host(), k.ID)
 	}
-	var gone time.Time
+	var removedAt time.Time
 	for _, r := range d.CustomerRecords() {
 		if r.Purpose == state.PurposeDelegation || r.Target == name {
-			if slices.Contains(y.leads[r.Owner], r.Target) {
+			if slices.Contains(sim.targets[r.Owner], r.Target) {
 				return
 			}
-			gone = later(gone, y.gone[r.Target])
+			removedAt = laterTime(removedAt, sim.removedAt[r.Target])
 		}
 	}
-	knows := 2 * day // by the daily check
-	stolen := was.PendingSwitch[k.Algorithm].IsEmergency()
-	switch by := by.(type) {
+	detectionDelay := 2 * day // by the daily check
+	stolen := oldRing.PendingSwitch[k.Algorithm].IsEmergency()
+	switch cmd := cmd.(type) {
 	case state.StepKey:
-		if was.SwitchCanWait(k.Algorithm) {
-			knows = 2 * freshFor
+		if oldRing.SwitchCanWait(k.Algorithm) {
+			detectionDelay = 2 * switchCheckTTL
 		}
 	case state.RotateKeys:
-		stolen = by.To == state.RotateEmergency
+		stolen = cmd.To == state.RotateEmergency
 	case state.AdvanceRotation:
-		r, _ := y.machine.Rotations().Get(by.ID)
+		r, _ := sim.st.Rotations().Get(cmd.ID)
 		stolen = r.Emergency && !r.Drill
 	}
 	switch {
 	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector): // nobody finds the stolen key either
-	case !gone.IsZero() && (y.dead[zoneOf(d.Name)] || y.blind != [3]bool{} || y.lies != [3]bool{} || time.Since(later(gone, y.unsure)) < knows):
+	case !removedAt.IsZero() && (sim.deadZones[registrableOf(d.Name)] || sim.nodeIsolated != [3]bool{} || sim.resolverLies != [3]bool{} || time.Since(laterTime(removedAt, sim.lastBlindSpot)) < detectionDelay):
 	default:
-		y.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", today(), by, d.Name.Host(), d.Mode, d.State, k.ID, gone.UTC())
+		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
 	}
 }
 
-func today() string { return time.Now().UTC().Format(time.DateTime) }
+func nowString() string { return time.Now().UTC().Format(time.DateTime) }
 
 // note counts what happens.
-func (y *years) note(what string) {
-	y.w.Lock()
-	defer y.w.Unlock()
-	y.count[what]++
+func (sim *simulation) countEvent(name string) {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	sim.eventCounts[name]++
 }
 
 // replace has a new machine, and wakes who waits for it. Call it with mu.
-func (y *years) replace(m state.State) {
-	y.machine = m
-	close(y.news)
-	y.news = make(chan struct{})
+func (sim *simulation) setState(st state.State) {
+	sim.st = st
+	close(sim.changed)
+	sim.changed = make(chan struct{})
 }
 
-func (y *years) Changed() <-chan struct{} {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	return y.news
+func (sim *simulation) Changed() <-chan struct{} {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	return sim.changed
 }
 
-func (y *years) Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (sim *simulation) Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, err
 	}
-	y.w.Lock()
-	alone := y.quiet[1] && y.quiet[2]
-	y.w.Unlock()
-	if alone {
+	sim.envMu.Lock()
+	noQuorum := sim.nodeDown[1] && sim.nodeDown[2]
+	sim.envMu.Unlock()
+	if noQuorum {
 		return nil, 0, errors.New("no majority")
 	}
-	return y.apply(who.ID, commands...), y.State().Index(), nil
+	return sim.apply(actor.ID, commands...), sim.State().Index(), nil
 }
 
-func (y *years) List() (list []cluster.Member) {
-	for i := range y.quiet {
+func (sim *simulation) List() (list []cluster.Member) {
+	for i := range sim.nodeDown {
 		list = append(list, cluster.Member{ID: fmt.Sprint("node-", i+1)})
 	}
 	return list
 }
 
-func (y *years) isQuiet(i int) bool {
-	y.w.Lock()
-	defer y.w.Unlock()
-	return y.quiet[i]
+func (sim *simulation) isNodeDown(i int) bool {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	return sim.nodeDown[i]
 }
 
-func (y *years) ConfirmApplied(_ context.Context, m cluster.Member, _ uint64) (string, error) {
-	if i := int(m.ID[5] - '1'); y.isQuiet(i) {
+func (sim *simulation) ConfirmApplied(_ context.Context, m cluster.Member, _ uint64) (string, error) {
+	if i := int(m.ID[5] - '1'); sim.isNodeDown(i) {
 		return "", errors.New("no answer")
 	}
 	return "192.0.2.1:53", nil
 }
 
-func (y *years) CallHelper(ctx context.Context, turn int, ask, reply any) bool {
-	i := 1 + turn%2
-	if y.isQuiet(i) {
+func (sim *simulation) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
+	i := 1 + helperIndex%2
+	if sim.isNodeDown(i) {
 		return false
 	}
-	body, _ := cbor.Marshal(ask)
-	said, err := y.others[i-1].HandleHelperCall(ctx, body)
+	body, _ := cbor.Marshal(req)
+	resp, err := sim.helpers[i-1].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
-	out, _ := cbor.Marshal(said)
+	out, _ := cbor.Marshal(resp)
 	return cbor.Unmarshal(out, reply) == nil
 }
 
-func (y *years) FetchedDomains(context.Context, int, int, int64) (ids []state.ID) {
+func (sim *simulation) FetchedDomains(context.Context, int, int, int64) (ids []state.ID) {
 	return nil
 }
-func (y *years) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
-func (y *years) KeyReportsAt(_ context.Context, now int64, of []keyusage.KeyRef) []keyusage.KeyReport {
-	uses := make([]keyusage.KeyReport, len(of))
-	for i := range uses {
-		uses[i].CountedSince = now - 40*24*3600
-		for n := range y.quiet {
-			if y.isQuiet(n) {
-				uses[i].UnreachableNodes = append(uses[i].UnreachableNodes, fmt.Sprint("node-", n+1))
+func (sim *simulation) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
+func (sim *simulation) KeyReportsAt(_ context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport {
+	reports := make([]keyusage.KeyReport, len(refs))
+	for i := range reports {
+		reports[i].CountedSince = now - 40*24*3600
+		for n := range sim.nodeDown {
+			if sim.isNodeDown(n) {
+				reports[i].UnreachableNodes = append(reports[i].UnreachableNodes, fmt.Sprint("node-", n+1))
 			}
 		}
 	}
-	return uses
+	return reports
 }
 
-func (y *years) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := y.State().Domain(id)
+func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := sim.State().Domain(id)
 	if !ok {
 		return nil, errNoDomain
 	}
-	y.w.Lock()
-	defer y.w.Unlock()
-	if y.noKeys {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	if sim.keyGenFails {
 		return nil, errors.New("the key generator fails")
 	}
 	place, err := d.Ring().NextPlacement(algorithms[0], time.Now().Unix())
@@ -366,44 +366,46 @@ func (y *years) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.I
 }
 
 // texts answers for the nodes and for the secondary.
-func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
-	m := y.State()
-	y.w.Lock()
-	defer y.w.Unlock()
-	second := strings.HasPrefix(server, "203.0.113.")
-	if second && y.down {
+func (sim *simulation) queryTXT(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
+	st := sim.State()
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	isSecondary := strings.HasPrefix(server, "203.0.113.")
+	if isSecondary && sim.secondaryDown {
 		return nil, errors.New("i/o timeout")
 	}
-	told := make([]zone.TXTAnswer, len(names))
+	answers := make([]zone.TXTAnswer, len(names))
 	for i, name := range names {
-		has := y.serve(m)
-		if second {
-			has = y.copyOf(name)
+		data := sim.servedByNodes(st)
+		if isSecondary {
+			data = sim.secondaryCopyOf(name)
 		}
-		if has == nil || has.texts[name] == "" {
-			told[i].Problem = "NXDOMAIN"
+		if data == nil || data.keyRecords[name] == "" {
+			answers[i].Problem = "NXDOMAIN"
 		} else {
-			told[i].Text = has.texts[name]
+			answers[i].Text = data.keyRecords[name]
 		}
 	}
-	return told, nil
+	return answers, nil
 }
 
-func (y *years) notify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
-	m := y.State()
-	y.w.Lock()
-	defer y.w.Unlock()
-	if y.down {
+func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
+	st := sim.State()
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	if sim.secondaryDown {
 		return errors.New("no reply to NOTIFY")
 	}
-	if now := y.serve(m); apex != y.reject && now.serials[apex] != 0 {
-		time.AfterFunc(time.Second+y.lag, func() {
-			y.w.Lock()
-			defer y.w.Unlock()
-			if has := y.copies[apex]; !y.down && apex != y.reject && (has == nil || int32(now.serials[apex]-has.serials[apex]) > 0) {
-				y.copies[apex] = now
+	if current := sim.servedByNodes(st); apex != sim.rejectedZone && current.serials[apex] != 0 {
+		time.AfterFunc(time.Second+sim.transferDelay, func() {
+			sim.envMu.Lock()
+			defer sim.envMu.Unlock()
+			if data := sim.secondaryZones[apex]; !sim.secondaryDown && apex != sim.rejectedZone && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
+				sim.secondaryZones[apex] = current
 				if apex == zone.CatalogName { // it deletes the zones that have left the catalog (RFC 9432 section 5.3), but for the one that it is stuck with
-					maps.DeleteFunc(y.copies, func(name zone.Name, _ *served) bool { return now.serials[name] == 0 && name != y.reject })
+					maps.DeleteFunc(sim.secondaryZones, func(name zone.Name, _ *servedData) bool {
+						return current.serials[name] == 0 && name != sim.rejectedZone
+					})
 				}
 			}
 		})
@@ -411,145 +413,145 @@ func (y *years) notify(_ context.Context, _ *platform.Secondary, apex zone.Name)
 	return nil
 }
 
-func (y *years) serial(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
-	y.w.Lock()
-	defer y.w.Unlock()
-	if y.down {
+func (sim *simulation) querySerial(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	if sim.secondaryDown {
 		return 0, errors.New("no reply")
 	}
-	if y.copies[apex] == nil {
+	if sim.secondaryZones[apex] == nil {
 		return 0, errors.New("it has no such zone")
 	}
-	return y.copies[apex].serials[apex], nil
+	return sim.secondaryZones[apex].serials[apex], nil
 }
 
-func newYears(t testing.TB, seed uint64) *years {
-	y := &years{fakeNode: &fakeNode{t: t, machine: state.Empty()}, t: t, r: mrand.New(mrand.NewPCG(seed, 0)), news: make(chan struct{}),
-		leads: map[zone.Name][]zone.Name{}, cut: map[zone.Name]bool{}, dead: map[zone.Name]bool{}, gone: map[zone.Name]time.Time{},
-		copies: map[zone.Name]*served{}, count: map[string]int{}}
+func newSimulation(t testing.TB, seed uint64) *simulation {
+	sim := &simulation{fakeNode: &fakeNode{t: t, st: state.Empty()}, t: t, rng: mrand.New(mrand.NewPCG(seed, 0)), changed: make(chan struct{}),
+		targets: map[zone.Name][]zone.Name{}, isDelegation: map[zone.Name]bool{}, deadZones: map[zone.Name]bool{}, removedAt: map[zone.Name]time.Time{},
+		secondaryZones: map[zone.Name]*servedData{}, eventCounts: map[string]int{}}
 	config := func(i int) Config {
-		return Config{Node: y, Serving: y, Keyring: y, KeyUsage: y, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Prober: eyes{y, i}, QueryTXT: y.texts, SendNotify: y.notify, QuerySerial: y.serial, MaxRoundInterval: idle, RejectionBackoff: 3 * idle, MinRoundInterval: idle}
+		return Config{Node: sim, Serving: sim, Keyring: sim, KeyUsage: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+			Now: time.Now, Random: rand.Reader, Prober: nodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, MinRoundInterval: simRoundInterval}
 	}
 	for i := range 3 {
 		l, err := New(config(i))
 		must(t, err)
 		if i == 0 {
-			y.leader = l
+			sim.leader = l
 		} else {
-			y.others = append(y.others, l)
+			sim.helpers = append(sim.helpers, l)
 		}
 	}
 	policy := keys.DefaultPolicy()
 	policy.Period, policy.MinRetireInterval, policy.RetireInterval, policy.MaxRetireInterval = 30*24*time.Hour, 7*24*time.Hour, 7*24*time.Hour, 9*24*time.Hour
-	backup := addBackup().(platform.PutSecondary)
+	backup := putBackupSecondary().(platform.PutSecondary)
 	backup.ServesDelegated = true
-	y.must(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
+	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}}, backup)
 	for i := range 3 {
-		y.must(accounts.AddTenant{ID: fmt.Sprint("t", i), Name: fmt.Sprint("t", i)})
+		sim.mustApply(accounts.AddTenant{ID: fmt.Sprint("t", i), Name: fmt.Sprint("t", i)})
 	}
-	return y
+	return sim
 }
 
-func (y *years) must(commands ...state.Command) {
-	for i, r := range y.apply("admin", commands...) {
+func (sim *simulation) mustApply(commands ...state.Command) {
+	for i, r := range sim.apply("admin", commands...) {
 		if r.Rejection != nil {
-			y.t.Fatalf("%T: %v", commands[i], r.Rejection)
+			sim.t.Fatalf("%T: %v", commands[i], r.Rejection)
 		}
 	}
 }
 
-func (y *years) lead() {
-	ctx, end := context.WithCancel(context.Background())
-	y.end, y.done, y.led = end, make(chan struct{}), time.Now()
-	go func() { defer close(y.done); y.leader.Lead(ctx) }()
+func (sim *simulation) startTerm() {
+	ctx, cancel := context.WithCancel(context.Background())
+	sim.cancel, sim.done, sim.termStart = cancel, make(chan struct{}), time.Now()
+	go func() { defer close(sim.done); sim.leader.Lead(ctx) }()
 }
 
-func (y *years) fall() { y.end(); <-y.done }
+func (sim *simulation) endTerm() { sim.cancel(); <-sim.done }
 
 // join adds a domain whose customer has added nothing yet.
-func (y *years) join() *state.Domain {
-	y.born++
+func (sim *simulation) addDomain() *state.Domain {
+	sim.numDomainsCreated++
 	var id state.ID
-	binary.BigEndian.PutUint64(id[:8], uint64(y.born)*0x9e3779b97f4a7c15)
-	id[15] = byte(y.born)
+	binary.BigEndian.PutUint64(id[:8], uint64(sim.numDomainsCreated)*0x9e3779b97f4a7c15)
+	id[15] = byte(sim.numDomainsCreated)
 	mode := zone.ModeCNAME
-	if y.r.IntN(2) == 0 {
+	if sim.rng.IntN(2) == 0 {
 		mode = zone.ModeDelegated
 	}
-	name := parseName(y.t, fmt.Sprintf("send.c%d.test.", y.born))
-	r := y.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", y.r.IntN(3)), Pool: "default", RegisteredDomain: zoneOf(name), PaidDomain: zoneOf(name)})
+	name := parseName(sim.t, fmt.Sprintf("send.c%d.test.", sim.numDomainsCreated))
+	r := sim.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", sim.rng.IntN(3)), Pool: "default", RegisteredDomain: registrableOf(name), PaidDomain: registrableOf(name)})
 	if r[0].Rejection != nil {
-		y.t.Fatalf("a new domain is refused: %v", r[0].Rejection)
+		sim.t.Fatalf("a new domain is refused: %v", r[0].Rejection)
 	}
-	d, _ := y.State().Domain(id)
+	d, _ := sim.State().Domain(id)
 	return d
 }
 
 // edit has a customer's DNS contain some of the records; each says which.
-func (y *years) edit(d *state.Domain, has func(i int) bool) {
-	y.w.Lock()
-	defer y.w.Unlock()
+func (sim *simulation) setRecords(d *state.Domain, include func(i int) bool) {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
 	records := d.CustomerRecords()
 	for _, r := range records {
-		if slices.Contains(y.leads[r.Owner], r.Target) {
-			y.gone[r.Target] = time.Now()
+		if slices.Contains(sim.targets[r.Owner], r.Target) {
+			sim.removedAt[r.Target] = time.Now()
 		}
 	}
 	for _, r := range records {
-		delete(y.leads, r.Owner)
+		delete(sim.targets, r.Owner)
 	}
 	for i, r := range records {
-		y.cut[r.Owner] = r.Type == "NS"
-		if has(i) {
-			y.leads[r.Owner] = append(y.leads[r.Owner], r.Target)
+		sim.isDelegation[r.Owner] = r.Type == "NS"
+		if include(i) {
+			sim.targets[r.Owner] = append(sim.targets[r.Owner], r.Target)
 		}
 	}
 }
 
 // settle adds domains whose customers have added all records.
-func (y *years) settle(count int) (list []*state.Domain) {
+func (sim *simulation) addConfiguredDomains(count int) (list []*state.Domain) {
 	for range count {
-		d := y.join()
-		y.edit(d, everyRecord)
+		d := sim.addDomain()
+		sim.setRecords(d, allRecords)
 		list = append(list, d)
 	}
 	return list
 }
 
-func everyRecord(int) bool { return true }
-func noRecord(int) bool    { return false }
+func allRecords(int) bool { return true }
+func noRecords(int) bool  { return false }
 
 // mislead has a customer's records point to a wrong name.
-func (y *years) mislead(d *state.Domain) {
-	y.edit(d, noRecord)
-	y.set(func() {
+func (sim *simulation) pointRecordsAtWrongTarget(d *state.Domain) {
+	sim.setRecords(d, noRecords)
+	sim.locked(func() {
 		for _, r := range d.CustomerRecords() {
-			y.leads[r.Owner] = []zone.Name{astray}
+			sim.targets[r.Owner] = []zone.Name{wrongTarget}
 		}
 	})
 }
 
-func (y *years) set(change func()) {
-	y.w.Lock()
-	defer y.w.Unlock()
+func (sim *simulation) locked(change func()) {
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
 	change()
 }
 
 // see changes what nodes see of customers' DNS.
-func (y *years) see(change func()) {
-	y.set(func() { change(); y.unsure = time.Now() })
+func (sim *simulation) changeVisibility(change func()) {
+	sim.locked(func() { change(); sim.lastBlindSpot = time.Now() })
 }
 
 // any is one of the domains; nil: there is none.
-func (y *years) any() *state.Domain {
-	all := slices.Collect(y.State().Domains(state.ID{}))
+func (sim *simulation) randomDomain() *state.Domain {
+	all := slices.Collect(sim.State().Domains(state.ID{}))
 	if len(all) == 0 {
 		return nil
 	}
-	return all[y.r.IntN(len(all))]
+	return all[sim.rng.IntN(len(all))]
 }
