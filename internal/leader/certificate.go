@@ -21,43 +21,48 @@ import (
 	"authd/zone"
 )
 
-// The nodes share one public certificate, for setup.P and api.P in the first platform zone P. The leader gets it from a CA if an operator chose
-// one (Settings.ACME), and a new one after two thirds of its life. As proof, the CA looks for TXT records in P. So first, all name servers must
-// answer with them.
+// The nodes share one public certificate, for setup.P and api.P in the first platform zone P. If an
+// operator has configured an ACME CA, the leader obtains the certificate and renews it after two
+// thirds of its lifetime. The CA validates the request with TXT records in P (DNS-01), so all name
+// servers must serve those first.
 //
-// The certificate is a secret of the platform. Failed attempts are kept in it, so that the next leader waits as long as this one: CAs allow few.
+// The certificate is stored as a platform secret, together with the failed attempts. CAs allow few
+// failures, and this way the next leader backs off as long as the current one.
 
 const (
-	// certificateTick is how often the leader sees whether a certificate is due.
+	// certCheckInterval is how often the leader checks whether the certificate is due for renewal.
 	certCheckInterval = 5 * time.Second
-	// certificateTime bounds one attempt.
+	// certAttemptTimeout limits one attempt to obtain a certificate.
 	certAttemptTimeout = 10 * time.Minute
-	// certificatePause is the wait after the first failure. It is four times as long after each further one, up to certificateRest. Let's Encrypt
-	// allows five failures an hour.
+	// minCertBackoff is the delay after the first failure. It quadruples with each further failure,
+	// up to maxCertBackoff. Let's Encrypt allows five failures an hour.
 	minCertBackoff = time.Minute
 	maxCertBackoff = 12 * time.Hour
-	// proofTTL is short, so that no resolver of the CA remembers the last proof.
+	// challengeTTL is the TTL of challenge records in seconds. It is short, so that the CA's
+	// resolvers do not still have the previous challenge cached.
 	challengeTTL = 60
-	// maxWhy bounds what is kept of a CA's words.
+	// maxCertErrorLen limits the stored error text of a failed attempt, in bytes.
 	maxCertErrorLen = 1000
 )
 
-// CertificateSecret is the name of the secret.
+// CertificateSecretName is the name of the platform secret that holds the [Certificate].
 const CertificateSecretName = "certificate"
 
-// Certificate is the public certificate with its key, and what became of the last attempt to get one.
+// A Certificate holds the nodes' public TLS certificate, its private key, and the outcome of the
+// last attempt to renew it.
 type Certificate struct {
-	CA    string   `cbor:"1,keyasint"` // the Settings.ACME that issued it
-	Chain [][]byte `cbor:"2,keyasint"` // in DER, its own certificate first; none: there is none yet
+	CA    string   `cbor:"1,keyasint"` // ACME directory URL of the issuer
+	Chain [][]byte `cbor:"2,keyasint"` // DER, leaf first; empty if none has been issued
 	Key   []byte   `cbor:"3,keyasint"` // PKCS #8
 
-	AttemptedCA   string `cbor:"4,keyasint"` // the CA of the last attempt
-	NumFailures   int    `cbor:"5,keyasint"` // attempts in a row
-	NextAttemptAt int64  `cbor:"6,keyasint"` // the next one is not before this, in seconds since 1970
-	LastError     string `cbor:"7,keyasint"` // the last one failed
+	AttemptedCA   string `cbor:"4,keyasint"` // ACME directory URL of the last attempt
+	NumFailures   int    `cbor:"5,keyasint"` // consecutive failed attempts
+	NextAttemptAt int64  `cbor:"6,keyasint"` // earliest next attempt, in Unix seconds
+	LastError     string `cbor:"7,keyasint"` // why the last attempt failed
 }
 
-// PublicCertificate decrypts the public certificate. It is the zero value if there is none.
+// PublicCertificate decrypts and returns the public certificate. It returns the zero value if there
+// is none.
 func PublicCertificate(secrets interface {
 	OpenSecret(name string) ([]byte, error)
 }) (c Certificate, err error) {
@@ -75,7 +80,8 @@ func PublicCertificate(secrets interface {
 	return c, nil
 }
 
-// renewAt is when two thirds of the certificate's life are over, and end is when all of it is. Both are zero if it is not for all names.
+// renewalWindow returns the time at which two thirds of the certificate's lifetime have passed, and
+// the time at which it expires. Both are zero if there is no certificate that covers all names.
 func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.Time) {
 	if len(c.Chain) == 0 {
 		return renewAt, expiresAt
@@ -87,27 +93,28 @@ func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.
 	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3), leaf.NotAfter
 }
 
-// CertificateRequest is what Config.Certify needs.
+// A CertificateRequest is the argument of [Config.ObtainCertificate].
 type CertificateRequest struct {
-	CA    string // the address of its directory
+	CA    string // ACME directory URL
 	Names []zone.Name
-	// Prove returns when all name servers answer with the TXT records for which the CA asks, by the name in the certificate.
+	// PublishChallenges publishes the DNS-01 challenge values in texts, which is keyed by host
+	// name. It returns once all name servers serve them.
 	PublishChallenges func(ctx context.Context, texts map[string]string) error
 }
 
-// CertificateReply is what came of it.
+// A CertificateResult is the result of [Config.ObtainCertificate].
 type CertificateResult struct {
-	Chain      [][]byte // as in Certificate
+	Chain      [][]byte // DER, leaf first
 	Key        []byte
-	RetryAfter time.Duration // after a failure: for so long, the CA wants no other request
+	RetryAfter time.Duration // after a failure, how long the CA asks us to wait
 }
 
-// certificates gets the public certificate.
+// A certRenewer obtains and renews the public certificate.
 type certRenewer struct {
 	term *term
 
-	mu          sync.Mutex // guards why
-	lastProblem string     // there is none, or no new one; empty: all is well
+	mu          sync.Mutex // guards lastProblem
+	lastProblem string     // result of the last renewIfDue
 }
 
 func (c *certRenewer) run() {
@@ -122,14 +129,15 @@ func (c *certRenewer) run() {
 	}
 }
 
-// problem is for the checks.
+// problem returns the reason why the certificate is missing or overdue, or "" if it is not.
 func (c *certRenewer) problem() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lastProblem
 }
 
-// renew gets a certificate if one is due, and says what is wrong.
+// renewIfDue obtains a certificate if one is due. It returns a description of the problem, or "" if
+// there is none.
 func (c *certRenewer) renewIfDue() (problem string) {
 	st, now := c.term.Node.State(), c.term.Now()
 	ca := st.Settings().ACMEDirectoryURL
@@ -138,7 +146,8 @@ func (c *certRenewer) renewIfDue() (problem string) {
 		return err.Error()
 	}
 	p, ok := st.PlatformConfig().FirstZone()
-	if ca == "" || !ok || st.Settings().VerificationDisabled { // authd dev asks no CA
+	if ca == "" || !ok || st.Settings().VerificationDisabled {
+		// Development mode does not contact a CA.
 		if cert.AttemptedCA != "" {
 			err = c.storeCertificate(Certificate{})
 		}
@@ -168,7 +177,8 @@ func (c *certRenewer) renewIfDue() (problem string) {
 	return ""
 }
 
-// attempt asks the CA once. First it writes the failure down, so that another leader does not ask at once if this one dies.
+// requestCertificate makes one attempt to obtain a certificate. It records the attempt as failed
+// beforehand, so that the next leader does not retry at once if this one dies.
 func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.Name, names []zone.Name) error {
 	now := c.term.Now()
 	if cert.AttemptedCA != ca {
@@ -208,7 +218,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	return cmp.Or(err, c.storeCertificate(cert))
 }
 
-// proofsOf are the records for which a CA asks (RFC 8555 section 8.4).
+// challengeRRsets returns the TXT records for the given DNS-01 challenges (RFC 8555, section 8.4).
 func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 	for host, text := range texts {
 		name, err := zone.ParseHost(host)
@@ -227,7 +237,8 @@ func challengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
 	return list, nil
 }
 
-// prove publishes records, and waits until all nodes and secondaries answer with them.
+// publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
+// them.
 func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
 	index, err := c.propose(state.SetRecords{Apex: apex, Sets: challenges})
 	if err != nil {
@@ -235,7 +246,7 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 	}
 	expected := make([]expectedRecord, len(challenges))
 	for i, p := range challenges {
-		expected[i] = expectedRecord{name: p.Owner, text: string(p.Data[0][1:])} // shorter than one string of a TXT record
+		expected[i] = expectedRecord{name: p.Owner, text: string(p.Data[0][1:])} // fits in a single character-string
 	}
 	for {
 		reason := c.term.propagation.checkRecords(ctx, index, expected)
@@ -250,7 +261,7 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 	}
 }
 
-// keep stores the certificate, and makes other changes in the same log entry.
+// storeCertificate seals and stores cert, and proposes the other commands in the same log entry.
 func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command) error {
 	plain, err := cbor.Marshal(cert)
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 	"authd/zone"
 )
 
-// Of fakeNode, what the public certificate needs. It seals nothing.
+// These methods of fakeNode store the public certificate. They do not encrypt it.
 
 func (n *fakeNode) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plain...)}, nil
@@ -37,12 +37,12 @@ func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
 	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
 }
 
-// ca issues certificates for 90 days.
+// A fakeCA issues certificates that are valid for 90 days.
 type fakeCA struct {
 	*testing.T
 	*fakeNode
 	now          time.Time
-	requestTimes []string // when, since the beginning
+	requestTimes []string // time of each request, relative to the start
 	failWith     error
 	retryAfter   time.Duration
 	leader       *Leader
@@ -75,7 +75,7 @@ func (c *fakeCA) setDirectoryURL(address string) {
 	c.apply(state.SetSettings{Settings: s})
 }
 
-// texts are the records of the machine, as its name servers answer them.
+// queryTXT answers from the platform zone's records in the state, as its name servers would.
 func (c *fakeCA) queryTXT(_ context.Context, _ string, names []zone.Name) (answers []zone.TXTAnswer, err error) {
 	p, _ := c.State().PlatformConfig().FirstZone()
 	for _, n := range names {
@@ -102,7 +102,7 @@ func (c *fakeCA) issue(names []zone.Name) CertificateResult {
 	return CertificateResult{Chain: [][]byte{der}, Key: []byte("key")}
 }
 
-// turn lets the leader see whether a certificate is due, some time later.
+// renewAfter advances the clock, runs one renewal check and returns the problem that it reports.
 func (c *fakeCA) renewAfter(elapsed time.Duration) string {
 	c.now = c.now.Add(elapsed)
 	return (&certRenewer{term: c.leader.term.Load()}).renewIfDue()
@@ -146,7 +146,7 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 	if !strings.HasPrefix(problem, "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
 		t.Error(problem)
 	}
-	c.retryAfter = 48 * time.Hour // "too many certificates already issued"
+	c.retryAfter = 48 * time.Hour // as for "too many certificates already issued"
 	wantRequests := len(c.requestTimes) + 1
 	for range 47 {
 		c.renewAfter(time.Hour)

@@ -7,13 +7,13 @@ import (
 	"authd/cluster/state/nodes"
 )
 
-// All nodes need the same secrets for DNS cookies, so the secrets are in the log. They are
-// readable there, because they protect rate limits and no data. The leader makes a new one
-// each day, and the one before stays valid. A node that does not have the newest yet takes
-// new cookies for old ones, and answers all the same.
+// All nodes need the same DNS cookie secrets, so the secrets are replicated. They are not
+// encrypted, because they protect only rate limits. The leader generates a new one each day, and
+// the previous one stays valid. A node that does not have the newest yet treats new cookies as
+// outdated, and still answers.
 
-// cookieSecret proposes a new secret for DNS cookies where there is none or the
-// current one is due, and says whether it did.
+// renewCookieSecret proposes a new DNS cookie secret if there is none or the current one is due for
+// rotation. It reports whether the secret changed.
 func (r *rotator) renewCookieSecret(st state.State) bool {
 	due := st.Nodes().CookieSecrets().NextRotationAt()
 	if r.term.Now().Unix() < due {

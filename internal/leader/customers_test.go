@@ -25,21 +25,23 @@ import (
 	"authd/zone"
 )
 
-// customers plays the customers' DNS. Each zone is on two servers of a DNS host.
+// fakeCustomerDNS simulates the DNS of all customers. Each zone is on two servers of one DNS
+// provider.
 type fakeCustomerDNS struct {
 	mu             sync.Mutex
-	cnames         map[zone.Name]zone.Name // where their aliases lead
-	recordsRemoved map[zone.Name]bool      // zones without the aliases, by registrable name
+	cnames         map[zone.Name]zone.Name // target of each CNAME record
+	recordsRemoved map[zone.Name]bool      // zones whose records are removed, by registrable domain
 	random         *rand.Rand
-	// timeouts is how many of a hundred checks get no answer. lame has, for each server, what is
-	// wrong with it.
+	// timeoutPercent is the percentage of checks that get no answer. serverMode returns the
+	// behavior of each server.
 	timeoutPercent int
 	serverMode     func(server int) serverBehavior
-	// blind: all aliases seem to be gone. dead: the zones that nobody serves any more.
+	// hideAllRecords makes every record appear to be missing. deadZones holds the zones that no
+	// server answers for.
 	hideAllRecords bool
 	deadZones      map[zone.Name]bool
-	queries        []traceCall // that asked for keys
-	// slow is a tenant whose customers' servers never answer in time.
+	queries        []traceCall // one for each call of Trace
+	// slowTenant is a tenant whose customers' servers take a minute to answer.
 	slowTenant string
 }
 
@@ -47,15 +49,15 @@ type serverBehavior uint8
 
 const (
 	serverWorking  serverBehavior = iota
-	serverRefusing                // it does not serve the zone
-	serverOutdated                // it has an old copy of the zone, without the aliases
+	serverRefusing                // does not serve the zone
+	serverOutdated                // has an old copy of the zone, without the records
 )
 
 type traceCall struct {
 	at         time.Time
 	tenant     string
 	zone       zone.Name
-	allServers bool // all servers
+	allServers bool // all servers were queried
 }
 
 const numFakeProviders = 40
@@ -67,7 +69,7 @@ func newFakeCustomerDNS(seed uint64) *fakeCustomerDNS {
 	}
 }
 
-// zoneOf is the registrable name, of two labels.
+// registrableOf returns the last two labels of n, which is the registrable domain in these tests.
 func registrableOf(n zone.Name) zone.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
@@ -75,7 +77,7 @@ func registrableOf(n zone.Name) zone.Name {
 	return n
 }
 
-// serversOf are the two servers of a zone.
+// providerServerOf returns the number of the first of a zone's two consecutive name servers.
 func providerServerOf(z zone.Name) (first int) {
 	sum := 0
 	for i := range len(z) {
@@ -122,15 +124,15 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 	return traces, nil
 }
 
-// Cuts implements dnscheck.Prober.
+// ZoneCuts implements dnscheck.Prober.
 func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-// Bogus implements dnscheck.Prober.
+// IsBogus implements dnscheck.Prober.
 func (c *fakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-// Denial implements dnscheck.Prober.
+// NSECDenialTTL implements dnscheck.Prober.
 func (*fakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
@@ -141,11 +143,11 @@ func (c *fakeCustomerDNS) locked(change func()) {
 	change()
 }
 
-// Of fakeNode, what DNS checks need.
+// These methods of fakeNode support DNS checks.
 
 func (n *fakeNode) WaitApplied(context.Context, uint64) error { return nil }
 
-// Of fakeNode, what rotations need. It makes no keys and no secrets.
+// These methods of fakeNode support the rotator. They generate no keys or secrets.
 
 func (n *fakeNode) ClockTrusted() bool { return true }
 
@@ -166,7 +168,7 @@ func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) 
 	return ids
 }
 
-// AskHelper asks one of the other nodes, through CBOR as between real ones.
+// CallHelper calls one of the other nodes, encoding the request and reply as CBOR like a real node.
 func (n *fakeNode) CallHelper(ctx context.Context, helperIndex int, req, reply any) bool {
 	if len(n.helpers) == 0 {
 		return false
@@ -209,7 +211,8 @@ func (n *fakeNode) entryCount() int {
 	return n.numProposed
 }
 
-// testCluster is a leader whose DNS checks run in a bubble of virtual time, with others that help it.
+// A testCluster is a leader whose DNS checks run in virtual time, together with the nodes that
+// confirm its results.
 type testCluster struct {
 	*fakeNode
 	t      testing.TB
@@ -219,8 +222,8 @@ type testCluster struct {
 	done   chan struct{}
 }
 
-// newPlatform has domains in mode cname, as many of each tenant as are given. All of them are verified
-// and have all records, unless they are pending. Each helper sees DNS with eyes of its own.
+// newTestCluster returns a cluster with two platform zones, a pool and no domains. The leader
+// queries dns, and there is one other node for each prober in helpers.
 func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Prober) *testCluster {
 	t.Helper()
 	l, n := newTestLeader(t, func(c *Config) { c.Prober, c.Now = dns, time.Now })
@@ -239,13 +242,15 @@ func newTestCluster(t testing.TB, dns *fakeCustomerDNS, helpers []dnscheck.Probe
 	return &testCluster{fakeNode: n, t: t, dns: dns, leader: l}
 }
 
-// add gives a tenant more domains, each below a registered one of its own.
+// addDomains adds count domains in CNAME mode to tenant, each below its own registrable domain. If
+// verified is set, they are verified and have all their records.
 func (tc *testCluster) addDomains(tenant string, count int, verified bool) (ids []state.ID) {
 	tc.t.Helper()
 	return tc.addNamedDomains(tenant, count, verified, func(i int) string { return fmt.Sprintf("send.%s%d.test.", tenant, i) })
 }
 
-// addNamed gives a tenant more domains. IDs are spread as those of production.
+// addNamedDomains is like addDomains, with names chosen by nameOf. The IDs are spread evenly, as in
+// production.
 func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, nameOf func(i int) string) (ids []state.ID) {
 	tc.t.Helper()
 	if _, ok := tc.State().Accounts().Tenant(tenant); !ok {
@@ -269,7 +274,7 @@ func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, 
 	return ids
 }
 
-// point has a customer add all records.
+// publishRecords simulates the customer adding all required records.
 func (tc *testCluster) publishRecords(id state.ID) {
 	d, _ := tc.State().Domain(id)
 	tc.dns.locked(func() {
@@ -280,7 +285,7 @@ func (tc *testCluster) publishRecords(id state.ID) {
 	})
 }
 
-// found is a check that found all records.
+// allFoundObservation returns the command for a check that found all of a domain's records.
 func (tc *testCluster) allFoundObservation(id state.ID) state.RecordDNSCheck {
 	d, _ := tc.State().Domain(id)
 	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
@@ -290,7 +295,7 @@ func (tc *testCluster) allFoundObservation(id state.ID) state.RecordDNSCheck {
 	return c
 }
 
-// unpoint has a customer remove all records.
+// removeRecords simulates the customer removing all records.
 func (tc *testCluster) removeRecords(id state.ID) {
 	d, _ := tc.State().Domain(id)
 	tc.dns.locked(func() { tc.dns.recordsRemoved[registrableOf(d.Name)] = true })
@@ -304,7 +309,8 @@ func (tc *testCluster) stateOf(id state.ID) state.DomainState {
 	return d.State
 }
 
-// lead begins a term, in which only DNS checks run.
+// startTerm starts a term in which only the DNS checks run, and the parent checks if they are
+// configured.
 func (tc *testCluster) startTerm() {
 	ctx, cancel := context.WithCancel(context.Background())
 	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: ctx}

@@ -13,50 +13,55 @@ import (
 	"authd/zone"
 )
 
-// A secondary may copy the delegated zones too, and there may be 100,000 of them. The leader tells it of each zone that
-// changed, and asks for the zone's serial until the secondary has the change. A new leader first asks for all zones.
+// A secondary may also serve the delegated zones, of which there may be 100,000. The leader
+// notifies it of each changed zone, and polls the zone's serial until the secondary has the change.
+// A new leader starts by polling all zones.
 
 const (
-	// delegatedBatch is how many zones are asked for at the same time, and delegatedPause is the time from one batch to
-	// the next. A thousand questions a second take a tenth of a processor.
+	// delegatedBatchSize is how many zones are polled concurrently, and delegatedBatchInterval is
+	// the pause between batches. A thousand queries a second use a tenth of a CPU.
 	delegatedBatchSize     = 100
 	delegatedBatchInterval = 100 * time.Millisecond
-	// delegatedBatches is how many batches follow each other before the leader returns to the platform zones.
+	// maxDelegatedBatches is how many batches run before the leader returns to the platform zones.
 	maxDelegatedBatches = 10
-	// delegatedAlone is how many zones may each count for itself. If a secondary lacks more, the server is to blame.
+	// maxIsolatedZones is the largest number of stale zones that are treated as separate problems.
+	// If more are stale, the secondary as a whole is considered to be behind.
 	maxIsolatedZones = 100
 )
 
-// delegated is what a secondary lacks of the delegated zones. The follower's goroutine alone changes it, under
-// secondaries.mu.
+// delegatedZones tracks which delegated zones are out of date on a secondary. Only the
+// secondaryWatcher's goroutine modifies it, with secondaryMonitor.mu held for the fields that
+// others read.
 type delegatedZones struct {
-	// seen is the machine up to which all changes are in lacks, or at the secondary.
+	// Every change up to lastState is either on the secondary or tracked in staleZones.
 	lastState  state.State
 	staleZones map[zone.Name]staleZone
-	// turn are the zones of lacks to check now. At next, the turn of all begins again, and rest is the pause after that.
+	// queue holds the stale zones that remain to be checked in the current pass. The next pass
+	// starts at nextPassAt, and passBackoff is the delay before the one after it.
 	queue          []zone.Name
 	nextPassAt     time.Time
 	passBackoff    time.Duration
-	lastTransferAt int64 // when it last had a zone that the leader asked for
-	// hasAt is the index of a machine all of whose zones it has, or later ones; 0: the leader has not asked for all zones
-	// yet. hasUntil is as in SecondaryState, without the zones that count for themselves.
+	lastTransferAt int64 // when a polled zone was last found up to date
+	// syncedIndex is a log index up to which the secondary has all zones, or 0 if the leader has
+	// not yet polled them all. syncedUntil is like [SecondaryState.SyncedUntil], but ignores
+	// isolated zones.
 	syncedIndex        uint64
 	syncedUntil        int64
-	catalogUnreachable bool // it did not answer for the catalog last time
+	catalogUnreachable bool // the last query for the catalog zone failed
 }
 
-// lacking is a zone that the secondary may lack a change of.
+// A staleZone is a delegated zone that may be out of date on a secondary.
 type staleZone struct {
-	wantSerial uint32 // that it is to have
-	staleSince int64  // when the leader knew that it lacks the change; 0: it has not asked yet
+	wantSerial uint32
+	staleSince int64 // when it was first known to be stale; 0 if not yet polled
 	problem    string
-	// hadAt and hadUntil are as hasAt and hasUntil, for this zone alone.
+	// syncedIndex and syncedUntil are like those of delegatedZones, for this zone alone.
 	syncedIndex uint64
 	syncedUntil int64
-	upToDate    bool // it has the change
+	upToDate    bool
 }
 
-// takeIn notes the zones that changed.
+// addChangedZones marks the delegated zones that have changed since the last call as stale.
 func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Secondary) {
 	if !sec.ServesDelegated {
 		w.delegatedZones = delegatedZones{}
@@ -77,7 +82,7 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 		if !known {
 			soon := w.term.Now().Add(minSerialPollInterval)
 			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
-				w.nextPassAt = soon // never later than it was: else zones would wait as long as others change
+				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
 			}
 			w.queue, w.passBackoff = append(w.queue, z.Apex), minSerialPollInterval
 		}
@@ -87,12 +92,13 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	w.updateSyncPoint()
 }
 
-// settle notes up to when the secondary has all changes. On a busy platform, it always lacks the last ones.
+// updateSyncPoint recomputes the index and time up to which the secondary has all changes. On a
+// busy platform, it is always missing the most recent ones.
 func (w *secondaryWatcher) updateSyncPoint() {
 	if len(w.staleZones) > delegatedBatchSize*maxDelegatedBatches {
-		return // to check 100,000 each time takes too long
+		return // scanning up to 100,000 zones on every call would be too slow
 	}
-	w.syncedIndex, w.syncedUntil = w.lastState.Index(), w.lastState.Time()+1 // with the changes of that second
+	w.syncedIndex, w.syncedUntil = w.lastState.Index(), w.lastState.Time()+1 // includes the changes of that second
 	for _, z := range w.staleZones {
 		w.syncedIndex = min(w.syncedIndex, z.syncedIndex)
 		if !w.isIsolated(z) {
@@ -101,13 +107,15 @@ func (w *secondaryWatcher) updateSyncPoint() {
 	}
 }
 
-// alone says whether a zone that the secondary lacks counts for itself: it copied another one later, so the server works.
+// isIsolated reports whether z is stale for a reason of its own. That is assumed if few zones are
+// stale and the secondary has transferred another zone since, which shows that the server works.
 func (d *delegatedZones) isIsolated(z staleZone) bool {
 	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIsolatedZones
 }
 
-// copied says whether the secondary has all delegated zones of a machine, or later ones. Zones that it has lacked for so long
-// that it must refuse them do not count, so that one malformed zone keeps no new secondary out of service.
+// hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
+// index. It ignores isolated zones that have been stale for so long that the secondary must be
+// rejecting them, so that one malformed zone cannot keep a new secondary out of service.
 func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	if w.syncedIndex >= index {
 		return true
@@ -120,8 +128,9 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	return true
 }
 
-// noteAnswer notes whether the secondary answered for the catalog. If it was away, it may have come back with older copies. So
-// it may lack changes in any zone until the leader has asked it for all.
+// recordCatalogReply records whether the secondary answered a query for the catalog zone. A
+// secondary that was unreachable may come back with older data, so all zones then count as stale
+// until they have been polled.
 func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Secondary, answered bool) {
 	if answered && w.catalogUnreachable {
 		w.delegatedZones = delegatedZones{}
@@ -130,7 +139,7 @@ func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Seco
 	w.catalogUnreachable = !answered
 }
 
-// checkDelegated tells the secondary of changes in some of the zones, or asks it whether it has them.
+// checkDelegatedZones polls and notifies the secondary for a limited number of stale zones.
 func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	for range maxDelegatedBatches {
 		now := w.term.Now()
@@ -168,12 +177,14 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	}
 }
 
-// checkZone gives what the secondary lacks of a zone; the zero value: the zone is gone.
+// checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
+// returns the updated entry. It returns the zero value if the zone no longer exists.
 func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone.Name, z staleZone) staleZone {
 	if _, _, ok := w.lastState.DelegatedZone(apex); !ok {
-		return staleZone{} // the customer left, even if the secondary still has an old copy
+		return staleZone{} // the domain is gone, even if the secondary still has an old copy
 	}
-	if z.staleSince == 0 || z.problem != "" { // else it is news, of which the secondary was not told
+	if z.staleSince == 0 || z.problem != "" {
+		// Skip the poll for a new change, of which the secondary has not been notified yet.
 		serial, err := w.queryOldestSerial(sec, apex)
 		switch {
 		case err == nil && serial == z.wantSerial:
@@ -199,7 +210,7 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 	return z
 }
 
-// each are the states of the zones that count for themselves.
+// isolatedStates returns a SecondaryState for each isolated zone of the named secondary.
 func (d *delegatedZones) isolatedStates(name string) (list []SecondaryState) {
 	for apex, z := range d.staleZones {
 		if d.isIsolated(z) {
@@ -209,7 +220,8 @@ func (d *delegatedZones) isolatedStates(name string) (list []SecondaryState) {
 	return list
 }
 
-// addTo adds what the secondary lacks of the delegated zones to what the leader knows of its copy of the catalog.
+// mergeIntoCatalogState adds the stale zones that are not isolated to s, if s describes the catalog
+// zone.
 func (d *delegatedZones) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return

@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// withDelegated is withSecondary for one that copies the delegated zones too. There are ten.
+// withDelegatedZones is like withSecondary, but the secondary also serves ten delegated zones.
 func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		backup := putBackupSecondary().(platform.PutSecondary)
@@ -36,7 +36,8 @@ func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) zone.Name {
 	return apex
 }
 
-// What a server refuses in one customer's zone costs that zone alone: the server begins to serve, and has the changes of others.
+// If a secondary rejects one customer's zone, only that zone is affected. The secondary is still
+// listed, and counts as up to date for the other zones.
 func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		rejected := parseName(t, "send.c7.test.")
@@ -72,7 +73,7 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 	})
 }
 
-// On a busy platform, some zone has always changed a moment ago.
+// On a busy platform, some zone has always just changed.
 func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		for i := range 200 {
@@ -127,7 +128,8 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 	})
 }
 
-// A server that was away may have come back with older copies. Nobody may put it back before it has been asked for all.
+// A secondary may return from an outage with older data. It must not count as up to date until all
+// its zones have been polled.
 func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(2 * time.Minute)

@@ -13,53 +13,58 @@ import (
 	"authd/internal/i18n"
 )
 
-// The customers' DNS decides which key signs, and for whom. So the leader does DNS checks all the time:
+// A customer's DNS determines which key may sign, and for which tenant, so the leader checks it
+// continuously:
 //
-//   - of each domain once a day, and once an hour of those whose key a mail server asked for within a
-//     day (dns_checks_walk.go). Most of these checks ask one server and find what was known;
-//   - of each domain that waits for its customer's records, and of each where something is wrong, in a
-//     queue (dns_checks_queue.go). The first check of a new domain asks three questions at most, and verifies it if its
-//     first key is there. The rest follows once no first check waits.
+//   - A [domainScanner] checks every domain once a day, and once an hour if a mail server has
+//     fetched its key within the last day. Most of these checks query one server and find no
+//     change.
+//   - A [checkScheduler] queues the domains that wait for their customer's records or have a
+//     problem. The first check of a new domain sends at most three queries, and verifies the domain
+//     if the record of its first key exists. A full check follows at low priority.
 //
-// Records that are found count at once. Records that are gone count after a second check by another
-// node, ten minutes later, and not while too many domains lose theirs (self_preservation.go): one false
-// alarm must not stop a customer's mail.
+// Records that are found count at once. Missing records count only after another node has confirmed
+// them ten minutes later, and not while too many domains are losing theirs (see
+// [selfPreservation]). A false alarm must not stop a customer's mail.
 //
-// Nothing is written down that changes nothing, so a million quiet domains cost no log. A new leader
-// begins with the replicated state and the time of day.
+// Only changes are committed, so a million unchanged domains add nothing to the Raft log. A new
+// leader needs only the replicated state and the time of day.
 
 const (
-	// checkTick is the time between two rounds.
+	// checkRoundInterval is the time between two rounds of starting DNS checks.
 	checkRoundInterval = time.Second
-	// checkTime bounds another node's check for the leader. For the leader's own checks see dnsprobe.Effort.
+	// helperCheckTimeout limits a check that another node runs for the leader. The leader's own
+	// checks are limited by their query budget in package dnsprobe.
 	helperCheckTimeout = time.Minute
-	// confirmAfter is the time between bad news and the check that confirms it.
+	// confirmDelay is the time between a check that finds a failure and the check that confirms it.
 	confirmDelay = 10 * time.Minute
-	// silentAfter is how long nobody can be asked about a domain until that is bad news.
+	// unreachableGracePeriod is how long a domain's name servers may be unreachable before that
+	// counts as a failure.
 	unreachableGracePeriod = time.Hour
-	// helpers is how many members are tried for a second check, until this node takes it.
+	// maxHelperAttempts is how many other nodes are asked to confirm a failure before the leader
+	// repeats the check itself.
 	maxHelperAttempts = 2
-	// elsewhereEvery says that another node repeats every fourth check of a domain that is not verified.
+	// One in checksPerHelperCheck checks of an unverified domain is repeated by another node.
 	checksPerHelperCheck = 4
-	// maxHelps is how many checks a node takes for the leader at a time.
+	// maxConcurrentHelperChecks limits the checks that a node runs for the leader at one time.
 	maxConcurrentHelperChecks = 64
 )
 
-// DNSCheckCounts count the DNS checks since this node started, by what they found.
+// DNSCheckCounts counts the DNS checks since this node started, by result.
 type DNSCheckCounts struct {
-	Unchanged uint64 // what was known
-	Improved  uint64 // records that were not there before
-	Regressed uint64 // records that are gone, confirmed by a second check
-	Refuted   uint64 // bad news that the second check did not confirm
-	Unknown   uint64 // nothing: nobody answered
-	Busy      uint64 // nothing: too many questions waited for the customer's name servers, so it is taken later
-	// preserved is how many domains keep their state in spite of bad news, because too many had some at once.
+	Unchanged uint64 // found no change
+	Improved  uint64 // found records that were missing before
+	Regressed uint64 // confirmed that records are missing or wrong
+	Refuted   uint64 // did not confirm an earlier failure
+	Unknown   uint64 // got no answer
+	Busy      uint64 // postponed because too many queries were waiting for the name servers
+	// preserved is the number of domains whose confirmed failure is held back by self-preservation.
 	preserved int
-	// Late is for how long the oldest waiting check has been overdue.
+	// Lag is how long the oldest unfinished check has been overdue.
 	Lag time.Duration
 }
 
-// result is what a check is counted as.
+// A checkResult selects the field of [DNSCheckCounts] in which a check is counted.
 type checkResult uint8
 
 const (
@@ -75,35 +80,38 @@ func (c *DNSCheckCounts) add(r checkResult) {
 	*[...]*uint64{&c.Unchanged, &c.Improved, &c.Regressed, &c.Refuted, &c.Unknown, &c.Busy}[r]++
 }
 
-// finding is what one check came to.
+// A checkOutcome is the outcome of one DNS check.
 type checkOutcome struct {
 	result      checkResult
-	state       state.DomainState // of the domain, afterwards
-	report      *DNSCheckStatus   // nil: nothing new to tell
-	failure     *pendingFailure   // bad news that has to be confirmed
-	unreachable bool              // nobody answered
+	state       state.DomainState // the domain's state after the check
+	report      *DNSCheckStatus   // nil if there is nothing new to cache
+	failure     *pendingFailure   // a failure that still needs confirmation
+	unreachable bool              // no name server answered
 	partial     bool              // only the first key's record was checked
 }
 
-// badNews is what one check found worse than before.
+// A pendingFailure is an observation that is worse than the committed one and has not been
+// committed yet.
 type pendingFailure struct {
 	obs       state.RecordDNSCheck
-	since     int64 // of the first check
-	preserved bool  // it waits, because too many domains have some
-	// confirmer is set if this node reaches nobody, and another one saw the bad news. Then a third node has to confirm it, and this is its
-	// turn in AskHelper. 0: any other node may.
+	since     int64 // time of the check that first observed it
+	preserved bool  // held back by self-preservation
+	// confirmer is nonzero if the leader reached no name server and a helper observed the failure.
+	// A third node must then confirm it, and confirmer is that node's index for [Node.CallHelper].
+	// If it is zero, any other node may confirm.
 	confirmer int
 }
 
-// dnsChecks is how the leader watches all customers' DNS.
+// A dnsChecker checks the DNS records of all customers during one term.
 type dnsChecker struct {
 	term             *term
 	prober           trackingProber
 	selfPreservation selfPreservation
-	// resolvers is what is wrong with this node's resolvers; nil: not known yet.
+	// resolverProblem describes a problem with this node's resolvers. It is nil until they have
+	// been checked.
 	resolverProblem atomic.Pointer[string]
 
-	mu sync.Mutex // guards what follows
+	mu sync.Mutex // guards the fields below
 	checkScheduler
 	domainScanner
 }
@@ -114,7 +122,7 @@ func newDNSChecker(t *term) *dnsChecker {
 	return c
 }
 
-// run is the goroutine that starts the checks.
+// run starts the checks that are due, once per round, until the term ends.
 func (c *dnsChecker) run() {
 	for round := 0; ; round++ {
 		st, now := c.term.Node.State(), c.term.Now()
@@ -134,7 +142,7 @@ func (c *dnsChecker) run() {
 	}
 }
 
-// round says which domains to check now.
+// dueChecks returns the checks to start now, from both the queue and the scans.
 func (c *dnsChecker) dueChecks(st state.State, now time.Time) []checkJob {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -142,23 +150,24 @@ func (c *dnsChecker) dueChecks(st state.State, now time.Time) []checkJob {
 	return append(c.popDue(st, now), c.scanDue(st, now, func(id state.ID) bool { return c.entries[id] != nil })...)
 }
 
-// visit is one check to be done.
+// A checkJob describes one DNS check to run.
 type checkJob struct {
 	domain *state.Domain
-	// watched is nil where the domain is visited on a walk.
+	// entry is nil if the check was started by a scan.
 	entry *scheduleEntry
-	// first: only what proves the domain is asked. quick: one server is enough, if it says what is known.
+	// isFirst limits the check to the record that verifies the domain. isQuick lets it stop after
+	// one server if that server shows no change.
 	isFirst, isQuick bool
 	priority         dnsprobe.Priority
 	budget           *dnsprobe.QueryBudget
-	// bad is the news to be confirmed, and turn chooses the member that does.
+	// failure, if not nil, is the failure to confirm. helperIndex selects the node that is asked.
 	failure          *pendingFailure
 	helperIndex      int
-	unreachableSince int64 // since when nobody answers; 0: somebody did
-	checkNumber      int   // counts the checks of a domain in the queue, from 1
+	unreachableSince int64 // 0 if the last check got an answer
+	checkNumber      int   // starts at 1 for a queued domain; 0 in a scan
 }
 
-// check does one DNS check, and has what it found committed where that counts.
+// runCheck runs one DNS check, commits its observation if appropriate, and schedules the next one.
 func (c *dnsChecker) runCheck(job checkJob) {
 	ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, job.priority)
 	defer budget.Release()
@@ -185,9 +194,12 @@ func (c *dnsChecker) runCheck(job checkJob) {
 	}
 }
 
-// verifiedElsewhere has a domain verified if other nodes find its records: this node's resolver may name the wrong servers. For a pending
-// domain, one node is enough. It asks one now and then, and all in the domain's last minutes. For a domain whose records two nodes found
-// gone, it takes two: one node's resolver may still name the customer's old DNS host.
+// verifyViaHelpers verifies a domain if other nodes find its records, and reports whether it did.
+// The leader's own resolver may be returning the wrong name servers.
+//
+// For a pending domain one node is enough. The leader asks one occasionally, and all of them just
+// before the domain is deleted. A domain whose records two nodes have found missing needs two,
+// because one node's resolver may still return the customer's previous DNS provider.
 func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 	numHelpers, needed := 0, 1
 	switch d := job.domain; {
@@ -215,7 +227,8 @@ func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 	return false
 }
 
-// remind has the platform told if the next key is due soon and its customer has to add a record before.
+// sendRecordReminder triggers a reminder event if the domain's next key is due soon and the
+// customer has yet to add its record.
 func (c *dnsChecker) sendRecordReminder(id state.ID) {
 	st := c.term.Node.State()
 	if d, ok := st.Domain(id); ok && st.NeedsRecordReminder(d, c.term.Now().Unix()) {
@@ -223,7 +236,8 @@ func (c *dnsChecker) sendRecordReminder(id state.ID) {
 	}
 }
 
-// first asks only for the record of a new domain's first key. If it is there, the domain is verified.
+// runFirstCheck looks up only the record of a new domain's first key, and verifies the domain if
+// the record exists.
 func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
@@ -236,11 +250,11 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 	case job.budget.ServerBusy():
 		out.result = resultBusy
 	case err != nil:
-		return c.runFullCheck(ctx, job) // another node may have an answer
+		return c.runFullCheck(ctx, job) // another node may get an answer
 	case found:
 		rejection, committed := c.commitObservation(ctx, obs)
 		if rejection != "" {
-			return out // the next check tells why
+			return out // the next check reports the reason
 		}
 		if out.result = resultUnknown; committed {
 			out.result, out.partial = resultImproved, true
@@ -252,7 +266,8 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 	return out
 }
 
-// quick asks one server. If that says something new, it does a full check.
+// runQuickCheck queries one name server, and falls back to a full check if the answer shows a
+// change.
 func (c *dnsChecker) runQuickCheck(ctx context.Context, job checkJob) checkOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
@@ -271,7 +286,8 @@ func (c *dnsChecker) runQuickCheck(ctx context.Context, job checkJob) checkOutco
 	return c.runFullCheck(ctx, job)
 }
 
-// full checks all of a domain's records. Good news is committed.
+// runFullCheck checks all of a domain's records. It commits improvements, and returns anything
+// worse as a pending failure.
 func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcome {
 	st := c.term.Node.State()
 	d, ok := st.Domain(job.domain.ID)
@@ -289,7 +305,9 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		out.result = resultUnknown
 		return out
 	}
-	if err != nil { // perhaps only this node reaches nobody. Then another one's good news counts, and two others' bad news
+	if err != nil {
+		// Perhaps only this node cannot reach the name servers. An improvement seen by one other
+		// node counts, and a failure counts if two others see it.
 		helperObs, helperIndex, answered := c.checkViaAnyHelper(ctx, job)
 		if answered {
 			c.prober.markIsolated()
@@ -297,7 +315,8 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		helperImprovement, improved := dnscheck.KeepOnlyImprovements(d, helperObs)
 		if !improved {
 			out.result, out.unreachable, out.failure = resultUnknown, true, c.unreachableFailure(d, report, job.unreachableSince, now)
-			if answered && len(c.term.Serving.List()) > 2 && !awaitsRecords(d) && d.IsChangedByCheck(helperObs, now) { // a third node can confirm it
+			if answered && len(c.term.Serving.List()) > 2 && !awaitsRecords(d) && d.IsChangedByCheck(helperObs, now) {
+				// A third node can confirm the failure.
 				out.failure = c.newPendingFailure(d, helperObs, now)
 				out.failure.confirmer = helperIndex + 1
 			}
@@ -307,7 +326,7 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 	}
 	improvement, improved := dnscheck.KeepOnlyImprovements(d, obs)
 	if awaitsRecords(d) {
-		improvement = obs // there is nothing to lose
+		improvement = obs // a waiting domain has nothing to lose
 	}
 	if (improved || awaitsRecords(d)) && d.IsChangedByCheck(improvement, now) {
 		rejection, committed := c.commitObservation(ctx, improvement)
@@ -316,7 +335,7 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		}
 		if !committed {
 			if rejection == "" {
-				out.result = resultUnknown // so that the leader checks again
+				out.result = resultUnknown // makes the leader check again
 			}
 			return out
 		}
@@ -327,7 +346,7 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		if d, ok = st.Domain(d.ID); !ok {
 			return out
 		}
-		out.state, out.report.CheckedAt = d.State, max(now, st.Time()) // what it saw is no older than the domain's state
+		out.state, out.report.CheckedAt = d.State, max(now, st.Time()) // the report must not look older than the state
 	}
 	if !awaitsRecords(d) && d.IsChangedByCheck(obs, now) {
 		out.failure = c.newPendingFailure(d, obs, now)
@@ -335,16 +354,17 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 	return out
 }
 
-// waits says whether a domain waits for its customer's records.
+// awaitsRecords reports whether d is waiting for its customer to add records.
 func awaitsRecords(d *state.Domain) bool {
 	return d.State == state.DomainPending || d.State == state.DomainLost
 }
 
-// ActorDNSChecks stands in the audit for what customers' DNS shows, whoever had authd check it.
+// ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
+// of who triggered the check.
 const ActorDNSChecks = "dns-checks"
 
-// propose commits what a check found. done is false if that was not possible; refusal is why the domain
-// does not get what its records ask for.
+// commitObservation proposes the observation of a check and reports whether it was accepted. If the
+// state machine rejected it, rejection holds the reason.
 func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSCheck) (rejection string, committed bool) {
 	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, obs)
 	switch {

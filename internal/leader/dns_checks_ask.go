@@ -8,33 +8,34 @@ import (
 	"authd/internal/dnscheck"
 )
 
-// What others ask about DNS checks, on any node.
+// This file serves requests about DNS checks. The exported methods work on any node.
 
-// LastDNSCheck asks the leader for its last check of a domain. It returns false if there is no leader to ask.
+// LastDNSCheck asks the leader for its last check of a domain. It returns false if no leader
+// answers.
 func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) (s DNSCheckStatus, ok bool) {
 	return callLeader[DNSCheckStatus](ctx, l, leaderRequest{Domain: id, Kind: requestLastDNSCheck})
 }
 
-// CheckDNSSoon has the leader check a domain now, and then every minute, for five minutes. Whoever waits
-// for longer asks again. If there is no leader, nothing happens.
+// CheckDNSSoon asks the leader to check a domain now, and then every minute for five minutes. A
+// caller that waits longer must call it again. It does nothing if there is no leader.
 func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
 	callLeader[struct{}](ctx, l, leaderRequest{Domain: id, Kind: requestCheckSoon})
 }
 
-// TellDNSCheck tells the leader what this node found in a customer's DNS a moment ago. So all nodes show that, until the leader
-// has checked itself. If there is no leader, nothing happens.
+// ShareDNSCheck sends the leader the report of a check that this node has just run, so that all
+// nodes show it until the leader's next check. It does nothing if there is no leader.
 func (l *Leader) ShareDNSCheck(ctx context.Context, report *dnscheck.Report, at int64) {
 	callLeader[struct{}](ctx, l, leaderRequest{Domain: report.Domain.ID, Kind: requestStoreDNSCheck, Result: NewDNSCheckStatus(report, nil, at)})
 }
 
-// ConfirmDNSChecks tells the leader that an operator believes the bad news that waits because too many
-// domains had some at once. It returns how many domains that concerns, and false if there is no leader
-// to tell.
+// ConfirmMissingRecords tells the leader that an operator has confirmed the failures that are held
+// back because many domains failed at once. It returns the number of affected domains, and false if
+// no leader answers.
 func (l *Leader) ConfirmMissingRecords(ctx context.Context) (domains int, ok bool) {
 	return callLeader[int](ctx, l, leaderRequest{Kind: requestConfirmMissing})
 }
 
-// DNSCheckCounts counts the DNS checks since this node started.
+// DNSCheckCounts returns the counts of the DNS checks since this node started.
 func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,7 +49,7 @@ func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 	return total
 }
 
-// plus adds the counts of a later term.
+// plus returns the sum of c and the counts of a later term.
 func (c DNSCheckCounts) plus(later DNSCheckCounts) DNSCheckCounts {
 	return DNSCheckCounts{c.Unchanged + later.Unchanged, c.Improved + later.Improved, c.Regressed + later.Regressed, c.Refuted + later.Refuted, c.Unknown + later.Unknown, c.Busy + later.Busy, later.preserved, 0}
 }
@@ -65,7 +66,7 @@ func (c *dnsChecker) currentLag() time.Duration {
 	return c.lag(c.term.Now().Unix())
 }
 
-// last is what is known of one domain.
+// checkStatus returns the cached result of a domain's last check, with the time of its next one.
 func (c *dnsChecker) checkStatus(id state.ID) (s DNSCheckStatus) {
 	now, st := c.term.Now(), c.term.Node.State()
 	c.mu.Lock()
@@ -74,11 +75,12 @@ func (c *dnsChecker) checkStatus(id state.ID) (s DNSCheckStatus) {
 		s = *last
 	}
 	d, ok := st.Domain(id)
-	if ok && awaitsRecords(d) && c.entries[id] == nil && !st.Settings().VerificationDisabled { // it was added since the last round
+	if ok && awaitsRecords(d) && c.entries[id] == nil && !st.Settings().VerificationDisabled {
+		// The domain was added after the last round.
 		c.enqueueWaiting(st, now)
 	}
 	if ok && !st.Settings().RequiresVerification(d) {
-		s.NextCheckAt = 0 // nobody checks
+		s.NextCheckAt = 0 // the domain is never checked
 	} else if ok && st.Settings().VerificationDisabled {
 		s.NextCheckAt = now.Add(demoRoundsPerCheck * checkRoundInterval).Unix()
 		if s.CheckedAt != 0 && len(s.Records) == 0 {
@@ -86,10 +88,12 @@ func (c *dnsChecker) checkStatus(id state.ID) (s DNSCheckStatus) {
 		}
 	} else if e := c.entries[id]; e != nil {
 		s.NextCheckAt = e.nextAt
-		if s.CheckedAt != 0 && len(s.Records) == 0 { // otherwise another node has got an answer since
+		if s.CheckedAt != 0 && len(s.Records) == 0 {
+			// If there are records, another node has had an answer since.
 			s.UnreachableSince = e.unreachableSince
 		}
-		if ok && s.UnreachableSince != 0 && d.UnreachableSince != 0 { // a leader before this one knew it
+		if ok && s.UnreachableSince != 0 && d.UnreachableSince != 0 {
+			// A previous leader may have recorded an earlier start.
 			s.UnreachableSince = min(s.UnreachableSince, d.UnreachableSince)
 		}
 	} else {
@@ -98,7 +102,7 @@ func (c *dnsChecker) checkStatus(id state.ID) (s DNSCheckStatus) {
 	return s
 }
 
-// receive keeps what another node saw at a domain.
+// storeRemoteResult caches a check by another node, unless a later one is already cached.
 func (c *dnsChecker) storeRemoteResult(id state.ID, report *DNSCheckStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,7 +111,8 @@ func (c *dnsChecker) storeRemoteResult(id state.ID, report *DNSCheckStatus) {
 	}
 }
 
-// soon has a domain checked now and for a while, unless it was checked a moment ago.
+// boost schedules a check of the domain now, and one every minute for boostDuration. It does
+// nothing if the domain is already boosted.
 func (c *dnsChecker) boost(id state.ID) {
 	d, ok := c.term.Node.State().Domain(id)
 	if !ok || d.State == state.DomainDeleting || c.term.Prober == nil {
@@ -117,7 +122,8 @@ func (c *dnsChecker) boost(id state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[id]
-	if e != nil && e.boostUntil > now.Unix() || !c.allowBoost(d, now.Unix()) { // it has its minutes already, or gets none
+	if e != nil && e.boostUntil > now.Unix() || !c.allowBoost(d, now.Unix()) {
+		// The domain is already boosted, or the limit is reached.
 		return
 	}
 	if e == nil {
@@ -132,7 +138,8 @@ func (c *dnsChecker) boost(id state.ID) {
 	}
 }
 
-// believe lets the bad news pass that waits.
+// releasePreserved lets the failures that self-preservation holds back take effect at their next
+// check, which it schedules now. It returns the number of affected domains.
 func (c *dnsChecker) releasePreserved() (domains int) {
 	now := c.term.Now().Unix()
 	c.selfPreservation.confirmAll(now)
@@ -149,7 +156,8 @@ func (c *dnsChecker) releasePreserved() (domains int) {
 	return domains
 }
 
-// problems are for the checks: of the customers' DNS, and of this node's resolvers.
+// problems returns the issue texts for self-preservation and for this node's resolvers. Each is ""
+// if there is no issue.
 func (c *dnsChecker) problems() (customers, resolvers string) {
 	customers = c.selfPreservation.problem(c.currentCounts().preserved)
 	if problem := c.resolverProblem.Load(); problem != nil && !c.term.Node.State().Settings().VerificationDisabled {
@@ -159,14 +167,14 @@ func (c *dnsChecker) problems() (customers, resolvers string) {
 }
 
 const (
-	// validateEvery is the time between two checks whether the resolvers validate, and validateAgain if
-	// they did not. validateTime bounds one.
+	// resolverCheckInterval is the time between checks that the resolvers validate DNSSEC, and
+	// resolverRetryInterval applies instead after a failure. resolverCheckTimeout limits one check.
 	resolverCheckInterval = time.Hour
 	resolverRetryInterval = time.Minute
 	resolverCheckTimeout  = 20 * time.Second
 )
 
-// runValidate finds out, now and then, whether any resolver checks DNSSEC signatures.
+// monitorResolvers periodically checks that at least one resolver validates DNSSEC signatures.
 func (c *dnsChecker) monitorResolvers() {
 	for {
 		ctx, cancel := context.WithTimeout(c.term.ctx, resolverCheckTimeout)

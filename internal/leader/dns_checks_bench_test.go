@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// BenchmarkQuietDay is what the leader's own part costs of a daily check of one domain that is as it
-// was. The questions come on top: see internal/dnsprobe.
+// BenchmarkScanUnchangedDomain measures the leader's own cost for the daily check of an unchanged
+// domain. It excludes the DNS queries; see package dnsprobe for those.
 func BenchmarkScanUnchangedDomain(b *testing.B) {
 	const domains = 10_000
 	dns := newFakeCustomerDNS(1)

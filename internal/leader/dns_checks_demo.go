@@ -7,13 +7,16 @@ import (
 	"authd/internal/dnscheck"
 )
 
-// demoRounds is in how many rounds the leader checks each of these domains once: a demo must not keep the machine busy.
+// demoRoundsPerCheck is the number of rounds between two checks of a domain in development mode. It
+// keeps the demo from using too much CPU.
 const demoRoundsPerCheck = 3
 
-// maxDemo is how many domains are checked so. Somebody may try authd dev with a hundred thousand.
+// maxDemoDomains limits the domains that are checked in development mode, where a user may create a
+// hundred thousand.
 const maxDemoDomains = 100
 
-// demoDomains are the domains whose records are looked for: the first ones by ID.
+// demoDomains returns the domains that are checked in development mode: those of the demo tenant
+// with the lowest IDs.
 func demoDomains(st state.State) (list []*state.Domain) {
 	domains, tenant := st.Domains(state.ID{}), st.Settings().DemoTenant
 	if tenant != state.AllTenants {
@@ -27,9 +30,9 @@ func demoDomains(st state.State) (list []*state.Domain) {
 	return list
 }
 
-// demo checks the domains that are verified although verification is off. authd dev plays the DNS of these
-// customers, and somebody changes a record there to see what happens. So the leader checks again and again, and one check
-// decides.
+// checkDemoDomains runs one round of checks in development mode, where verification is otherwise
+// off. The command authd dev simulates these customers' DNS, and a user edits records there to see
+// the effect. The checks are therefore frequent, and a single one decides.
 func (c *dnsChecker) checkDemoDomains(st state.State, round int) {
 	for i, d := range demoDomains(st) {
 		if (i+round)%demoRoundsPerCheck != 0 || d.State == state.DomainDeleting || c.term.ctx.Err() != nil {

@@ -8,13 +8,16 @@ import (
 	"authd/internal/dnscheck"
 )
 
-// A domain's state changes only once bad news is confirmed, and some mistakes never change it. People should see sooner
-// that something is wrong. So they also see what the last check found.
+// A domain's state changes only when a failure has been confirmed, and some misconfigurations never
+// change it. Users should learn of a problem sooner, so they are also shown the result of the last
+// check.
 
-// silentTries is how many checks in a row must have had no answer until people are told.
+// minUnreachableChecks is the number of consecutive checks without an answer after which a domain
+// is reported as suspect.
 const minUnreachableChecks = 2
 
-// LastDNSChecks asks the leader for its last check of each of some domains, in their order. It returns nil if there is no leader to ask.
+// LastDNSChecks asks the leader for its last check of each domain, and returns the results in the
+// order of ids. It returns nil if no leader answers.
 func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckStatus {
 	list, ok := callLeader[[]DNSCheckStatus](ctx, l, leaderRequest{Kind: requestLastDNSChecks, Domains: ids})
 	if !ok || len(list) != len(ids) {
@@ -23,14 +26,15 @@ func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckSt
 	return list
 }
 
-// Doubted asks the leader which verified domains have trouble that their state does not show: nobody answers for them, or
-// a key's record does not work. They are in order of ID.
+// SuspectDomains asks the leader which verified domains have a problem that their state does not
+// show yet: their name servers are unreachable, or a key's record is broken. The result is sorted
+// by ID.
 func (l *Leader) SuspectDomains(ctx context.Context) []state.ID {
 	list, _ := callLeader[[]state.ID](ctx, l, leaderRequest{Kind: requestSuspectDomains})
 	return list
 }
 
-// doubted are these domains.
+// suspectDomains implements [Leader.SuspectDomains] on the leader.
 func (c *dnsChecker) suspectDomains() []state.ID {
 	st, list := c.term.Node.State(), []state.ID{}
 	if st.Settings().VerificationDisabled {
@@ -52,11 +56,12 @@ func (c *dnsChecker) suspectDomains() []state.ID {
 	return list
 }
 
-// doubts says whether the customer has to fix a key's record that does not count as missing.
+// hasUnconfirmedKeyProblem reports whether the check found a DKIM or delegation record that the
+// customer must fix, although the committed state does not list it as missing or wrong.
 func (s *DNSCheckStatus) hasUnconfirmedKeyProblem(d *state.Domain) bool {
 	for i, r := range d.CustomerRecords() {
 		if i >= len(s.Records) || s.Records[i].Value != r.Value {
-			return false // other records are wanted by now
+			return false // the required records have changed since the check
 		}
 		isKeyRecord := r.Purpose == state.PurposeDKIM || r.Purpose == state.PurposeDelegation
 		if committed := d.Observation(r).Status; isKeyRecord && (committed == state.StatusFound || committed == state.StatusUnknown) && s.Records[i].Fix != "" && s.Records[i].Fix != dnscheck.FixWait {

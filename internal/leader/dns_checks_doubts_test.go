@@ -9,7 +9,8 @@ import (
 	"authd/zone"
 )
 
-// A customer's zone ended, and another one mistyped a key's record. Both domains are still verified.
+// One customer's zone has stopped answering, and another customer has mistyped a key's record. Both
+// domains are still verified.
 func TestSuspectDomainsAreReportedBeforeDegrading(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 4, true)

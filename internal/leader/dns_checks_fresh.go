@@ -7,29 +7,33 @@ import (
 	"authd/keys"
 )
 
-// A planned switch to another key can wait. So the leader first checks whether the customer's DNS still has
-// the next key's record: the last check may be a day old. That is one more check for each switch.
+// A planned key switch is not urgent, and the domain's last check may be a day old. The leader
+// therefore first checks that the customer's DNS still has the record of the next key, which costs
+// one extra check per switch.
 //
-// A planned rotation of a million domains is a million switches. At SwitchChecks a second, it takes six hours. It
-// takes longer if a few DNS hosts have most of the domains, because each of their addresses gets ten questions
-// a second. But no switch waits forever: if a check gets no answer, the one before counts. That
-// one is a day old at most, unless the customer's DNS did not answer then either.
+// At MaxSwitchChecksPerSecond, a planned rotation of a million domains takes six hours. It takes
+// longer if a few DNS providers host most of the domains, because each of their addresses gets only
+// ten queries a second. No switch waits forever: if the check gets no answer, the previous one
+// counts. That one is at most a day old, unless it got no answer either.
 //
-// An emergency does not wait. It goes by the last check, and the leader checks again right after it.
+// An emergency rotation does not wait. It relies on the last check, and the leader checks again
+// right afterwards.
 
 const (
-	// SwitchChecks is how many checks a second there are for planned switches at most.
+	// MaxSwitchChecksPerSecond is the highest rate of the DNS checks that precede planned key
+	// switches.
 	MaxSwitchChecksPerSecond = maxChecksPerRound
-	// freshFor is how long a check counts for the switch that waited for it.
+	// switchCheckTTL is how long a check remains valid for the key switch that waited for it.
 	switchCheckTTL = 10 * time.Minute
-	// maxAwaited is how many switches wait for checks at a time. The others come later, so that a new
-	// customer's check does not wait behind those of a large rotation.
+	// maxBlockedSwitches limits the key switches that wait for a check at one time. The others are
+	// retried later, so that a new customer's check does not queue behind those of a large
+	// rotation.
 	maxBlockedSwitches = 4 * maxChecksPerRound
 )
 
-// fresh says whether the leader has checked a domain for a switch that is due. If not, it does that now. The
-// switch also waits while bad news of the domain does: for the second check, or because too many domains have some. If nobody
-// answers, the last answer counts.
+// ensureRecentCheck reports whether d has been checked recently enough for a key switch. If not, it
+// schedules a check now. It also returns false while d has a pending failure, whether that awaits
+// confirmation or is held by self-preservation. A check that got no answer counts as done.
 func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 	now := c.term.Now().Unix()
 	c.mu.Lock()
@@ -44,7 +48,7 @@ func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 		return false
 	case e == nil:
 		if e = c.addEntry(d.ID, d.Tenant); e == nil {
-			return true // there is no room for another check
+			return true // the scheduler is full, so go ahead without a check
 		}
 		c.queue.schedule(e, now)
 	}
@@ -56,7 +60,7 @@ func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 	return false
 }
 
-// tellAwaited lets the switch go on that waited for a check.
+// unblockSwitch lets a key switch proceed if it was waiting for the check that has just finished.
 func (c *dnsChecker) unblockSwitch(e *scheduleEntry, now int64) {
 	if !e.blocksSwitch {
 		return
@@ -70,21 +74,23 @@ func (c *dnsChecker) unblockSwitch(e *scheduleEntry, now int64) {
 	c.term.rotator.wake()
 }
 
-// crowded says whether so many switches wait for checks that no rotation should add more.
+// hasSwitchBacklog reports whether so many key switches are waiting for checks that bulk rotations
+// should not add more.
 func (c *dnsChecker) hasSwitchBacklog() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.numBlockedSwitches >= maxBlockedSwitches/2
 }
 
-// again has domains checked soon, as when an emergency went by their last checks.
+// recheck schedules an extra check of the domains, for example after an emergency rotation has
+// relied on their last checks.
 func (c *dnsChecker) recheck(domains []state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.rechecks = append(c.rechecks, domains...)
 }
 
-// forgetFresh removes the checks that are too old for a switch.
+// expireSwitchChecks forgets the checks that are too old to allow a key switch.
 func (s *checkScheduler) expireSwitchChecks(now int64) {
 	for id, at := range s.switchCheckedAt {
 		if now-at >= int64(switchCheckTTL/time.Second) {
@@ -93,13 +99,14 @@ func (s *checkScheduler) expireSwitchChecks(now int64) {
 	}
 }
 
-// checksDNS says whether the customers' DNS counts.
+// dnsChecksEnabled reports whether customers' DNS is being checked.
 func (t *term) dnsChecksEnabled(st state.State) bool {
 	return t.Prober != nil && !st.Settings().VerificationDisabled
 }
 
-// mayStep says whether a step may use what is known of the customer's DNS. Only two wait for a check: a planned switch, and the end of a
-// domain whose customer may have added the records in the last hour.
+// isReadyForStep reports whether the task may proceed with the current knowledge of the customer's
+// DNS. Only two kinds wait for a new check: a planned key switch, and the expiry of a pending
+// domain, whose customer may have just added the records.
 func (r *rotator) isReadyForStep(t state.DueTask) bool {
 	st := r.term.Node.State()
 	if !r.term.dnsChecksEnabled(st) {

@@ -27,7 +27,8 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 
 		time.Sleep(time.Hour)
 		tc.dns.locked(func() { delete(tc.dns.cnames, nextKeyRecord.Owner) })
-		for waited := range 15 { // the second check is ten minutes later
+		for waited := range 15 {
+			// The confirming check comes ten minutes later.
 			if d, _ = tc.State().Domain(id); d.Observed[1].Status == state.StatusMissing {
 				break
 			}
@@ -50,7 +51,8 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 	})
 }
 
-// rotating is a leader that also takes the steps of keys. Its domains have standbys that may sign.
+// startRotator adds domains whose standby keys are ready to sign, and starts a term that also runs
+// the rotator.
 func (tc *testCluster) startRotator(domains int) (ids []state.ID) {
 	ids = tc.addDomains("acme", domains, true)
 	for _, id := range ids {
@@ -63,13 +65,13 @@ func (tc *testCluster) startRotator(domains int) (ids []state.ID) {
 	time.Sleep(3 * 24 * time.Hour)
 	tc.startTerm()
 	tm := tc.leader.term.Load()
-	tm.MaxRoundInterval = 2 * time.Second // the fake node does not say when something changes
+	tm.MaxRoundInterval = 2 * time.Second // poll, because the fake node does not signal changes
 	tm.wg.Go(tm.rotator.run)
 	tm.wg.Go(tm.rotator.runBulkRotations)
 	return ids
 }
 
-// removeNext has customers remove the record of the next key.
+// removeNextKeyRecord simulates each customer removing the record of the next key.
 func (tc *testCluster) removeNextKeyRecord(ids []state.ID) {
 	for _, id := range ids {
 		d, _ := tc.State().Domain(id)
@@ -78,7 +80,8 @@ func (tc *testCluster) removeNextKeyRecord(ids []state.ID) {
 	}
 }
 
-// rotate begins a rotation of all domains.
+// startBulkRotation starts a rotation of all domains, and returns a function that reads its
+// progress.
 func (tc *testCluster) startBulkRotation(spec state.RotationSpec) func() *state.BulkRotation {
 	id := state.ID{99}
 	spec.Scope.All, spec.Total = true, uint32(tc.State().DomainCount())
@@ -108,7 +111,7 @@ func TestPlannedBulkRotationChecksDNSFirst(t *testing.T) {
 		if r := rotation(); r.Switched != domains-removed || r.Waiting != removed {
 			t.Errorf("after their checks, %d domains switched and %d wait: want %d and %d", r.Switched, r.Waiting, domains-removed, removed)
 		}
-		time.Sleep(11 * time.Minute) // the second checks are over
+		time.Sleep(11 * time.Minute) // until the confirming checks are done
 		for i, id := range ids {
 			d, _ := tc.State().Domain(id)
 			if k, _ := d.Ring().ActiveKey(keys.RSA2048); (k.ID == 1) != (i < removed) {

@@ -20,16 +20,17 @@ import (
 	"authd/zone"
 )
 
-// dnsHost answers for the zones of all customers, at two addresses, and plays the resolver.
+// A fakeProvider is a DNS provider that serves all customers' zones at two addresses. It also acts
+// as the resolver.
 type fakeProvider struct {
 	*fakeCustomerDNS
-	mu          sync.Mutex // guards what follows
+	mu          sync.Mutex // guards queryCounts
 	queryCounts map[netip.Addr]int
 }
 
 const fakeResolverAddr = "192.0.2.100:53"
 
-// newDNSHost gives a prober that asks the host in virtual time.
+// newFakeProvider returns a provider, and a real prober that queries it in virtual time.
 func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeProvider, *dnsprobe.Prober) {
 	t.Helper()
 	fp := &fakeProvider{fakeCustomerDNS: customerDNS, queryCounts: map[netip.Addr]int{}}
@@ -85,7 +86,7 @@ func (fp *fakeProvider) exchange(_ context.Context, _ string, question *dns.Msg,
 	return m, nil
 }
 
-// checkNow does what the API does if a person wants to know about a domain.
+// interactiveCheck runs the check that the API runs when a user asks for a domain's status.
 func (tc *testCluster) interactiveCheck(prober dnscheck.Prober, id state.ID) (took time.Duration, complete bool) {
 	start := time.Now()
 	d, _ := tc.State().Domain(id)
@@ -95,7 +96,8 @@ func (tc *testCluster) interactiveCheck(prober dnscheck.Prober, id state.ID) (to
 	return time.Since(start), err == nil && report.Complete() && !budget.ServerBusy()
 }
 
-// newImport has customers who have added all records at one DNS host.
+// newImportCluster returns a cluster with pending domains whose customers have added all records at
+// one DNS provider.
 func newImportCluster(t *testing.T, domains, tenants int) (tc *testCluster, provider *fakeProvider, ids []state.ID) {
 	t.Helper()
 	customerDNS := newFakeCustomerDNS(1)
@@ -111,8 +113,8 @@ func newImportCluster(t *testing.T, domains, tenants int) (tc *testCluster, prov
 	return tc, provider, ids
 }
 
-// A platform imports customers who have added all records at one DNS host. The host has two
-// addresses, and each gets ten queries a second. The goal is 20 minutes for AUTHD_IMPORT=5000.
+// A platform imports domains whose records all exist at one DNS provider. The provider has two
+// addresses, each limited to ten queries a second. With AUTHD_IMPORT=5000, the goal is 20 minutes.
 func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -142,7 +144,8 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 					}
 				}
 				took := time.Since(start)
-				if took > goal || slowest > 5*time.Second { // as long as a question waits (internal/dnsprobe, maxPatience)
+				if took > goal || slowest > 5*time.Second {
+					// Five seconds is the longest time that package dnsprobe lets a query wait.
 					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", tc.State().StateCount(state.DomainVerified), domains, took, slowest)
 				}
 				tc.endTerm()
@@ -152,7 +155,8 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 	}
 }
 
-// The first check asks for one key. The other records follow, and for which names the domain signs.
+// The first check looks up only one key's record. A later check covers the other records and the
+// domain's signing scope.
 func TestFullCheckFollowsFirstCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc, provider, ids := newImportCluster(t, 200, 1)
@@ -174,7 +178,7 @@ func TestFullCheckFollowsFirstCheck(t *testing.T) {
 	})
 }
 
-// most is how many questions went to one address.
+// maxQueriesPerAddr returns the highest number of queries that one address has received.
 func (fp *fakeProvider) maxQueriesPerAddr() (maxQueriesPerAddr int) {
 	fp.mu.Lock()
 	defer fp.mu.Unlock()

@@ -15,14 +15,15 @@ import (
 	"authd/zone/zonetest"
 )
 
-// importEnv is how many customers a platform moves in with, in the long form. It takes a quarter of an hour, and
-// waits most of the time:
+// importEnv names the environment variable that enables the import test and sets its number of
+// domains. The test takes about a quarter of an hour, most of it waiting:
 //
-//	AUTHD_IMPORT=5000 go test ./internal/leader -run TestImportOnTheWire -v -timeout 40m
+//	AUTHD_IMPORT=5000 go test ./internal/leader -run TestImportAgainstRealNameServers -v -timeout 40m
 const importEnv = "AUTHD_IMPORT"
 
-// TestImportOnTheWire is TestImportAtOneDNSHostIsVerifiedWithinMinutes at real name servers, in real time: a resolver
-// finds them, and each of the DNS host's two addresses gets ten questions a second.
+// TestImportAgainstRealNameServers is like TestImportAtOneProviderVerifiesWithinMinutes, but with a
+// real resolver and real name servers, in real time. Each of the provider's two addresses gets ten
+// queries a second.
 func TestImportAgainstRealNameServers(t *testing.T) {
 	text := os.Getenv(importEnv)
 	if text == "" {
@@ -71,7 +72,8 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond), latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckCounts())
 }
 
-// startHost serves the zones of all customers at the two addresses of one DNS host, and those above.
+// startProviderServer serves all customers' zones at the two addresses of one DNS provider, and
+// starts the parent zones and a resolver.
 func startProviderServer(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 	lab.Helper()
 	addresses := []string{"198.18.0.1", "198.18.0.2"}

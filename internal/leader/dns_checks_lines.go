@@ -2,27 +2,28 @@ package leader
 
 import "container/heap"
 
-// lines are the domains that wait for their checks. Each tenant has a line of its own, and tenants take turns. So
-// thousands of claims in hundreds of accounts delay nobody else's check by more than one turn of each account.
-// The zero value is ready.
+// tenantQueues holds the domains that are waiting for a check. Each tenant has its own queue, and
+// the tenants are served in round-robin order. Thousands of claims in hundreds of accounts thus
+// delay another tenant's check by at most one check per account. The zero value is ready to use.
 type tenantQueues struct {
-	byTenant  map[string]*tenantQueue // by tenant
+	byTenant  map[string]*tenantQueue
 	order     indexedHeap[*tenantQueue]
-	numPopped uint64 // how many checks were begun
+	numPopped uint64 // checks started so far
 }
 
+// A tenantQueue holds the scheduled checks of one tenant.
 type tenantQueue struct {
 	tenant     string
 	checks     indexedHeap[*scheduleEntry] // never empty
-	lastPopAt  int64                       // when the tenant's last check began
-	lastPopSeq uint64                      // and which one of all that was
-	heapIndex  int                         // in order
+	lastPopAt  int64                       // when the tenant's last check started
+	lastPopSeq uint64                      // numPopped at that time, to break ties
+	heapIndex  int                         // index in tenantQueues.order
 }
 
-// next is when it is the tenant's turn.
+// nextAt returns the time at which the tenant is next served.
 func (tq *tenantQueue) nextAt() int64 { return max(tq.checks[0].nextAt, tq.lastPopAt) }
 
-// put has a domain checked from a time on.
+// schedule adds e to its tenant's queue, or moves it, so that it is due at the given time.
 func (q *tenantQueues) schedule(e *scheduleEntry, at int64) {
 	e.nextAt = at
 	tq := q.byTenant[e.tenant]
@@ -44,7 +45,7 @@ func (q *tenantQueues) schedule(e *scheduleEntry, at int64) {
 	heap.Fix(&q.order, tq.heapIndex)
 }
 
-// take takes the domain whose turn it is; nil: none is due.
+// pop removes and returns the next entry to check, or returns nil if none is due.
 func (q *tenantQueues) pop(now int64) *scheduleEntry {
 	if len(q.order) == 0 || q.order[0].nextAt() > now {
 		return nil
@@ -62,7 +63,7 @@ func (q *tenantQueues) pop(now int64) *scheduleEntry {
 	return e
 }
 
-// remove takes a domain out of its line.
+// remove removes e from its tenant's queue.
 func (q *tenantQueues) remove(e *scheduleEntry) {
 	tq := q.byTenant[e.tenant]
 	heap.Remove(&tq.checks, e.heapIndex)
@@ -74,11 +75,12 @@ func (q *tenantQueues) remove(e *scheduleEntry) {
 	}
 }
 
-// before: the earliest check comes first.
+// less orders entries by due time.
 func (e *scheduleEntry) less(other *scheduleEntry) bool { return e.nextAt < other.nextAt }
 func (e *scheduleEntry) setHeapIndex(heapIndex int)     { e.heapIndex = heapIndex }
 
-// before: the tenant comes first whose turn is next. Of several, it is the one that has waited longest.
+// less orders tenants by when they are next served. Ties go to the tenant that was served least
+// recently.
 func (tq *tenantQueue) less(other *tenantQueue) bool {
 	if a, b := tq.nextAt(), other.nextAt(); a != b {
 		return a < b
@@ -87,7 +89,8 @@ func (tq *tenantQueue) less(other *tenantQueue) bool {
 }
 func (tq *tenantQueue) setHeapIndex(heapIndex int) { tq.heapIndex = heapIndex }
 
-// placed is an item of a heap. It knows its place; -1: it is not in the heap.
+// A heapItem is an element of an indexedHeap. It is told its index, which is -1 once it has been
+// removed.
 type heapItem[T any] interface {
 	less(T) bool
 	setHeapIndex(heapIndex int)
@@ -98,7 +101,7 @@ var (
 	_ heapItem[*tenantQueue]   = (*tenantQueue)(nil)
 )
 
-// inOrder is a heap.
+// An indexedHeap implements heap.Interface for items that track their own index.
 type indexedHeap[T heapItem[T]] []T
 
 func (h indexedHeap[T]) Len() int { return len(h) }

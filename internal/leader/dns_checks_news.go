@@ -14,7 +14,8 @@ import (
 	"authd/internal/i18n"
 )
 
-// bothSaw is what two checks agree on. The rest is unknown, which changes nothing.
+// intersectObservations returns the observation on which two checks agree. Records on which they
+// differ are left unknown, which changes nothing when committed.
 func intersectObservations(first, second state.RecordDNSCheck) state.RecordDNSCheck {
 	agreed := second
 	agreed.PointsToOtherTenant = first.PointsToOtherTenant && second.PointsToOtherTenant
@@ -32,35 +33,39 @@ func intersectObservations(first, second state.RecordDNSCheck) state.RecordDNSCh
 	return agreed
 }
 
-// DNSCheckState is what the leader knows of its DNS checks of one domain.
+// A DNSCheckStatus describes the last DNS check of a domain, and when the next one is due.
 type DNSCheckStatus struct {
-	// At and Next are the times of the last check and of the next one, in seconds since 1970; At is 0 if
-	// this leader has found nothing wrong.
+	// CheckedAt and NextCheckAt are the times of the last and the next check, in Unix seconds.
+	// CheckedAt is 0 if the current leader has found no problem.
 	CheckedAt   int64 `cbor:"1,keyasint"`
 	NextCheckAt int64 `cbor:"2,keyasint"`
-	// Silent are servers that gave no answer, and why.
+	// UnreachableServers lists the name servers that did not answer, each with the reason.
 	UnreachableServers []string `cbor:"3,keyasint"`
-	// Records are in the order of Domain.CustomerRecords; none if nobody answered.
+	// Records is in the order of [state.Domain.CustomerRecords]. It is empty if no server answered.
 	Records []CheckedRecord `cbor:"4,keyasint"`
-	// Notes are about other records that cause trouble, and why a domain is refused what its records ask for.
+	// Notes describes other records that cause problems, and the reason if the observation was
+	// rejected.
 	Notes []i18n.Message `cbor:"6,keyasint,omitempty"`
-	// SilentSince is since when nobody answers for the domain, in seconds since 1970; 0: somebody does.
+	// UnreachableSince is when the domain's name servers stopped answering, in Unix seconds, or 0
+	// if they answer.
 	UnreachableSince int64 `cbor:"7,keyasint,omitempty"`
 }
 
-// CheckedRecord is what one check found in place of a record, and what to do about it. The machine may still
-// have another status: it believes bad news only after a second check.
+// A CheckedRecord describes the answer that one check got for a required record, and how to fix it.
+// The replicated state may have a different status, because a failure is committed only after a
+// second check.
 type CheckedRecord struct {
 	Answer string             `cbor:"1,keyasint"`
 	Fix    dnscheck.FixKind   `cbor:"2,keyasint"`
 	Status state.RecordStatus `cbor:"3,keyasint"`
-	// Name and Value are those of the record to add. If it has others by now, the check says nothing of it.
+	// Name and Value identify the required record. If the requirement has changed since, this
+	// result does not apply to it.
 	Name   string       `cbor:"6,keyasint"`
 	Value  string       `cbor:"4,keyasint"`
 	Advice i18n.Message `cbor:"5,keyasint"`
 }
 
-// NewDNSCheckState keeps a report for those who ask later.
+// NewDNSCheckStatus summarizes the report and error of a check that ran at the given Unix time.
 func NewDNSCheckStatus(report *dnscheck.Report, err error, now int64) *DNSCheckStatus {
 	s := &DNSCheckStatus{CheckedAt: now, UnreachableServers: report.Failures, Notes: slices.Clone(report.Notes)}
 	if err != nil {
@@ -76,7 +81,7 @@ func NewDNSCheckStatus(report *dnscheck.Report, err error, now int64) *DNSCheckS
 	return s
 }
 
-// wrong says whether there is something to tell.
+// hasProblem reports whether a record was not found or no server answered.
 func (s *DNSCheckStatus) hasProblem() bool {
 	for _, r := range s.Records {
 		if r.Status != state.StatusFound {
@@ -86,22 +91,23 @@ func (s *DNSCheckStatus) hasProblem() bool {
 	return len(s.Records) == 0
 }
 
-// hosts asks customers' DNS, and notes which servers answer of those that were silent about some
-// domain. So a dead domain is told apart from a dead DNS host, and from a dead line of ours.
+// A trackingProber queries customers' DNS, and tracks whether servers that failed to answer for one
+// domain still answer for others. That distinguishes a dead domain from an outage of its DNS
+// provider or of this node's network.
 type trackingProber struct {
 	dnscheck.Prober
 	now func() time.Time
 
-	mu           sync.Mutex           // guards what follows
-	tracked      map[netip.Addr]int64 // when each last answered; 0: it did not
-	lastAnswerAt int64                // when any last answered
-	isolatedAt   int64                // since when this node has had no answer, and another one had some; 0: it has answers
+	mu           sync.Mutex           // guards the fields below
+	tracked      map[netip.Addr]int64 // time of each server's last answer, or 0
+	lastAnswerAt int64                // time of the last answer from any server
+	isolatedAt   int64                // see isolatedSince
 }
 
 const (
-	// maxHosts bounds the servers that are remembered.
+	// maxTrackedServers limits the name servers whose answers are tracked.
 	maxTrackedServers = 10_000
-	// hostAnswers is for how long an answer shows that a server works, in seconds.
+	// serverAliveSeconds is how long a name server counts as working after it has answered.
 	serverAliveSeconds = 2 * 3600
 )
 
@@ -130,7 +136,7 @@ func (p *trackingProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	return traces, nil
 }
 
-// answersElsewhere notes that another node has answers where this one has none.
+// markIsolated records that another node got an answer where this node got none.
 func (p *trackingProber) markIsolated() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -139,14 +145,15 @@ func (p *trackingProber) markIsolated() {
 	}
 }
 
-// blindSince is since when that has been so, without any answer to this node; 0: it is not.
+// isolatedSince returns the time since which other nodes have had answers while this node has had
+// none, or 0 if that is not the case.
 func (p *trackingProber) isolatedSince() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.isolatedAt
 }
 
-// want begins to note whether servers answer.
+// trackServers starts to track answers from the given servers.
 func (p *trackingProber) trackServers(servers []netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -160,8 +167,9 @@ func (p *trackingProber) trackServers(servers []netip.Addr) {
 	}
 }
 
-// answer says whether one of the servers answers for others. If none is known, or if they count as dead,
-// the question is whether any server does.
+// serversAreAlive reports whether one of the servers has recently answered for any domain. If
+// servers is empty or presumedDead is set, an answer from any server at all suffices, because it
+// shows that this node's network works.
 func (p *trackingProber) serversAreAlive(servers []netip.Addr, presumedDead bool, now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,7 +181,8 @@ func (p *trackingProber) serversAreAlive(servers []netip.Addr, presumedDead bool
 	return (len(servers) == 0 || presumedDead) && p.lastAnswerAt >= now-serverAliveSeconds
 }
 
-// addressIn is the address in "name/address", which may have a reason behind it.
+// parseServerAddr extracts the address from a string of the form "name/address" or "name/address:
+// reason".
 func parseServerAddr(server string) (netip.Addr, bool) {
 	server, _, _ = strings.Cut(server, ": ")
 	_, text, _ := strings.Cut(server, "/")

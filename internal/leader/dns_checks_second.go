@@ -11,11 +11,14 @@ import (
 	"authd/zone"
 )
 
-// Bad news counts once a second node has found the same. Here the leader asks for that check, and the other node does it.
+// A failure counts only after a second node has observed it too. This file has both sides of that
+// check: the leader's request and the helper's reply.
 
-// silence is the bad news that nobody answers for a domain. It is the domain's own fault if the same
-// servers answer for others. silent is since when this leader gets no answer. That is committed after an
-// hour, so another leader goes on counting the day after which the domain is degraded.
+// unreachableFailure returns a pending failure for a domain whose name servers do not answer, or
+// nil if there is nothing to commit yet. The domain itself is at fault if the same servers answer
+// for other domains. The time at which this leader stopped getting answers, unreachableSince, is
+// committed after an hour, so that a later leader keeps counting toward the day after which the
+// domain is degraded.
 func (c *dnsChecker) unreachableFailure(d *state.Domain, report *dnscheck.Report, unreachableSince, now int64) *pendingFailure {
 	servers := parseServerAddrs(report.Failures)
 	c.prober.trackServers(servers)
@@ -32,7 +35,8 @@ func (c *dnsChecker) unreachableFailure(d *state.Domain, report *dnscheck.Report
 	return c.newPendingFailure(d, obs, now)
 }
 
-// unconfirmed is bad news that counts once another node has found the same.
+// newPendingFailure returns a pending failure for obs. If obs would change the domain's state, it
+// also counts toward self-preservation.
 func (c *dnsChecker) newPendingFailure(d *state.Domain, obs state.RecordDNSCheck, now int64) *pendingFailure {
 	if d.StateAfterCheck(obs, now) != d.State {
 		c.selfPreservation.recordFailure(d, now)
@@ -40,7 +44,8 @@ func (c *dnsChecker) newPendingFailure(d *state.Domain, obs state.RecordDNSCheck
 	return &pendingFailure{obs: obs, since: now}
 }
 
-// confirm has another node check whether the bad news is true. What both saw is committed.
+// confirmFailure repeats the check that found job.failure, on another node if possible, and commits
+// the observation on which both checks agree.
 func (c *dnsChecker) confirmFailure(ctx context.Context, job checkJob) checkOutcome {
 	second, unreachable, busy, leaderOnly := c.repeatCheck(ctx, job)
 	d, ok := c.term.Node.State().Domain(job.domain.ID)
@@ -55,7 +60,7 @@ func (c *dnsChecker) confirmFailure(ctx context.Context, job checkJob) checkOutc
 	agreed := intersectObservations(job.failure.obs, second)
 	switch {
 	case unreachable && job.failure.obs.UnreachableSince == 0:
-		return checkOutcome{result: resultUnknown, state: d.State, unreachable: true} // the first check had answers, so nothing is confirmed
+		return checkOutcome{result: resultUnknown, state: d.State, unreachable: true} // the first check had answers, so this one confirms nothing
 	case unreachable:
 		agreed = job.failure.obs
 	case job.failure.obs.UnreachableSince != 0:
@@ -84,8 +89,10 @@ func (c *dnsChecker) confirmFailure(ctx context.Context, job checkJob) checkOutc
 	return checkOutcome{result: resultRegressed, state: after}
 }
 
-// second has another node do the second check. silent: nobody answered. busy: the check could not end. If no other node reaches the
-// customer's name servers, this one looks again. alone: there are others, so that may be this node's own trouble.
+// repeatCheck has another node check the domain, or checks it locally if no other node gets an
+// answer. The unreachable result means that no name server answered, and busy means that the check
+// was abandoned. The leaderOnly result means that only the leader got an answer although there are
+// other nodes, so the fault may be the leader's own.
 func (c *dnsChecker) repeatCheck(ctx context.Context, job checkJob) (obs state.RecordDNSCheck, unreachable, busy, leaderOnly bool) {
 	if obs, _, answered := c.checkViaAnyHelper(ctx, job); answered {
 		return obs, false, false, false
@@ -99,7 +106,8 @@ func (c *dnsChecker) repeatCheck(ctx context.Context, job checkJob) (obs state.R
 	return reply.Observation, reply.Unreachable, err != nil, !reply.Unreachable && len(c.term.Serving.List()) > 1
 }
 
-// elsewhere is what another node sees in a customer's DNS. turn says which one. A node that reaches nobody has no say.
+// checkViaAnyHelper asks other nodes to check the domain until one gets an answer from its name
+// servers. It returns that node's observation and index. If none does, answered is false.
 func (c *dnsChecker) checkViaAnyHelper(ctx context.Context, job checkJob) (obs state.RecordDNSCheck, helperIndex int, answered bool) {
 	first, attempts := job.helperIndex, maxHelperAttempts
 	if job.failure != nil && job.failure.confirmer != 0 {
@@ -113,7 +121,8 @@ func (c *dnsChecker) checkViaAnyHelper(ctx context.Context, job checkJob) (obs s
 	return obs, helperIndex, answered
 }
 
-// askHelper is what the node whose turn it is sees in a customer's DNS.
+// checkViaHelper asks the node with the given index to check the domain. If the call fails or the
+// node reaches no name server, answered is false.
 func (c *dnsChecker) checkViaHelper(ctx context.Context, job checkJob, helperIndex int) (obs state.RecordDNSCheck, answered bool) {
 	ctx, cancel := context.WithTimeout(ctx, helperCheckTimeout)
 	defer cancel()
@@ -124,20 +133,21 @@ func (c *dnsChecker) checkViaHelper(ctx context.Context, job checkJob, helperInd
 	return reply.Observation, true
 }
 
-// helpRequest asks a member to check a domain; Index is what it has to have applied first.
+// A helperRequest asks another node to check a domain once it has applied MinIndex.
 type helperRequest struct {
 	Domain   state.ID  `cbor:"1,keyasint"`
 	MinIndex uint64    `cbor:"2,keyasint"`
-	Zone     zone.Name `cbor:"3,keyasint,omitempty"` // a platform zone, and no domain: is it found?
+	Zone     zone.Name `cbor:"3,keyasint,omitempty"` // if set, check whether this platform zone resolves instead
 }
 
+// A helperReply is the reply to a helperRequest.
 type helperReply struct {
 	Observation  state.RecordDNSCheck `cbor:"1,keyasint"`
-	Unreachable  bool                 `cbor:"2,keyasint"` // nobody answered
+	Unreachable  bool                 `cbor:"2,keyasint"` // no name server answered
 	ZoneResolves bool                 `cbor:"3,keyasint,omitempty"`
 }
 
-// helpCheck does a second check for the leader.
+// serveHelperCheck checks a domain on behalf of the leader.
 func (l *Leader) serveHelperCheck(ctx context.Context, req helperRequest) (reply helperReply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, helperCheckTimeout)
 	defer cancel()
@@ -158,11 +168,13 @@ func (l *Leader) serveHelperCheck(ctx context.Context, req helperRequest) (reply
 	return runConfirmingCheck(ctx, l.cfg.Prober, st, d)
 }
 
-// secondCheck checks a domain for the leader, which has advice for the customer already. If the
-// customer's servers disagree, they answer, and nothing is known. It fails if they are too busy.
+// runConfirmingCheck runs a full check and returns only the observation, because the leader already
+// has the advice for the customer. Servers that disagree count as reachable, and leave the records
+// unknown. It returns errNameServersBusy if too many queries are waiting for them.
 func runConfirmingCheck(ctx context.Context, prober dnscheck.Prober, st state.State, d *state.Domain) (helperReply, error) {
 	priority := dnsprobe.PriorityProven
-	if d.VerifiedAt == 0 { // anybody can add such domains
+	if d.VerifiedAt == 0 {
+		// Anyone can add an unproven domain, so its checks get a lower priority.
 		priority = dnsprobe.PriorityUnproven
 	}
 	ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)

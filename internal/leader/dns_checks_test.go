@@ -15,7 +15,8 @@ import (
 	"authd/internal/dnscheck"
 )
 
-// inTerm runs a test in virtual time, with two nodes that help the leader and see what it sees.
+// withTestCluster runs test in virtual time, with a leader and two other nodes that all see the
+// same DNS.
 func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -30,9 +31,9 @@ func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 	})
 }
 
-// A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
-// taken for degraded, and every real removal is found. Unless AUTHD_CHECKED sets the number of
-// domains, the test simulates only ten days.
+// One check in twenty gets no answer, and one server in ten is broken. No healthy domain may be
+// degraded, and every real removal must be detected. The test simulates ten days, or a month if
+// AUTHD_CHECKED sets the number of domains.
 func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -62,7 +63,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		order := random.Perm(domains)[:removals]
 		start := time.Now()
 		for elapsed := time.Duration(0); elapsed < duration+48*time.Hour; elapsed += time.Minute {
-			// The last removal is in time to be found.
+			// Spread out the removals, leaving two days to detect the last one.
 			if len(removed) < removals && elapsed >= duration/time.Duration(removals)*time.Duration(len(removed)) {
 				id := ids[order[len(removed)]]
 				tc.removeRecords(id)
@@ -114,11 +115,12 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
 			t.Errorf("the leader tells %+v", s)
 		}
-		// Of each pause a twentieth more: 44 checks in three hours, and one entry that says that nothing is there.
+		// The interval grows by a twentieth of the time waited, which makes 44 checks in three
+		// hours. Only the first, which finds no records, is committed.
 		if c := tc.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || tc.entryCount() != 1 {
 			t.Errorf("%+v, %d log entries", c, tc.entryCount())
 		}
-		// Another node has checked since, because somebody pressed the button on the set-up page.
+		// Another node has checked since, because a user pressed the button on the setup page.
 		tc.publishRecords(id)
 		st := tc.State()
 		d, _ := st.Domain(id)
@@ -126,7 +128,8 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, at := range []int64{s.CheckedAt - 1, s.CheckedAt + 1} { // the first one came late
+		for _, at := range []int64{s.CheckedAt - 1, s.CheckedAt + 1} {
+			// The first report is older than the leader's and must be ignored.
 			tc.leader.ShareDNSCheck(t.Context(), report, at)
 			if status, _ := tc.leader.LastDNSCheck(t.Context(), id); (len(status.Records) != 0) != (at < s.CheckedAt) {
 				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.CheckedAt, status)
@@ -148,7 +151,7 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 	})
 }
 
-// Whoever adds a domain is told when authd checks it, although the leader's next round is still to come.
+// The time of a new domain's first check must be available even before the leader's next round.
 func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		tc.startTerm()
@@ -192,8 +195,9 @@ func TestReminderForMissingNextKeyRecord(t *testing.T) {
 	})
 }
 
-// Somebody has the set-up pages of hundreds of domains open, in many accounts. Nobody is charged for the checks that this causes,
-// so there must be few. A customer whose domain was verified once is checked every minute all the same.
+// An attacker keeps the setup pages of hundreds of domains open, in many accounts. The resulting
+// checks are not paid for, so they must be limited. A domain that has been verified before is still
+// checked every minute.
 func TestBoostsOfUnprovenDomainsAreLimited(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 1, true)
@@ -274,7 +278,7 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 					tc.endTerm()
 					return
 				}
-				staleDNS := newFakeCustomerDNS(3) // it always finds all records
+				staleDNS := newFakeCustomerDNS(3) // always finds all records
 				tc := newTestCluster(t, dns, []dnscheck.Prober{staleDNS, dns})
 				id := tc.addDomains("acme", 1, true)[0]
 				staleDNS.cnames = dns.cnames
@@ -338,7 +342,8 @@ func TestSelfPreservationEndsAfterSixHours(t *testing.T) {
 	})
 }
 
-// A tenant that removes the records of all its domains holds up no news, as long as others' records are found.
+// A tenant that removes the records of all its domains delays no results, as long as other tenants'
+// records are found.
 func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		flood, other := tc.addDomains("flood", 200, true), tc.addDomains("acme", 20, true)
@@ -359,7 +364,8 @@ func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 	})
 }
 
-// Strangers have several accounts, with many names below a few registered domains, and remove all of their records.
+// An attacker has several accounts with many names below a few registered domains, and removes all
+// their records.
 func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		others := tc.addDomains("acme", 20, true)
@@ -385,7 +391,8 @@ func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
 	})
 }
 
-// One tenant's many domains take half of the checks while another's wait, and all otherwise.
+// A tenant with many domains gets half of the checks while another tenant is waiting, and all of
+// them otherwise.
 func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -411,7 +418,7 @@ func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 	})
 }
 
-// A tenant has many domains, and each check of one of them takes as long as it may.
+// One tenant has many domains, and every check of them takes the maximum time.
 func TestSlowNameServersDoNotDelayOtherTenants(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		tc.dns.slowTenant = "flood"
@@ -431,7 +438,8 @@ func TestSlowNameServersDoNotDelayOtherTenants(t *testing.T) {
 	})
 }
 
-// Somebody has many accounts, each with many claims. A customer who comes later waits for a turn, not for all of them.
+// An attacker has many accounts, each with many claims. A later customer waits for one check per
+// account, not for all of them.
 func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -451,7 +459,8 @@ func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 	})
 }
 
-// The queue is full of claims in two hundred accounts. There is a place for each new customer of others.
+// The scheduler is full of claims from two hundred accounts. Every new domain of a smaller tenant
+// must still get an entry.
 func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
 	var sched checkScheduler
 	for i := range maxWaitingDomains {
@@ -469,7 +478,7 @@ func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
 		sched.setWaitingSince(e, 1)
 		sched.queue.schedule(e, 0)
 	}
-	largest := "free0" // any of them may have made way
+	largest := "free0" // any of them may have lost entries
 	for tenant, n := range sched.tenantEntries {
 		if n > sched.tenantEntries[largest] {
 			largest = tenant
@@ -514,7 +523,7 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 				})
 				tc.startTerm()
 				time.Sleep(12 * time.Hour)
-				tc.endTerm() // another leader goes on counting
+				tc.endTerm() // the next leader must keep counting
 				tc.startTerm()
 				time.Sleep(11 * time.Hour)
 				if s := tc.stateOf(ids[0]); s != state.DomainVerified {
@@ -538,7 +547,8 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 	}
 }
 
-// A new leader goes on where the old one was, although nobody wrote that down.
+// A new leader continues the scan where its predecessor stopped, although the position is not
+// stored.
 func TestScanContinuesAfterLeaderChange(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -565,14 +575,16 @@ func TestScanContinuesAfterLeaderChange(t *testing.T) {
 				twice++
 			}
 		}
-		// Each leader goes back a quarter of an hour: a quarter of the domains is checked twice.
+		// Each leader rewinds by a quarter of an hour, so a quarter of the domains are checked
+		// twice.
 		if len(checkCounts) != 1000 || twice > 300 {
 			t.Errorf("%d of 1000 domains were checked within a day, %d of them more than once", len(checkCounts), twice)
 		}
 	})
 }
 
-// A leader sees that records are gone, and ends before the second check. Nobody else knew.
+// A leader finds that records are missing, and its term ends before the confirming check. No other
+// node knows of the failure.
 func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -604,14 +616,14 @@ func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 	}
 }
 
-// doubts says whether a domain's bad news waits for a second check.
+// hasPendingFailure reports whether a domain has a failure that awaits confirmation.
 func (c *dnsChecker) hasPendingFailure(id state.ID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.entries[id] != nil && c.entries[id].failure != nil
 }
 
-// Good news that could not be written down is not forgotten until the walk comes again.
+// An improvement that could not be committed must be retried without waiting for the next scan.
 func TestDomainIsRecheckedAfterFailedCommit(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, true)[0]
@@ -635,7 +647,7 @@ func TestDomainIsRecheckedAfterFailedCommit(t *testing.T) {
 	})
 }
 
-// A clock that is set back by seconds is not past midnight.
+// Setting the clock back by a few seconds must not be mistaken for passing midnight.
 func TestScanToleratesClockSetBack(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		tc.addDomains("acme", 300, true)
@@ -652,11 +664,11 @@ func TestScanToleratesClockSetBack(t *testing.T) {
 	})
 }
 
-// A customer who adds the records in the last minutes of the 14 days keeps the domain.
+// A customer who adds the records in the last minutes of the 14 days must keep the domain.
 func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 40, false)
-		tc.leader.cfg.MinRoundInterval = 30 * time.Second // two weeks at the usual tick take too long to simulate
+		tc.leader.cfg.MinRoundInterval = 30 * time.Second // two weeks at the default interval take too long to simulate
 		tc.startTerm()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {

@@ -12,47 +12,49 @@ import (
 )
 
 const (
-	// dailyWalk is how long a walk over all domains takes, and hourlyWalk one over those that send
-	// mail. Domains have random IDs, and are visited in order of these. So the time of day says where
-	// the walk is, and no leader has to remember it.
+	// fullScanPeriod is the duration of a scan of all domains, and activeScanPeriod that of a scan
+	// of the domains that send mail. Domains are scanned in the order of their random IDs, so the
+	// time of day determines the position of a scan, and no leader has to store it.
 	fullScanPeriod   = 24 * time.Hour
 	activeScanPeriod = time.Hour
-	// walkBack is how far a new leader goes back. Its predecessor may have been late. It may also have seen that
-	// records are gone, and nobody but it knew that until a second check, confirmAfter later.
+	// scanRewindDuration is how much of the scan a new leader repeats. Its predecessor may have
+	// been behind, or may have found a failure that was still only in its memory, awaiting
+	// confirmation.
 	scanRewindDuration = confirmDelay + 5*time.Minute
-	// walkRound is how many visits of walks a round begins, and walkFlight how many are under way.
-	// Where a DNS host is slow, visits take long, and the walk comes later.
+	// These limit the checks that the scans start in one round and that are running at one time. If
+	// a DNS provider is slow, the scans fall behind.
 	maxScanChecksPerRound = 400
 	maxScanChecksInFlight = 1024
-	// activeWithin is how long after a mail server asked for its key a domain is visited hourly, in
-	// seconds.
+	// activeDomainSeconds is how long a domain is checked hourly after a mail server has fetched
+	// its key.
 	activeDomainSeconds = 24 * 3600
-	// activeTime bounds asking the members for these domains.
+	// activeQueryTimeout limits the request to the other nodes for the domains that send mail.
 	activeQueryTimeout = 10 * time.Second
 )
 
-// walks are the leader's ways through all domains. mu of dnsChecks guards them.
+// A domainScanner tracks the progress of the periodic scans of all domains. It is guarded by
+// dnsChecker.mu.
 type domainScanner struct {
-	lastRoundAt int64             // when a round was last here, in nanoseconds since 1970; 0: never
-	cursor      state.ID          // where the daily walk goes on
-	scanning    map[state.ID]bool // domains whose visits are under way
-	// active are domains of the present share that send mail, and are to be visited; share is its
-	// number plus one.
+	lastRoundAt int64             // in Unix nanoseconds; 0 before the first round
+	cursor      state.ID          // where the full scan continues
+	scanning    map[state.ID]bool // domains with a running check that a scan started
+	// active holds the domains of the current ID shard that send mail and have yet to be checked.
+	// activeShard is the number of that shard plus one.
 	active      []state.ID
 	activeShard int
-	// visits are domains to be visited once more: those whose keys an emergency replaced, and those that send mail
-	// and that the leader before visited last.
+	// rechecks holds the domains that need an extra check: those whose keys an emergency rotation
+	// replaced, and the active domains that the previous leader checked last.
 	rechecks []state.ID
 }
 
-// placeAt is the ID that a walk has reached at a time.
+// scanPositionAt returns the ID that a scan with the given period has reached at time now.
 func scanPositionAt(now time.Time, period time.Duration) (id state.ID) {
 	fraction, _ := bits.Div64(uint64(now.UnixNano()%int64(period)), 0, uint64(period))
 	binary.BigEndian.PutUint64(id[:8], fraction)
 	return id
 }
 
-// nextVisit is when the daily walk comes to an ID.
+// nextScanAt returns the next time at which the full scan reaches id.
 func nextScanAt(id state.ID, now time.Time) time.Time {
 	fraction, _ := bits.Mul64(binary.BigEndian.Uint64(id[:8]), uint64(fullScanPeriod))
 	at := now.Truncate(fullScanPeriod).Add(time.Duration(fraction))
@@ -62,14 +64,16 @@ func nextScanAt(id state.ID, now time.Time) time.Time {
 	return at
 }
 
-// walked gives the domains that the walks have come to, without those that are being checked anyway.
+// scanDue advances the scans and returns checks for the domains that they have reached. It skips
+// domains that are scheduled or already being checked.
 func (s *domainScanner) scanDue(st state.State, now time.Time, isScheduled func(state.ID) bool) (jobs []checkJob) {
 	until := scanPositionAt(now, fullScanPeriod)
 	switch {
 	case s.lastRoundAt == 0:
 		s.scanning = make(map[state.ID]bool)
 		s.cursor = scanPositionAt(now.Add(-scanRewindDuration), fullScanPeriod)
-	case now.UnixNano() < s.lastRoundAt: // the clock was set back; otherwise this would look like midnight
+	case now.UnixNano() < s.lastRoundAt:
+		// The clock was set back, which must not be mistaken for passing midnight.
 		s.cursor = until
 	}
 	s.lastRoundAt = now.UnixNano()
@@ -80,7 +84,8 @@ func (s *domainScanner) scanDue(st state.State, now time.Time, isScheduled func(
 			s.scanning[d.ID] = true
 		}
 	}
-	if string(until[:]) < string(s.cursor[:]) && s.scanTo(st, state.ID{}, hasCapacity, addJob) { // past midnight
+	if string(until[:]) < string(s.cursor[:]) && s.scanTo(st, state.ID{}, hasCapacity, addJob) {
+		// The scan has wrapped around at midnight.
 		s.cursor = state.ID{}
 	}
 	if string(s.cursor[:]) < string(until[:]) {
@@ -98,7 +103,8 @@ func (s *domainScanner) scanDue(st state.State, now time.Time, isScheduled func(
 	return jobs
 }
 
-// walkTo goes on to an ID, or to the end if it is zero, and says whether there was room for all.
+// scanTo visits the domains from the cursor up to until, or to the end if until is zero. It returns
+// false if it ran out of capacity first.
 func (s *domainScanner) scanTo(st state.State, until state.ID, hasCapacity func() bool, visit func(*state.Domain)) bool {
 	for d := range st.Domains(s.cursor) {
 		if until != (state.ID{}) && string(d.ID[:]) >= string(until[:]) {
@@ -114,9 +120,9 @@ func (s *domainScanner) scanTo(st state.State, until state.ID, hasCapacity func(
 	return true
 }
 
-// askActive asks the members which domains send mail, of the share of IDs whose turn it is. Those of
-// the share before that had no visit yet are left to the next hour. A new leader also asks for the shares that its
-// predecessor visited last.
+// fetchActiveDomains asks all nodes, in the background, which domains of the current ID shard send
+// mail. It does so once per shard. Unchecked domains of the previous shard wait for the next hour.
+// A new leader also fetches the shards that its predecessor scanned last.
 func (c *dnsChecker) fetchActiveDomains(now time.Time) {
 	shard := shardAt(now)
 	c.mu.Lock()
@@ -134,7 +140,8 @@ func (c *dnsChecker) fetchActiveDomains(now time.Time) {
 		if isFirst {
 			if first := shardAt(now.Add(-scanRewindDuration)); first <= shard {
 				c.recheck(c.term.KeyUsage.FetchedDomains(ctx, first, shard, since))
-			} else { // past the hour
+			} else {
+				// The range wraps around at the full hour.
 				c.recheck(c.term.KeyUsage.FetchedDomains(ctx, first, keyusage.NumShards, since))
 				c.recheck(c.term.KeyUsage.FetchedDomains(ctx, 0, shard, since))
 			}
@@ -145,7 +152,7 @@ func (c *dnsChecker) fetchActiveDomains(now time.Time) {
 	})
 }
 
-// shareAt is the share of IDs that the hourly walk has reached at a time.
+// shardAt returns the ID shard that the hourly scan has reached at time now.
 func shardAt(now time.Time) int {
 	return int(scanPositionAt(now, activeScanPeriod)[0]) * keyusage.NumShards / 256
 }

@@ -21,21 +21,23 @@ import (
 	"authd/zone/zonetest"
 )
 
-// wireEnv is the number of domains of the long form, which measures what a check costs:
+// scanDomainsEnv names the environment variable that sets the number of domains and makes the test
+// report the cost of a check:
 //
-//	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestQuietDayOnTheWire -v
+//	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestDailyScanAgainstRealNameServers -v
 const scanDomainsEnv = "AUTHD_DNS_CHECKS"
 
-// Addresses of the servers.
+// These constants configure the lab.
 const (
 	labRootAddr     = "192.0.2.10"
 	labResolverAddr = "192.0.2.100"
-	// wireAtOnce is how many checks are under way at once.
+	// labConcurrency is the number of checks that run at once.
 	labConcurrency = 64
 )
 
-// TestQuietDayOnTheWire checks each domain once, as the daily walk does, with real questions to real name servers.
-// Each customer has a zone that nobody asked for before. All is as the machine has it, so nothing is written down.
+// TestDailyScanAgainstRealNameServers checks each domain once, as the daily scan does, with real
+// queries to real name servers. No customer's zone is cached beforehand. All records match the
+// state, so nothing may be committed.
 func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	domains, measure := 300, false
 	if text := os.Getenv(scanDomainsEnv); text != "" {
@@ -70,7 +72,7 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	runtime.GC()
 	runtime.ReadMemStats(&memAfter)
 	counts := checker.currentCounts()
-	retried := counts.Unknown // on a busy machine, name servers answer too late for some checks, and authd checks again
+	retried := counts.Unknown // on a busy machine, some checks time out and are repeated
 	counts.Unknown = 0
 	if checked != domains+int(retried) || counts != (DNSCheckCounts{Unchanged: uint64(domains)}) || tc.entryCount() != entries || len(checker.entries) != 0 {
 		t.Errorf("%d checks of %d domains found %+v, and wrote %d log entries; %d domains are remembered", checked, domains, counts, tc.entryCount()-entries, len(checker.entries))
@@ -82,7 +84,8 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	}
 }
 
-// checkAll walks through a day, as fast as the name servers answer.
+// scanOneDay runs one day's scan as fast as the name servers answer, and returns the number of
+// checks.
 func scanOneDay(checker *dnsChecker, st state.State) (checked int) {
 	sem := make(chan struct{}, labConcurrency)
 	var wg sync.WaitGroup
@@ -101,14 +104,14 @@ func scanOneDay(checker *dnsChecker, st state.State) (checked int) {
 	return checked
 }
 
-// zonesEach is how many zones a server has, and hostsEach at how many addresses: each gets ten questions a second at
-// most. A server with more zones would take long to start.
+// Each lab server has zonesPerServer zones, because more would make it slow to start. It has
+// addrsPerServer addresses, because each address gets at most ten queries a second.
 const (
 	zonesPerServer = 2000
 	addrsPerServer = 50
 )
 
-// startCustomers serves the zones of all customers, and those above.
+// startCustomerServers serves all customers' zones, and starts the parent zones and a resolver.
 func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 	lab.Helper()
 	zones := map[string]string{}
@@ -140,7 +143,7 @@ func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 	startRootAndResolver(lab, tldZone.String())
 }
 
-// startAbove serves the root and test., and starts a resolver.
+// startRootAndResolver serves the root zone and the zone "test.", and starts a resolver.
 func startRootAndResolver(lab *zonetest.Lab, tldZone string) {
 	lab.Helper()
 	lab.StartKnot("root", []string{labRootAddr}, map[string]string{".": ". NS a.root.\na.root. A " + labRootAddr + "\ntest. NS a.root.\n", "test.": tldZone}, "test.")
@@ -151,7 +154,7 @@ func startRootAndResolver(lab *zonetest.Lab, tldZone string) {
 	lab.StartUnbound(labResolverAddr, ". NS a.root.\na.root. A "+labRootAddr+"\n", r.Answer[0].String())
 }
 
-// processorTime is what this process has used.
+// processCPUTime returns the user and system CPU time that this process has used.
 func processCPUTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage

@@ -1,40 +1,43 @@
-// Package leader does what nobody requests: it takes the steps of keys that are due, carries
-// rotations of many domains forward, and asks customers' and registrars' DNS.
+// Package leader runs the cluster's background jobs. It performs the key life cycle steps that are
+// due, advances bulk rotations, checks the DNS of customers and the delegations of platform zones,
+// monitors secondaries, delivers webhooks and renews the public certificate.
 //
-// Only the cluster's leader does it. A node gives it a context that ends with the node's term
-// (Leader.Lead), and what it remembers ends there too: the next leader finds in the replicated
-// state where to go on.
+// The jobs run only on the Raft leader. The node calls [Leader.Lead] with a context that ends with
+// its term, and everything held in memory ends with it. The next leader resumes from the replicated
+// state.
 //
-// It decides nothing about what may happen. cluster/state says what is due, and checks each step
-// again when it is applied. A step is never taken by a clock that most nodes don't agree with
-// (Node.TimeMoves), and no key signs before all serving nodes were seen to answer with it.
+// The package does not decide what is allowed. Package state determines what is due, and validates
+// each step again when it is applied. No step is timed by a clock that disagrees with the majority
+// of nodes ([Node.ClockTrusted]), and no key signs until all serving nodes have been seen to serve
+// its record.
 //
 // # Decisions
 //
-//   - Good news counts at once and from any node, bad news after a second check. A false "gone" could stop a customer's mail. So another
-//     node checks again ten minutes later. If the records of many customers disappear at the same time, authd suspects its own resolvers,
-//     and waits (self_preservation.go).
-//   - The leader stores little about customers' DNS. It goes through all domains in the order of their random IDs, and the time of
-//     day determines its position. So a new leader continues at the same place, and only changes are written to the log
-//     (dns_checks_walk.go).
+//   - A record that is found counts at once, whichever node finds it. A missing record counts only
+//     after another node has confirmed it ten minutes later, because a false alarm could stop a
+//     customer's mail. If the records of many customers disappear at the same time, the leader
+//     suspects its own resolvers and waits.
+//   - The leader stores little about customers' DNS. It scans all domains in the order of their
+//     random IDs, and the time of day determines the position of the scan. A new leader therefore
+//     continues at the same position, and only changes are written to the Raft log.
 //
-// # Where things are
+// # Where to start
 //
-//   - leader.go is a term, and what others ask about it.
-//   - steps.go takes the steps of keys, retired.go ends old ones, cookies.go renews the secret of
-//     DNS cookies, reseal.go seals private keys under another key-encryption key.
-//   - rotations.go carries rotations of many domains forward.
-//   - propagation.go is the proof that all serving nodes answer with a change.
-//   - dns_checks.go checks customers' DNS: dns_checks_walk.go all domains in turn, dns_checks_queue.go those
-//     that wait for records or lost some. dns_checks_news.go tells good news from bad, dns_checks_second.go has another
-//     node confirm bad news, and self_preservation.go holds back bad news of too many domains. dns_checks_ask.go answers what others
-//     ask about DNS checks.
-//   - parents.go asks what registrars hold of the platform zones, parents_down.go moves signing out of
-//     one that resolvers do not find.
-//   - secondaries.go tells secondaries of changes, and asks what they have. secondaries_join.go lets them into the NS records and out,
-//     and delegated.go has the zones of customers who delegated.
-//   - waits.go has all deadlines, and remembers what waits.
-//   - webhooks.go sends events to webhooks, webhooks_endpoint.go says which one is next, and when.
+// Read [Leader], [Config] and the type term first. Each job has an unexported type:
 //
-// Read cluster next: it replicates what is proposed here. cluster/state says what is due, and why.
+//   - rotator proposes key steps, advances bulk rotations, renews secrets, and reseals private keys
+//     under a new key-encryption key.
+//   - propagationChecker verifies that all serving nodes and secondaries serve a new record.
+//   - revokedKeyMonitor finds mail servers that may still sign with revoked keys.
+//   - dnsChecker checks customers' records. Its checkScheduler queues the domains that need
+//     attention, and its domainScanner covers the rest.
+//   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
+//     signing away from a zone that resolvers cannot resolve.
+//   - secondaryMonitor notifies secondaries, polls their serials, and adds them to the NS records
+//     or removes them.
+//   - webhookDispatcher delivers events to webhooks.
+//   - certRenewer obtains the public certificate.
+//
+// The function defaultWaitPolicies lists the timeouts of all waits for something outside the
+// cluster. Read package cluster next, which replicates the commands proposed here.
 package leader

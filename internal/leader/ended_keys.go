@@ -17,32 +17,34 @@ import (
 )
 
 const (
-	// endedGrace is how long mail servers have to fetch the next key, before somebody is told. They ask every minute.
+	// revokedKeyGracePeriod is how long mail servers have to fetch the next key before an issue is
+	// raised. They poll every minute.
 	revokedKeyGracePeriod = 2 * time.Minute
-	// maxEnded bounds the keys that the leader asks the nodes about. After an emergency of many domains, a mail server that
-	// lags has most of the old keys, so these are enough to find it.
+	// maxWatchedKeys limits the revoked keys that the leader asks the nodes about. After a bulk
+	// emergency rotation, a lagging mail server has most of the old keys, so a sample is enough to
+	// find it.
 	maxWatchedKeys = 1000
-	// maxNamedSigners bounds the mail servers that a check names.
+	// maxNamedSigners limits the mail servers for which an issue is raised.
 	maxNamedSigners = 5
 )
 
-// EndedUse says that a mail server may still sign with keys that were revoked, or that an emergency replaced. Receivers
-// refuse such mail, now or within ten minutes.
+// A RevokedKeyUse reports a mail server that may still be signing with keys that were revoked, or
+// replaced in an emergency. Receivers reject such mail, at once or within ten minutes.
 type RevokedKeyUse struct {
 	Signer  keyusage.Signer `cbor:"1,keyasint"`
 	NumKeys int             `cbor:"2,keyasint"`
-	Since   int64           `cbor:"3,keyasint"` // when the first of them ended, in seconds since 1970
+	Since   int64           `cbor:"3,keyasint"` // when the first of the keys was withdrawn, in Unix seconds
 }
 
-// endedKeys watches the keys that have just ended, whoever ended them. It finds them by the events, so a new leader knows
-// them too.
+// A revokedKeyMonitor finds mail servers that may still sign with recently revoked keys. It learns
+// of those keys from the audit events, so a new leader knows them too.
 type revokedKeyMonitor struct {
 	term    *term
-	lastSeq uint64                    // the last event that was checked
-	watched map[keyusage.KeyRef]int64 // when the key ended
+	lastSeq uint64                    // last audit event examined
+	watched map[keyusage.KeyRef]int64 // when each key was withdrawn
 
-	mu   sync.Mutex      // guards using
-	uses []RevokedKeyUse // in order
+	mu   sync.Mutex      // guards uses
+	uses []RevokedKeyUse // sorted by signer
 }
 
 func newRevokedKeyMonitor(t *term) *revokedKeyMonitor {
@@ -58,7 +60,7 @@ func (m *revokedKeyMonitor) run() {
 	}
 }
 
-// find watches the keys that ended since the last time.
+// watchNewlyRevoked starts to watch the keys that have been withdrawn since the last call.
 func (m *revokedKeyMonitor) watchNewlyRevoked() {
 	st := m.term.Node.State()
 	since := st.Time() - keyusage.MaxSignerCacheTTL(st)
@@ -89,7 +91,8 @@ func (m *revokedKeyMonitor) watchNewlyRevoked() {
 	m.lastSeq = head
 }
 
-// endedAt is since when no mail server may sign with a key; 0: it may.
+// signingForbiddenAt returns the time since which mail servers must not sign with k, or 0 if they
+// still may.
 func signingForbiddenAt(k *keys.Key) int64 {
 	if k.RevokeDeadline != 0 && (k.Stage == keys.Retired || k.Stage == keys.Revoked) {
 		return k.RetiredAt
@@ -97,7 +100,7 @@ func signingForbiddenAt(k *keys.Key) int64 {
 	return k.RevokedAt
 }
 
-// ask asks the nodes who still signs with the watched keys.
+// refreshUses asks the nodes which mail servers still use the watched keys, and stores the result.
 func (m *revokedKeyMonitor) refreshUses() {
 	now := m.term.Now().Unix()
 	refs := make([]keyusage.KeyRef, 0, len(m.watched))
@@ -126,7 +129,7 @@ func (m *revokedKeyMonitor) refreshUses() {
 	m.uses = uses
 }
 
-// lives is when each mail server was last heard of.
+// signersLastSeen returns the time at which each mail server last contacted a node.
 func (m *revokedKeyMonitor) signersLastSeen() map[keyusage.Signer]int64 {
 	lastSeen := make(map[keyusage.Signer]int64)
 	all, _ := m.term.KeyUsage.Signers(m.term.ctx)
@@ -136,10 +139,12 @@ func (m *revokedKeyMonitor) signersLastSeen() map[keyusage.Signer]int64 {
 	return lastSeen
 }
 
-// weigh adds the mail servers that may sign with a key that ended. It forgets the key if nobody can.
+// countKeyUses adds to bySigner the mail servers that may still sign with a withdrawn key. It stops
+// watching the key once none can.
 //
-// A mail server without a name does not say what it signs with. If it was heard of since the key ended, it gets the next key
-// before it signs for the domain again. So it only counts while it is silent, for example because its token was revoked.
+// An unnamed mail server does not report which key it signs with. If it has contacted a node since
+// the key was withdrawn, it will fetch the next key before it signs for the domain again. It
+// therefore counts only while it is unresponsive, for example because its token was revoked.
 func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, report *keyusage.KeyReport, now int64, lastSeen map[keyusage.Signer]int64, bySigner map[keyusage.Signer]*RevokedKeyUse) {
 	at := m.watched[ref]
 	fetches := platformSigners(report.SignersOnOldKey(keyPolicyOf(st, ref.Domain).EffectiveCacheTTL(st.Time()), now))
@@ -168,8 +173,9 @@ func (m *revokedKeyMonitor) countKeyUses(st state.State, ref keyusage.KeyRef, re
 	}
 }
 
-// ofPlatform are the platform's own mail servers. Those of a tenant sign for its own domains alone, and anybody could have
-// the platform's staff called out by what a program of theirs says.
+// platformSigners removes the fetches by tenants' mail servers, modifying the slice in place. Those
+// servers sign only for their tenant's domains, and a tenant must not be able to page the
+// platform's staff.
 func platformSigners(fetches []keyusage.SignerFetch) []keyusage.SignerFetch {
 	return slices.DeleteFunc(fetches, func(s keyusage.SignerFetch) bool { return s.Signer.Tenant != "" })
 }
@@ -180,7 +186,8 @@ func (m *revokedKeyMonitor) currentUses() []RevokedKeyUse {
 	return m.uses
 }
 
-// wrong names the first of the mail servers that may sign with keys that ended.
+// issues returns an issue for each of the first maxNamedSigners mail servers that may sign with
+// revoked keys.
 func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
 	uses := m.currentUses()
 	for _, u := range uses[:min(len(uses), maxNamedSigners)] {
@@ -190,7 +197,8 @@ func (m *revokedKeyMonitor) issues() (list []cluster.Issue) {
 	return list
 }
 
-// EndedUses asks the leader which mail servers may sign with keys that ended. ok is false if no leader answers.
+// RevokedKeyUses asks the leader which mail servers may still sign with revoked keys. If no leader
+// answers, ok is false.
 func (l *Leader) RevokedKeyUses(ctx context.Context) (list []RevokedKeyUse, ok bool) {
 	return callLeader[[]RevokedKeyUse](ctx, l, leaderRequest{Kind: requestRevokedKeyUses})
 }

@@ -28,7 +28,7 @@ import (
 	"authd/zone"
 )
 
-// Node is what the leader needs of a *cluster.Node; see there for the contracts.
+// Node is the part of [cluster.Node] that the leader's jobs use. See that type for the contracts.
 type Node interface {
 	State() state.State
 	ZoneIndex() *zone.Index
@@ -43,7 +43,8 @@ type Node interface {
 
 var _ Node = (*cluster.Node)(nil)
 
-// Serving is what the leader needs of a *cluster.Serving; see there for the contracts.
+// ServingNodes is the part of [cluster.ServingNodes] that the leader's jobs use. See that type for
+// the contracts.
 type ServingNodes interface {
 	List() []cluster.Member
 	ConfirmApplied(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
@@ -51,7 +52,8 @@ type ServingNodes interface {
 
 var _ ServingNodes = (*cluster.ServingNodes)(nil)
 
-// Material is what the leader needs of a *keyring.Maker; see there for the contracts.
+// Keyring is the part of [keyring.Keyring] that the leader's jobs use. See that type for the
+// contracts.
 type Keyring interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
 	GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
@@ -61,7 +63,8 @@ type Keyring interface {
 
 var _ Keyring = (*keyring.Keyring)(nil)
 
-// Usage is what the leader needs of a *keyusage.Record; see there for the contracts.
+// KeyUsage is the part of [keyusage.Tracker] that the leader's jobs use. See that type for the
+// contracts.
 type KeyUsage interface {
 	KeyReportsAt(ctx context.Context, now int64, refs []keyusage.KeyRef) []keyusage.KeyReport
 	FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID
@@ -70,70 +73,76 @@ type KeyUsage interface {
 
 var _ KeyUsage = (*keyusage.Tracker)(nil)
 
-// Config is what New needs. Every field is required unless it says otherwise.
+// Config configures a [Leader]. All fields are required unless noted otherwise.
 type Config struct {
-	// Node is this node, which is not started yet.
+	// Node is the local node, which must not have been started yet.
 	Node Node
-	// Serving are the nodes that must answer DNS with each change.
+	// Serving tracks the nodes that must serve each change over DNS.
 	Serving ServingNodes
-	// Material makes keys and encrypts secrets.
+	// Keyring generates keys and encrypts secrets.
 	Keyring Keyring
-	// Usage says which mail servers use which keys.
+	// KeyUsage reports which mail servers use which keys.
 	KeyUsage KeyUsage
-	// KEKs seals private keys anew.
+	// KEKs holds the key-encryption keys that are used to reseal private keys.
 	KEKs keys.KEKStore
-	// Customers asks customers' DNS; nil: there are no DNS checks.
+	// Prober queries customers' DNS. If it is nil, there are no DNS checks.
 	Prober dnscheck.Prober
-	// Validates says whether any resolver of this node checks DNSSEC signatures; an error: none
-	// answered; nil: nobody does.
+	// ResolverValidatesDNSSEC reports whether any of this node's resolvers validates DNSSEC
+	// signatures. It returns an error if none answers. If it is nil, the resolvers are not checked.
 	ResolverValidatesDNSSEC func(ctx context.Context) (bool, error)
-	// Parent asks what the zone above a platform zone says of it; an error: nobody could be
-	// asked. nil: no such asking.
+	// QueryParent fetches the delegation of a platform zone from its parent zone. It returns an
+	// error if no server could be queried. If it is nil, delegations are not checked.
 	QueryParent func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
-	// Serves asks what answers at an address for a platform zone; nil: nobody asks.
+	// QueryZoneHost queries the server at addr for a platform zone's SOA record. It may be nil.
 	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost
-	// Fitting asks the server that signs a platform zone which DS records fit its keys, and which one it wants; nil: nobody asks.
+	// QueryDS fetches a platform zone's DNSSEC keys from the server at addr. It returns the DS
+	// records that match them, and the one that the server wants the parent to publish. It may be
+	// nil.
 	QueryDS func(ctx context.Context, addr netip.Addr, apex zone.Name) (matching []string, requested string, err error)
-	// Deliver sends an event to a webhook; nil: nobody gets any. It returns soon after ctx ends.
+	// DeliverWebhook sends an event to a webhook. It must return soon after ctx is done. If it is
+	// nil, no webhooks are delivered.
 	DeliverWebhook func(ctx context.Context, d Delivery) DeliveryResult
-	// Notify tells a secondary that a zone changed, and Serial asks it at one of its addresses which
-	// serial it has. nil: nobody follows secondaries.
+	// SendNotify tells a secondary that a zone has changed, and QuerySerial returns the zone's
+	// serial at one of the secondary's addresses. If either is nil, secondaries are not monitored.
 	SendNotify  func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
 	QuerySerial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex zone.Name) (uint32, error)
-	// Certify gets a certificate from a CA. nil: there is no public certificate.
+	// ObtainCertificate requests a certificate from an ACME CA. If it is nil, there is no public
+	// certificate.
 	ObtainCertificate func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
-	// Logger takes what an operator must know.
+	// Logger receives messages for the operator.
 	Logger *slog.Logger
-	// Now is the clock that says what is due. Required.
+	// Now is the clock that determines what is due.
 	Now func() time.Time
-	// Random is the entropy of secrets and nonces. Required.
+	// Random is the source of entropy for secrets and nonces.
 	Random io.Reader
 
-	// Sleep is the longest pause between two rounds of what is due; 0: ten seconds. Refused is
-	// how long a step that was refused is left alone; 0: half a minute.
+	// MaxRoundInterval is the longest time between two rounds of due tasks; zero means 10 seconds.
+	// RejectionBackoff is the delay before a rejected step is proposed again; zero means 30
+	// seconds.
 	MaxRoundInterval, RejectionBackoff time.Duration
-	// Idle is the shortest pause between two rounds of any work; 0: each has its own. Tests of years set it.
+	// MinRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
+	// simulate years set it.
 	MinRoundInterval time.Duration
-	// Ask asks a node's DNS server for keys; nil: over TCP.
+	// QueryTXT queries a DNS server for key records. If it is nil, a TCP client is used.
 	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }
 
-// Leader does the work that no request starts, such as key rotations, while its node leads. Safe
-// for concurrent use.
+// A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
+// node has one, and its query methods work on any node. It is safe for concurrent use.
 type Leader struct {
 	cfg           Config
-	term          atomic.Pointer[term] // the one that goes on; nil: none
-	parentFlights singleflight.Group   // of parents, by apex; also where this node does not lead
-	helperSem     chan struct{}        // one for each DNS check that this node does for the leader
-	counts        DNSCheckCounts       // of the terms that ended; mu guards it
+	term          atomic.Pointer[term] // the current term, or nil if this node is not the leader
+	parentFlights singleflight.Group   // deduplicates parent checks by apex, on any node
+	helperSem     chan struct{}        // limits the DNS checks that this node runs for the leader
+	counts        DNSCheckCounts       // totals of finished terms; guarded by mu
 	mu            sync.Mutex
 
-	waitPolicies map[waitReason]waitPolicy // never changed while it leads
+	waitPolicies map[waitReason]waitPolicy // read-only during a term
 }
 
 var _ cluster.LeaderJobs = (*Leader)(nil)
 
-// New gives a node its leader.
+// New returns a Leader and registers it with cfg.Node.
 func New(cfg Config) (*Leader, error) {
 	switch {
 	case cfg.Node == nil:
@@ -164,8 +173,8 @@ func New(cfg Config) (*Leader, error) {
 	return l, nil
 }
 
-// term is a leader's work and memory, from its election until another node leads. The next leader
-// begins with the replicated state alone.
+// A term holds the jobs and in-memory data of one period of leadership. The next leader starts from
+// the replicated state alone.
 type term struct {
 	Config
 	leader      *Leader
@@ -182,7 +191,7 @@ type term struct {
 	waits       waitTracker
 }
 
-// Lead implements cluster.Leader.
+// Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
 func (l *Leader) Lead(ctx context.Context) {
 	t := &term{Config: l.cfg, leader: l, ctx: ctx}
 	if t.QueryTXT == nil {
@@ -222,7 +231,7 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.wg.Wait()
 }
 
-// sleep waits, and says whether the term goes on.
+// sleep waits for d. It returns false if the term ends first.
 func (t *term) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -232,41 +241,42 @@ func (t *term) sleep(d time.Duration) bool {
 	}
 }
 
-// ended keeps what is counted over all terms.
+// endTerm clears the current term and adds its DNS check counts to the totals.
 func (l *Leader) endTerm(t *term) {
-	l.mu.Lock() // so that nobody reads the counts without those of this term
+	l.mu.Lock() // readers must not see the totals without this term's counts
 	defer l.mu.Unlock()
 	l.term.Store(nil)
 	l.counts = l.counts.plus(t.dnsChecker.currentCounts())
 }
 
-// question is what another node asks the leader. Without Subject, it is which nodes a domain's standby
-// keys wait for.
+// A leaderRequest is a request from any node to the leader's jobs. A zero Kind asks which nodes a
+// domain's standby keys are waiting for.
 type leaderRequest struct {
 	Domain  state.ID    `cbor:"1,keyasint"`
 	Kind    requestKind `cbor:"2,keyasint"`
 	Webhook string      `cbor:"3,keyasint,omitempty"`
-	// Found is what the asking node saw in the domain's DNS.
+	// Result is the sender's own DNS check of the domain, for requestStoreDNSCheck.
 	Result *DNSCheckStatus `cbor:"4,keyasint,omitempty"`
-	// Domains are those of a question about several.
+	// Domains lists the domains for requestLastDNSChecks.
 	Domains []state.ID `cbor:"5,keyasint,omitempty"`
 }
 
+// A requestKind selects the operation of a leaderRequest.
 type requestKind uint8
 
 const (
-	requestLastDNSCheck    requestKind = 1 // the last DNS check of the domain
-	requestCheckSoon       requestKind = 2 // to check it soon
-	requestConfirmMissing  requestKind = 3 // to believe bad news that waits
-	requestWebhookAttempts requestKind = 4 // the last deliveries to a webhook
-	requestSecondaryStates requestKind = 5 // what secondaries have
-	requestRevokedKeyUses  requestKind = 6 // who may sign with keys that ended
-	requestStoreDNSCheck   requestKind = 7 // to remember what the asking node saw in the domain's DNS
-	requestLastDNSChecks   requestKind = 8 // the last check of each of several domains
-	requestSuspectDomains  requestKind = 9 // verified domains with trouble that their state does not show
+	requestLastDNSCheck    requestKind = 1 // get the domain's last DNS check
+	requestCheckSoon       requestKind = 2 // check the domain soon
+	requestConfirmMissing  requestKind = 3 // accept failures held by self-preservation
+	requestWebhookAttempts requestKind = 4 // get a webhook's recent deliveries
+	requestSecondaryStates requestKind = 5 // get the secondaries' serials
+	requestRevokedKeyUses  requestKind = 6 // get the signers that may use revoked keys
+	requestStoreDNSCheck   requestKind = 7 // cache the sender's DNS check of the domain
+	requestLastDNSChecks   requestKind = 8 // get the last DNS checks of several domains
+	requestSuspectDomains  requestKind = 9 // get verified domains with unconfirmed problems
 )
 
-// Answer implements cluster.Leader.
+// HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.
 func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
 	var req leaderRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
@@ -279,7 +289,7 @@ func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
 	return t.handleRequest(req), nil
 }
 
-// answer answers a question of another node, or of the API here.
+// handleRequest serves a request from another node or from the local API server.
 func (t *term) handleRequest(req leaderRequest) any {
 	switch req.Kind {
 	case requestLastDNSCheck:
@@ -310,7 +320,8 @@ func (t *term) handleRequest(req leaderRequest) any {
 	return t.propagation.listWaits(req.Domain)
 }
 
-// askLeader answers a question about the leader's work on any node. ok is false if no leader answers.
+// callLeader sends req to the leader, which may be this node, and returns the reply. If no leader
+// answers, ok is false.
 func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply T, ok bool) {
 	if t := l.term.Load(); t != nil {
 		reply, ok = t.handleRequest(req).(T)
@@ -320,7 +331,8 @@ func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply
 	return reply, ok
 }
 
-// askHere answers a question on the leader alone, for metrics. Other nodes have nothing to say.
+// callIfLeader serves req if this node is the leader, and otherwise returns the zero value. It is
+// for metrics that only the leader exports.
 func callIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
 	if t := l.term.Load(); t != nil {
 		reply, _ = t.handleRequest(req).(T)
@@ -330,7 +342,8 @@ func callIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
 
 var errNoDomain = errors.New("there is no such domain")
 
-// Help implements cluster.Leader: it does a second check of a customer's DNS.
+// HandleHelperCall implements [cluster.LeaderJobs]. It repeats a check of a customer's domain or of
+// a platform zone on behalf of the leader.
 func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
 	var req helperRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
@@ -345,22 +358,24 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 	return l.serveHelperCheck(ctx, req)
 }
 
-// Waiting asks the leader which nodes a domain's standbys wait for; nothing where
-// there is no leader to ask.
+// DomainPropagationWaits asks the leader which nodes and secondaries a domain's standby keys are
+// waiting for. It returns nil if no leader answers.
 func (l *Leader) DomainPropagationWaits(ctx context.Context, id state.ID) []PropagationWait {
 	list, _ := callLeader[[]PropagationWait](ctx, l, leaderRequest{Domain: id})
 	return list
 }
 
-// PropagationWaits are all that this node waits for as the leader, for metrics.
+// PropagationWaits returns the propagation waits of all domains, for metrics. It returns nil unless
+// this node is the leader.
 func (l *Leader) PropagationWaits() []PropagationWait {
 	return callIfLeader[[]PropagationWait](l, leaderRequest{})
 }
 
-// checksLate is when DNS checks are too late. Those of 5,000 new customers at one DNS host are ten minutes late.
+// maxDNSCheckLag is how long DNS checks may be overdue before that is an issue. For comparison,
+// 5,000 new customers at one DNS provider cause a lag of ten minutes.
 const maxDNSCheckLag = 20 * time.Minute
 
-// Wrong implements cluster.Leader.
+// Issues implements [cluster.LeaderJobs]. It returns nil unless this node is the leader.
 func (l *Leader) Issues() []cluster.Issue {
 	t := l.term.Load()
 	if t == nil {

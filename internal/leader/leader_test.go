@@ -20,23 +20,23 @@ import (
 	"authd/zone"
 )
 
-// What whole nodes do under a leader is tested in package cluster. Here is what needs none.
+// Package cluster tests the leader's jobs on complete nodes. The tests here need no cluster.
 
-// fakeNode has a machine and no cluster.
+// A fakeNode applies commands directly to a state, without Raft.
 type fakeNode struct {
 	Node
 	ServingNodes
 	Keyring
 	KeyUsage
 	t              testing.TB
-	mu             sync.Mutex // guards machine, entries and stuck
+	mu             sync.Mutex // guards st, numProposed and noQuorum
 	st             state.State
-	numProposed    int           // that were proposed
-	noQuorum       bool          // nothing is committed
-	activeDomains  []state.ID    // domains that mail servers use
-	helpers        []*Leader     // of the other nodes
+	numProposed    int           // commands proposed so far
+	noQuorum       bool          // makes proposals fail
+	activeDomains  []state.ID    // domains whose keys mail servers fetch
+	helpers        []*Leader     // the Leaders of the other nodes
 	changeInterval time.Duration // see Changed
-	address        string        // of node-1's link
+	address        string        // peer address of node-1
 }
 
 func (n *fakeNode) State() state.State {
@@ -51,7 +51,7 @@ func (n *fakeNode) ConfirmApplied(context.Context, cluster.Member, uint64) (stri
 	return "192.0.2.1:53", nil
 }
 
-// apply changes the machine.
+// apply applies commands to the state, and fails the test if one is rejected.
 func (n *fakeNode) apply(commands ...state.Command) {
 	n.t.Helper()
 	n.mu.Lock()
@@ -69,8 +69,8 @@ func (n *fakeNode) apply(commands ...state.Command) {
 	n.st = st
 }
 
-// newLeader is a leader in a term whose goroutines do not run, and its node, which has the
-// testCluster zone p-dns.test with ns1 and ns2.
+// newTestLeader returns a Leader with a term whose jobs are not running, and its node. The state
+// has the platform zone p-dns.test with the name servers ns1 and ns2.
 func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 	t.Helper()
 	n := &fakeNode{t: t, st: state.Empty()}
@@ -163,7 +163,9 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 	}
 }
 
-// theft has a leader whose tenants say that keys were stolen. Those whose names begin with "old" are not new.
+// newKeyTheftFixture returns a leader with the given tenants, and a function that adds a domain and
+// starts an emergency rotation of it. Tenants whose names begin with "old" are established, and the
+// others are new accounts.
 func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode, addStolenDomain func(i int, tenant string) state.ID) {
 	l, n = newTestLeader(t, func(*Config) {})
 	n.apply(
@@ -187,7 +189,8 @@ func newKeyTheftFixture(t *testing.T, tenants ...string) (l *Leader, n *fakeNode
 	}
 }
 
-// A tenant says that the keys of all its domains were stolen. Another one's stolen key is replaced in the next round all the same.
+// One tenant reports the keys of all its domains as stolen. Another tenant's stolen key must still
+// be replaced in the next round.
 func TestEmergencyFloodDoesNotDelayOtherTenant(t *testing.T) {
 	l, n, addStolenDomain := newKeyTheftFixture(t, "flood", "acme")
 	for i := range 2 * taskPageSize {
@@ -200,7 +203,8 @@ func TestEmergencyFloodDoesNotDelayOtherTenant(t *testing.T) {
 	}
 }
 
-// Strangers say so in many accounts.
+// An attacker reports stolen keys from many new accounts, which together get the quota of one
+// tenant.
 func TestNewAccountsShareOneKeyQuota(t *testing.T) {
 	l, n, addStolenDomain := newKeyTheftFixture(t, "free0", "free1", "free2", "old")
 	for i := range 2 * taskPageSize {
@@ -213,7 +217,8 @@ func TestNewAccountsShareOneKeyQuota(t *testing.T) {
 	}
 }
 
-// Strangers revoke keys all day. The staff still hears of a mail server that signs with another customer's revoked key.
+// An attacker revokes keys all day. The staff must still learn of a mail server that signs with
+// another customer's revoked key.
 func TestRevocationFloodLeavesOtherKeysWatched(t *testing.T) {
 	l, n, addStolenDomain := newKeyTheftFixture(t, "free0", "free1", "old")
 	addRevokedDomain := func(i int, tenant string) state.ID {
@@ -233,7 +238,7 @@ func TestRevocationFloodLeavesOtherKeysWatched(t *testing.T) {
 	}
 }
 
-// What is wrong with name servers, mail servers and DNS checks is seen by the leader alone.
+// Only the leader sees the issues with name servers, mail servers and DNS checks.
 func TestLeaderReportsItsIssues(t *testing.T) {
 	l, n := newTestLeader(t, func(*Config) {})
 	tm, now := l.term.Load(), time.Now()
@@ -247,7 +252,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		t.Errorf("%s, want %s", got, want)
 	}
 
-	// A machine was lost, and its node removed. A name server still has its address. Behind NAT, no name server has the address of a node.
+	// A machine was lost and its node removed, but a name server still has its address. Behind NAT,
+	// where no name server has a node's address, that cannot be detected.
 	checker := tm.parents
 	checker.zones = map[zone.Name]*parentHistory{apex: {last: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
 	if got := issueCodes(checker.issues(now)); got != "" {
@@ -258,7 +264,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		t.Errorf("after a machine was lost: %s", got)
 	}
 
-	// Behind NAT, no node may ever reach the public addresses. If the parent zone is right, nobody knows what that means.
+	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
+	// zone's status is then unknown.
 	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}}}
 	unreached := ParentCheck{Zone: apex, Status: parentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
@@ -271,7 +278,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		}
 	}
 
-	// If a check that somebody asked for has reached them before, the machine notes that.
+	// If a check on request has reached the addresses before, the state must record that.
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
 		t.Errorf("never reached: %+v", changes)
 	}
@@ -280,7 +287,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		t.Errorf("reached once: %+v", changes)
 	}
 
-	// A zone that was never found is about to be delegated. One that was found is an alarm, unless another node finds it.
+	// A zone that has never resolved is probably not delegated yet. One that has resolved before
+	// breaks mail, unless another node can still resolve it.
 	down := ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "no server answers"}
 	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
 		checker.zones = map[zone.Name]*parentHistory{apex: {}}

@@ -14,89 +14,99 @@ import (
 	"authd/zone"
 )
 
-// Each platform zone is found through its parent zone, which a registrar fills in. Where
-// the addresses there are old, resolvers wait for servers that are gone; where a DS record
-// fits no key of the zone, they refuse every answer. Nothing in the cluster shows that. So the leader
-// compares.
+// Resolvers find each platform zone through its delegation in the parent zone, which the operator
+// maintains at a registrar. If the glue is out of date, resolvers wait for servers that no longer
+// exist. If a DS record matches none of the zone's keys, they reject every answer. Neither is
+// visible inside the cluster, so the leader compares the parent zone with the configuration.
 //
-// A difference counts once two checks in a row found it. No answer, or SERVFAIL, changes nothing.
-// What was found is in the leader's memory alone: it decides nothing on which nodes must agree.
+// A difference counts once two consecutive checks have found it. A timeout or SERVFAIL changes
+// nothing. The differences are kept only in the leader's memory, because the nodes need not agree
+// on them.
 
 const (
-	// parentEvery is the time between two checks of a zone's parent, a fifth more or less.
+	// parentCheckInterval is the time between two checks of a zone's parent, with 20% jitter.
 	parentCheckInterval = time.Minute
-	// parentFirst is within what time a new leader begins.
+	// maxParentStartDelay limits the random delay before a new leader's first check of a zone's
+	// parent.
 	maxParentStartDelay = 30 * time.Second
-	// parentTick is how often the leader goes through what is due.
+	// parentPollInterval is how often the leader looks for parent checks that are due.
 	parentPollInterval = 5 * time.Second
-	// parentSilent is after how long somebody is told that nobody answers there.
+	// parentUnreachableTimeout is how long a parent zone's servers may be unreachable before an
+	// issue is raised.
 	parentUnreachableTimeout = 24 * time.Hour
-	// parentTime bounds one check.
+	// parentCheckTimeout limits one check of a parent zone.
 	parentCheckTimeout = 30 * time.Second
 )
 
-// What a check of a platform zone's parent came to.
+// These are the values of [ParentCheck.Status].
 const (
-	// parentSame: the parent has what authd has.
+	// parentStatusSame means that the delegation matches the configuration.
 	parentStatusSame = "same"
-	// parentDiffers: it does not; Differences say in what.
+	// parentStatusDiffers means that it does not; see Differences.
 	parentStatusDiffers = "differs"
-	// parentUnknown: nobody gave an answer that counts.
+	// parentStatusUnknown means that no server gave a usable answer.
 	parentStatusUnknown = "unknown"
-	// parentNone: there is nothing to compare; Detail says why.
+	// parentStatusNone means that there is nothing to compare; see Detail.
 	parentStatusNone = "none"
 )
 
-// ParentCheck is how a platform zone's parent compares with the machine.
+// A ParentCheck is the result of comparing a platform zone's delegation in its parent zone with the
+// cluster's configuration.
 type ParentCheck struct {
 	Zone        zone.Name
-	Parent      zone.Name // empty: not found
-	Status      string    // same, differs, unknown or none
-	Detail      string    // why it is unknown, or nothing to compare; otherwise what is next for DNSSEC
+	Parent      zone.Name // empty if the parent zone was not found
+	Status      string    // "same", "differs", "unknown" or "none"
+	Detail      string    // the reason for "unknown" or "none"; otherwise the next step for DNSSEC
 	Servers     []zone.ParentServer
-	Differences []ParentDifference // the worst first
-	// Notes are what could not be seen from here, which is no difference.
+	Differences []ParentDifference // most serious first
+	// Notes lists the things that this node could not check. They are not differences.
 	Notes []string
-	// Silent are addresses of authd's name servers that gave no answer to this node.
+	// UnreachableServers lists the addresses of the cluster's name servers that did not answer this
+	// node.
 	UnreachableServers []unreachableServer
-	// DS are the data of the DS records that belong into the parent zone; none: it is not signed, or should not be yet.
+	// DS holds the RDATA of the DS records that belong in the parent zone. It is empty if the zone
+	// is unsigned or should not have a DS record yet.
 	DS []string
-	// DSUntil is until when resolvers may remember a DS record that is gone; zero: they remember none.
+	// DSCachedUntil is the time until which resolvers may still have a removed DS record cached. It
+	// is zero if they cannot.
 	DSCachedUntil time.Time
-	// Down is why resolvers cannot find the zone, and up that they can. Neither: that is not known.
+	// DownReason explains why resolvers cannot resolve the zone, and resolvable is set if they can.
+	// If neither is set, the check was inconclusive.
 	DownReason string
 	resolvable bool
-	// unreached: the only reason for Down is that no address answered this node.
+	// onlyUnreachable is set if the only evidence for DownReason is that no address answered this
+	// node.
 	onlyUnreachable bool
-	// elsewhere: another node finds the zone, so it may be only this node that does not.
+	// resolvableElsewhere is set if another node can resolve the zone, so the fault may be this
+	// node's.
 	resolvableElsewhere bool
 }
 
-// silentServer is a name server at an address that gave no answer.
+// An unreachableServer is an address of a name server that did not answer.
 type unreachableServer struct {
 	Name    zone.Name
 	Address netip.Addr
 }
 
-// ParentDifference is one thing that a registrar must be told.
+// A ParentDifference is one mismatch between a platform zone's delegation and the configuration.
 type ParentDifference struct {
-	Kind    string    // ds, undelegated, lame, glue, missing or extra
-	Name    zone.Name // of the name server; the zone itself otherwise
-	Message string    // what the parent has, and what authd has
-	Remedy  string    // what to enter at the registrar
+	Kind    string    // "ds", "undelegated", "lame", "glue", "missing" or "extra"
+	Name    zone.Name // the name server concerned, or else the zone
+	Message string    // describes the parent's data and the expected data
+	Remedy  string    // the change to make, usually at the registrar
 }
 
-// Kinds of differences.
+// These are the values of [ParentDifference.Kind].
 const (
-	differenceDS          = "ds"          // a DS record that fits no key of the zone, or no signature beside it
-	differenceUndelegated = "undelegated" // no delegation
-	differenceLame        = "lame"        // what answers at an address is not authd
-	differenceGlue        = "glue"        // other addresses of a name server
-	differenceMissing     = "missing"     // a name server that is not listed
-	differenceExtra       = "extra"       // one that is, and is none of ours
+	differenceDS          = "ds"          // a DS record matches no key, or signatures are missing
+	differenceUndelegated = "undelegated" // the parent has no delegation
+	differenceLame        = "lame"        // another server answers at a configured address
+	differenceGlue        = "glue"        // the glue differs from the configured addresses
+	differenceMissing     = "missing"     // a name server is missing from the delegation
+	differenceExtra       = "extra"       // the delegation lists a name server that it should not
 )
 
-// compareParent says in what a parent differs from the machine.
+// compareParent compares the parent zone's view of apex with the configuration in st.
 func compareParent(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
 	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: parentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
 	var servers []zone.ParentServer
@@ -130,10 +140,11 @@ func compareParent(st state.State, apex zone.Name, view zone.ParentView, now tim
 	return c
 }
 
-// oneLine is an error of several causes for a list.
+// oneLine replaces the newlines in a joined error message with commas.
 func oneLine(text string) string { return strings.ReplaceAll(text, "\n", ", ") }
 
-// differ goes through what the parent's servers said, each kind of difference once.
+// compareDelegation compares the DS, NS and glue records on the parent's servers with the
+// configuration. It adds each difference once, however many servers show it.
 func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
 	count := func(match func(zone.ParentServer) bool) (n int) {
 		for _, s := range servers {
@@ -191,19 +202,21 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 	}
 }
 
-// delegatedHost is a name server that the parent of a platform zone may list.
+// An expectedNameServer is a name server that the parent of a platform zone may list.
 type expectedNameServer struct {
 	name        zone.Name
 	addresses   []netip.Addr
-	required    bool   // it must
-	moveCommand string // how to give it another address
+	required    bool   // the parent must list it
+	moveCommand string // the command that changes its address
 }
 
-// delegatedTo are authd's own name servers, and the secondaries that stay. A secondary belongs into the parent
-// once it answers all platform zones.
+// expectedNameServers returns the cluster's public name servers and the secondaries that are not
+// being removed. A secondary is required in the parent zone once it is in the zone's own NS
+// records.
 func expectedNameServers(st state.State, apex zone.Name) (servers []expectedNameServer) {
 	add := func(label string, addresses []netip.Addr, required bool, moveCommand string) {
-		if name, err := apex.Child(label); err == nil { // such a name is not served either
+		if name, err := apex.Child(label); err == nil {
+			// An invalid name is not served either.
 			servers = append(servers, expectedNameServer{name, addresses, required, moveCommand})
 		}
 	}
@@ -227,7 +240,7 @@ func glueAddresses(s zone.ParentServer, name zone.Name) (addrs []netip.Addr) {
 	return addrs
 }
 
-// addressList is a set of addresses for people, always in one order.
+// formatAddresses returns addrs as a sorted, space-separated list for use in messages.
 func formatAddresses(addrs []netip.Addr) string {
 	if len(addrs) == 0 {
 		return "no address"
@@ -240,7 +253,8 @@ func formatAddresses(addrs []netip.Addr) string {
 	return strings.Join(texts, " ")
 }
 
-// lame finds addresses that authd has and at which something else answers.
+// findLameServers adds a difference for each configured address at which a foreign server answers,
+// and a note for each that does not answer.
 func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 	for _, s := range expectedNameServers(st, c.Zone) {
 		name := s.name
@@ -258,12 +272,12 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 	}
 }
 
-// CheckParent compares a platform zone with its parent now. There is one check of a zone at a
-// time: whoever asks meanwhile gets what that one finds, READ-ONLY. So nobody can make this
-// node send more queries by asking more often.
+// CheckParent compares a platform zone with its parent zone now. Concurrent calls for one zone
+// share a single check, so calling more often does not make the node send more queries. They also
+// share the result, which the caller must not modify.
 func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	check := l.parentFlights.DoChan(string(apex), func() (any, error) {
-		// It goes on where the one who asked first has gone away: others wait for it.
+		// The check continues if the first caller gives up, because others may be waiting.
 		c := l.runParentCheck(apex)
 		if t := l.term.Load(); t != nil && c.resolvable {
 			t.parents.resolvedZones.Store(apex, true)
@@ -301,25 +315,27 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	return compareParent(st, apex, view, l.cfg.Now())
 }
 
-// parentChecks are the leader's checks of parents. Another leader begins anew, within half a minute.
+// A parentChecker periodically checks the delegations of all platform zones during one term. A new
+// leader starts over within maxParentStartDelay.
 type parentChecker struct {
 	term *term
-	// reached has the zones that some check found, also one that somebody asked for, as "authd start" does.
+	// resolvedZones holds the zones that any check has found resolvable, including checks on
+	// request, such as those of "authd start".
 	resolvedZones sync.Map
 
 	mu    sync.Mutex // guards zones
 	zones map[zone.Name]*parentHistory
 }
 
-// checkedParent is one platform zone.
+// A parentHistory holds the recent results of checking one platform zone's parent.
 type parentHistory struct {
 	nextCheckAt time.Time
-	// last is the last check that got an answer. A difference counts only if the check before found
-	// it, too, because a change at the parent zone reaches its servers one after the other.
+	// last is the last check that got an answer. A difference is confirmed only if two consecutive
+	// checks find it, because a change reaches the parent's servers one at a time.
 	last          ParentCheck
 	confirmed     []ParentDifference
-	unknownReason string    // why nobody answered last time; empty: somebody did
-	unknownSince  time.Time // since when that is so
+	unknownReason string    // why the last check got no answer, or ""
+	unknownSince  time.Time // when checks stopped getting answers
 	health        zoneHealth
 }
 
@@ -345,7 +361,8 @@ func (pc *parentChecker) run() {
 	}
 }
 
-// due are the zones whose turn it is; it takes new ones in and forgets those that are gone.
+// dueZones returns the zones that are due for a check. It also starts to track new zones and
+// forgets removed ones.
 func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
@@ -364,20 +381,21 @@ func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 	return list
 }
 
-// part is a part of a time by chance, so that clusters do not ask in step.
+// randomFraction returns a random duration in [0, d). The jitter keeps clusters from querying at
+// the same moment.
 func (pc *parentChecker) randomFraction(d time.Duration) time.Duration {
 	var b [1]byte
-	_, _ = pc.term.Random.Read(b[:]) // without it they ask in step
+	_, _ = pc.term.Random.Read(b[:]) // on failure, there is merely no jitter
 	return d * time.Duration(b[0]) / 256
 }
 
-// note keeps what a check found.
+// recordCheck records the result of a check and schedules the next one.
 func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	z := pc.zones[c.Zone]
 	if z == nil {
-		return // removed meanwhile
+		return // the zone was removed during the check
 	}
 	z.nextCheckAt = now.Add(parentCheckInterval - parentCheckInterval/5 + pc.randomFraction(2*parentCheckInterval/5))
 	z.health.recordCheck(c, now)
@@ -397,7 +415,7 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	z.last = c
 }
 
-// foundElsewhere says whether another node finds a zone that this one does not.
+// resolvesOnHelper reports whether another node can resolve the zone.
 func (pc *parentChecker) resolvesOnHelper(apex zone.Name) bool {
 	ctx, cancel := context.WithTimeout(pc.term.ctx, parentCheckTimeout)
 	defer cancel()
@@ -405,8 +423,8 @@ func (pc *parentChecker) resolvesOnHelper(apex zone.Name) bool {
 	return pc.term.Node.CallHelper(ctx, 0, helperRequest{Zone: apex}, &r) && r.ZoneResolves
 }
 
-// names says who names a name server of a platform zone to resolvers, as far as the zone's parent goes; empty: the
-// parent does not. If nobody answered yet, it counts as named.
+// delegationReference returns a message if the parent zone of apex still lists server, and "" if it
+// does not. Until the parent has answered, the server is assumed to be listed.
 func (pc *parentChecker) delegationReference(apex, server zone.Name) string {
 	if pc.term.QueryParent == nil || pc.term.Node.State().Settings().VerificationDisabled {
 		return ""
@@ -425,7 +443,7 @@ func (pc *parentChecker) delegationReference(apex, server zone.Name) string {
 	return ""
 }
 
-// wrong is what is wrong with how the world finds the platform zones.
+// issues returns the problems with the delegation and resolvability of the platform zones.
 func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
@@ -437,7 +455,8 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		}
 		apex := p.Apex.Host()
 		list = append(list, pc.deadAddressIssues(st, p.Apex, z.last.UnreachableServers)...)
-		// A node behind NAT may never reach its own public addresses. So silence counts only if some node once did.
+		// A node behind NAT may never reach its own public addresses, so the lack of an answer
+		// counts only if the zone has resolved before.
 		down := z.health.numDown >= zoneDownThreshold && now.Sub(z.health.checkedAt) < zoneHealthTTL
 		if down && (p.HasResolved || !z.last.onlyUnreachable) {
 			list = append(list, cluster.Issue{Code: "zone_not_found", Subject: apex, BreaksMail: p.HasResolved && !z.last.resolvableElsewhere, Message: "receivers do not find " + apex + ": " + z.last.DownReason})
@@ -453,8 +472,9 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 	return list
 }
 
-// addressless are the nodes' names at addresses of machines that are lost: nothing answers there, and it is no node's address. Where no name
-// has the address of a node, as behind NAT, nobody can tell.
+// deadAddressIssues returns an issue for each name server that seems to point at a lost machine:
+// none of its addresses answers or belongs to a node. If no name server has a node's address, as
+// behind NAT, that cannot be determined, and it returns nil.
 func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unreachable []unreachableServer) (list []cluster.Issue) {
 	isNodeAddr := map[netip.Addr]bool{}
 	for _, n := range pc.term.Serving.List() {

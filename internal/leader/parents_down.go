@@ -12,22 +12,26 @@ import (
 	"authd/zone"
 )
 
-// Customers' records lead into two platform zones, so that signing can move if resolvers do not find
-// one of them any more: it is not delegated, has a DS record that fits no key, its signatures have ended, or no server of
-// ours answers at the addresses that the parent gives. The machine then has a mark at the zone. It moves nothing if the
-// other zone is no better, or if no customer's records lead here yet: then the operator is still about to delegate the zones.
+// Customers' records point into two platform zones, so that signing can move to the other if one
+// becomes unresolvable. That happens if it is not delegated, if its DS record matches no key, if
+// its signatures have expired, or if none of our servers answers at the glue addresses. The leader
+// then marks the zone as unresolvable in the replicated state. It does not do so if the other zone
+// is no better, or if no domain is verified yet, in which case the operator has probably not
+// delegated the zones yet.
 
 const (
-	// downAfter is how many checks in a row find a zone down until that counts.
+	// zoneDownThreshold is the number of consecutive failed checks after which a zone counts as
+	// unresolvable.
 	zoneDownThreshold = 2
-	// upAfter is how long a zone must be found until keys may sign again whose records lead into it:
-	// caches may remember that it was not there.
+	// zoneRecoveryDelay is how long a zone must be resolvable again before the keys published in it
+	// may sign. Resolvers may have cached the failure.
 	zoneRecoveryDelay = time.Hour
-	// healthKnown is how long the last clear check of a zone says something of it.
+	// zoneHealthTTL is how long the last conclusive check of a zone remains valid.
 	zoneHealthTTL = 5 * time.Minute
 )
 
-// resolves finds out whether resolvers find the zone.
+// checkResolvable determines whether resolvers can resolve the zone, and sets c.resolvable or
+// c.DownReason unless the result is inconclusive.
 func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
 	bogus, undelegated, validated, answered, signaturesExpired := true, true, true, false, false
 	for _, s := range servers {
@@ -57,11 +61,11 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 	}
 }
 
-// zoneHealth is what checks found out about one platform zone.
+// zoneHealth summarizes whether recent checks could resolve a platform zone.
 type zoneHealth struct {
-	numDown   int       // checks in a row that found it down
-	upSince   time.Time // zero: it was not found last time
-	checkedAt time.Time // of a check that said either
+	numDown   int       // consecutive checks that found it unresolvable
+	upSince   time.Time // zero if the last conclusive check failed
+	checkedAt time.Time // time of the last conclusive check
 }
 
 func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
@@ -80,7 +84,8 @@ func (h *zoneHealth) isUp(now time.Time) bool {
 	return !h.upSince.IsZero() && now.Sub(h.checkedAt) < zoneHealthTTL
 }
 
-// lost says why strangers may not find a platform zone; empty: they do, as far as anybody can say.
+// resolutionProblem returns the reason why outside resolvers may be unable to resolve a platform
+// zone, or "" if none is known.
 func (pc *parentChecker) resolutionProblem(apex zone.Name, now time.Time) string {
 	if pc.term.QueryParent == nil {
 		return ""
@@ -99,11 +104,12 @@ func (pc *parentChecker) resolutionProblem(apex zone.Name, now time.Time) string
 
 const parentNotCheckedMessage = "the parent zone was not asked yet, or does not answer"
 
-// marks are the platform zones whose mark in the machine has to change.
+// zoneStatusChanges returns the commands that mark platform zones as unresolvable or clear that
+// mark. It marks at most one zone at a time.
 func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list []platform.RecordZoneStatus) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	// A zone counts as another one's stand-in only if it has no mark itself.
+	// A zone can be the fallback for another only if it is not marked itself.
 	hasFallback := func(except zone.Name) bool {
 		for apex, z := range pc.zones {
 			if p, ok := st.PlatformConfig().ZoneByApex(apex); ok && apex != except && p.UnresolvableSince == 0 && z.health.isUp(now) {
@@ -125,7 +131,8 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 	return list
 }
 
-// tellMachine proposes the marks that have to change.
+// commitZoneStatus proposes the changes in the resolvability and parent status of the platform
+// zones.
 func (pc *parentChecker) commitZoneStatus(now time.Time) {
 	st := pc.term.Node.State()
 	for _, c := range pc.zoneStatusChanges(st, now) {

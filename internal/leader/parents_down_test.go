@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-// fakeParents play the zones above the platform zones, and what answers where they lead.
+// fakeParents simulates the parents of the platform zones, and the servers to which they delegate.
 type fakeParents struct {
 	mu   sync.Mutex
 	down map[zone.Name]bool
@@ -41,7 +41,8 @@ func (f *fakeParents) queryParent(_ context.Context, apex zone.Name) (zone.Paren
 	return v, nil
 }
 
-// One log entry takes the keys of all domains out of a platform zone that resolvers do not find.
+// A single log entry disqualifies the keys of all domains in a platform zone that has become
+// unresolvable.
 func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		f := &fakeParents{down: map[zone.Name]bool{}}
@@ -72,7 +73,7 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 			t.Error("both zones are down, and no key is left to sign with")
 		}
 		f.setDown(second, false)
-		time.Sleep(3 * time.Minute) // otherwise the first comes back at once, because it is better than none
+		time.Sleep(3 * time.Minute) // otherwise the first zone returns at once, for lack of a fallback
 		f.setDown(first, false)
 		time.Sleep(50 * time.Minute)
 		if keyFound(0) {
@@ -85,7 +86,7 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 	})
 }
 
-// An operator makes two zones, and delegates the second one a day later.
+// An operator creates two zones, and delegates the second one a day later.
 func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		second := parseName(t, "p-dns.example.")

@@ -13,17 +13,19 @@ import (
 	"authd/zone"
 )
 
-// If the registrar and authd have different addresses for a name server, one of them has a typing error, or has not
-// heard of a change. The side at whose address nothing answers is likely wrong. So authd also asks at its own addresses.
+// If the registrar and authd have different addresses for a name server, one of them has a typo or
+// has missed a change. The side whose address does not answer is probably wrong, so the check also
+// queries the addresses in authd's configuration.
 
 const (
-	// ownTime bounds the questions to addresses of authd's own.
+	// hostQueryTimeout limits the queries to the cluster's own name server addresses.
 	hostQueryTimeout = 6 * time.Second
-	// ownAtOnce is how many addresses are asked at a time.
+	// maxConcurrentHostQueries limits how many of those addresses are queried at once.
 	maxConcurrentHostQueries = 8
 )
 
-// askOwn asks what answers at addresses for a zone's SOA record.
+// queryHosts queries each address for the SOA record of apex, and returns the results in the same
+// order.
 func (l *Leader) queryHosts(ctx context.Context, apex zone.Name, addresses []netip.Addr) []zone.ParentHost {
 	ctx, cancel := context.WithTimeout(ctx, hostQueryTimeout)
 	defer cancel()
@@ -36,12 +38,13 @@ func (l *Leader) queryHosts(ctx context.Context, apex zone.Name, addresses []net
 			return nil
 		})
 	}
-	_ = group.Wait() // none fails
+	_ = group.Wait() // the functions never fail
 	return hosts
 }
 
-// ours says whether a host serves a platform zone for this cluster: its SOA record names a server of authd's, or it is a secondary. DNS companies
-// such as Amazon have SOA records of their own.
+// isOwnServer reports whether h serves the platform zone for this cluster: either its SOA record
+// names a server in the zone, or it is a configured secondary. DNS providers such as Amazon serve
+// an SOA record of their own.
 func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
 	switch {
 	case h.Primary == "":
@@ -57,7 +60,8 @@ func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
 	return false
 }
 
-// stranger says what answers at an address in place of this cluster's name server; empty: that one does.
+// foreignServerProblem describes the server that answers at h.Address in place of this cluster's
+// name server. It returns "" if the right server answers.
 func foreignServerProblem(st state.State, apex zone.Name, h zone.ParentHost) string {
 	switch {
 	case h.Answer != "":
@@ -68,8 +72,9 @@ func foreignServerProblem(st state.State, apex zone.Name, h zone.ParentHost) str
 	return ""
 }
 
-// NotServing says at which addresses no name server of authd's answers, and what does instead; none: all are good, or
-// nobody can ask. Before the first platform zone, any DNS server will do.
+// CheckServerAddresses queries the addresses and returns a message for each one at which no name
+// server of this cluster answers. It returns nil if all are fine or if such checks are disabled.
+// Until a platform zone exists, any DNS server is accepted.
 func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string) {
 	st := l.cfg.Node.State()
 	if l.cfg.QueryZoneHost == nil || st.Settings().VerificationDisabled {
@@ -90,7 +95,8 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	return problems
 }
 
-// askOurs asks at authd's own addresses of a platform zone that its parent does not give.
+// queryUnlistedAddresses queries the configured name server addresses that are missing from the
+// parent's glue, and stores the results in view.
 func (l *Leader) queryUnlistedAddresses(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
 	if l.cfg.QueryZoneHost == nil {
 		return
@@ -109,15 +115,17 @@ func (l *Leader) queryUnlistedAddresses(ctx context.Context, st state.State, ape
 		}
 	}
 	for s := range st.PlatformConfig().Secondaries() {
-		if s.MayBeQueried() { // also while it leaves
+		if s.MayBeQueried() {
+			// This includes a secondary that is being removed.
 			add(s.Addresses)
 		}
 	}
 	view.OperatorHosts = l.queryHosts(ctx, apex, unlisted)
 }
 
-// side says what to do about a name server for which the parent has other addresses than authd. do is what to enter at
-// the registrar if authd is right.
+// addressRemedy returns the advice for a name server whose glue differs from its configured
+// addresses. If the configuration appears to be right, that is defaultRemedy, the change to make at
+// the registrar.
 func (c *ParentCheck) addressRemedy(st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string) string {
 	notServing := func(a netip.Addr, hosts []zone.ParentHost) bool {
 		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.Address == a && !isOwnServer(st, c.Zone, h) })

@@ -13,10 +13,12 @@ import (
 	"authd/zone"
 )
 
-// authd signs no zone, but one of the secondaries may sign the platform zones. Then the parent zones need a DS record that
-// fits its keys. If one is there that fits none, resolvers that validate refuse every answer.
+// authd does not sign zones, but one of the secondaries may sign the platform zones. The parent
+// zones then need a DS record that matches its keys. If they have only DS records that match none,
+// validating resolvers reject every answer.
 
-// askSigner asks the secondary that signs the platform zones for its keys.
+// querySigningSecondary fetches the zone's DNSSEC keys from the signing secondary, checks that the
+// other secondaries have them, and stores the results in view.
 func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
 	signer, ok := st.PlatformConfig().SigningSecondary()
 	if !ok || l.cfg.QueryDS == nil {
@@ -26,7 +28,8 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 	for _, a := range signer.Addresses {
 		if view.MatchingDS, view.RequestedDS, err = l.cfg.QueryDS(ctx, a, apex); err == nil {
 			view.ValidationProblem = l.missingKeyProblem(ctx, st, apex, wantedDS(view.Servers, view), view)
-			if view.ValidationProblem != "" && view.RequestedDS != "" { // the old key stays right until all have the new one
+			if view.ValidationProblem != "" && view.RequestedDS != "" {
+				// The old key remains the right one until all secondaries have the new one.
 				view.RequestedDS = ""
 				view.ValidationProblem = l.missingKeyProblem(ctx, st, apex, wantedDS(view.Servers, view), view)
 			}
@@ -36,7 +39,8 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 	view.KeysProblem = oneLine(err.Error())
 }
 
-// lacking finds a secondary whose copy lacks the key that a DS record fits. Resolvers would refuse its answers.
+// missingKeyProblem describes a secondary whose copy of the zone lacks the key for ds, so that
+// validating resolvers would reject its answers. It returns "" if there is none.
 func (l *Leader) missingKeyProblem(ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView) string {
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableIn(view)) {
@@ -54,7 +58,8 @@ func (l *Leader) missingKeyProblem(ctx context.Context, st state.State, apex zon
 	return ""
 }
 
-// stale are the DS records of a server that fit no key of the zone. If the keys are not known, none is.
+// staleDS returns the DS records on s that match none of the zone's keys. It returns nil if the
+// zone is signed but its keys are unknown.
 func staleDS(st state.State, s zone.ParentServer, view *zone.ParentView) (list []string) {
 	if _, isSigned := st.PlatformConfig().SigningSecondary(); isSigned && len(view.MatchingDS) == 0 {
 		return nil
@@ -62,12 +67,14 @@ func staleDS(st state.State, s zone.ParentServer, view *zone.ParentView) (list [
 	return slices.DeleteFunc(slices.Clone(s.DS), func(ds string) bool { return slices.Contains(view.MatchingDS, ds) })
 }
 
-// refusedFor says whether resolvers that validate refuse all answers, by what one of the parent's servers has.
+// hasOnlyStaleDS reports whether s has DS records and none of them matches a key, in which case
+// validating resolvers reject all answers.
 func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) bool {
 	return len(s.DS) > 0 && len(staleDS(st, s, view)) == len(s.DS)
 }
 
-// signed compares the DS records with the keys.
+// compareDS compares the parent's DS records with the zone's keys. It reports differences through
+// addDifference, and sets c.DS and the next step in c.Detail.
 func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind string, name zone.Name, n int, text, remedy string)) {
 	signer, isSigned := st.PlatformConfig().SigningSecondary()
 	numWithDS, numAllStale, numSomeStale := 0, 0, 0
@@ -99,7 +106,7 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 		return
 	}
 	if len(view.MatchingDS) == 0 {
-		return // this node does not ask
+		return // this node does not query DNSSEC keys
 	}
 	wantDS, notReady := wantedDS(servers, view), c.dsNotReadyReason(st, servers, view, now)
 	replaceRemedy := "enter DS " + wantDS + " in its place"
@@ -127,10 +134,12 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	}
 }
 
-// keyOf is what a DS record says of its key: tag and algorithm. Some registrars make a digest of another kind.
+// dsKeyID returns the key tag and algorithm of a DS record. It leaves out the digest, because some
+// registrars compute one of a different type.
 func dsKeyID(ds string) string { return strings.Join(strings.Fields(ds)[:2], " ") }
 
-// wantedDS is the DS record that the parent zone should have. While the zone has two keys, both of their DS records fit.
+// wantedDS returns the DS record that the parent zone should have. During a key rollover, the DS
+// records of both keys match.
 func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 	if view.RequestedDS != "" {
 		return view.RequestedDS
@@ -145,7 +154,8 @@ func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 	return view.MatchingDS[0]
 }
 
-// tooEarly is why resolvers that validate would refuse answers if the parent zone had a DS record now; empty: they would not.
+// dsNotReadyReason returns the reason why validating resolvers would reject answers if the parent
+// published a DS record now, or "" if that is safe.
 func (c *ParentCheck) dsNotReadyReason(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) string {
 	if name, ok := findUnsignedServer(st, c.Zone, servers); ok {
 		return "the parent lists " + name.Host() + ", which does not sign. Remove it at the registrar, and wait for two days"
@@ -167,7 +177,8 @@ func (c *ParentCheck) dsNotReadyReason(st state.State, servers []zone.ParentServ
 	return view.ValidationProblem
 }
 
-// noSignature is why resolvers that validate would refuse what a secondary answers at an address; empty: they would not.
+// signatureProblem returns the reason why validating resolvers would reject a secondary's answers
+// at one address, or "" if they are validly signed.
 func signatureProblem(s *platform.Secondary, h zone.ParentHost, now time.Time) string {
 	switch {
 	case h.SignedUntil > now.Unix():
@@ -178,7 +189,9 @@ func signatureProblem(s *platform.Secondary, h zone.ParentHost, now time.Time) s
 	return fmt.Sprintf("gives no valid signature at %s. Give it its configuration again: authd server show %s --for all", h.Address, s.Name)
 }
 
-// notSigned is why resolvers would refuse a secondary's answers, if they know a DS record of the zone.
+// checkSignatures returns the reason why validating resolvers would reject the secondary's answers
+// for apex. It returns "" if the answers are signed or if resolvers cannot have a DS record for the
+// zone.
 func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) string {
 	now := w.term.Now()
 	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
@@ -195,11 +208,13 @@ func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Seconda
 	return ""
 }
 
-// signatureLeft is what the signature of a SOA record has left at least while the server that signs works: it signs anew
-// a week before the end. Signatures of other records are older than that of the SOA record, and end up to a week before it.
+// minSignatureValidity is the least remaining validity of an SOA record's signature while the
+// signing secondary works, because it re-signs a week before expiry. The signatures of other
+// records are older, and expire up to a week earlier.
 const minSignatureValidity = 6 * 24 * time.Hour
 
-// signatures tells of secondaries whose signatures are missing, or end soon. Resolvers that validate refuse their answers.
+// checkSignatureExpiry adds a difference for each secondary address whose signatures are missing or
+// about to expire.
 func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView, now time.Time) {
 	signer, _ := st.PlatformConfig().SigningSecondary()
 	for s := range st.PlatformConfig().Secondaries() {
@@ -224,7 +239,7 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 	}
 }
 
-// answerAt is what a name server's address answered, if it was asked.
+// hostAt returns the result of querying addr, or an empty result if it was not queried.
 func hostAt(view *zone.ParentView, addr netip.Addr) zone.ParentHost {
 	for _, h := range slices.Concat(view.Hosts, view.OperatorHosts) {
 		if h.Address == addr {
@@ -234,7 +249,8 @@ func hostAt(view *zone.ParentView, addr netip.Addr) zone.ParentHost {
 	return zone.ParentHost{Address: addr}
 }
 
-// uncovered finds a name server in the parent zone that is no secondary, so that it has no signatures.
+// findUnsignedServer returns a name server in the delegation that is not a secondary and therefore
+// serves no signatures, and reports whether there is one.
 func findUnsignedServer(st state.State, apex zone.Name, servers []zone.ParentServer) (zone.Name, bool) {
 	for _, s := range servers {
 		for _, name := range s.NS {
@@ -246,13 +262,15 @@ func findUnsignedServer(st state.State, apex zone.Name, servers []zone.ParentSer
 	return "", false
 }
 
-// rememberedDS is until when resolvers may remember a DS record that the parent zone no longer has.
+// dsCachedUntil returns the time until which resolvers may have a DS record of apex cached, even if
+// the parent has removed it. It returns the zero time if they cannot.
 func dsCachedUntil(st state.State, apex zone.Name, now time.Time) time.Time {
 	p, ok := st.PlatformConfig().ZoneByApex(apex)
 	switch {
 	case !ok || p.DSChangedAt == 0:
 		return time.Time{}
-	case p.HasDS: // the leader has not checked since
+	case p.HasDS:
+		// The parent still had the record at the last check.
 		return now.Add(delegationTTL)
 	}
 	if until := time.Unix(p.DSChangedAt, 0).Add(delegationTTL); now.Before(until) {
@@ -261,8 +279,9 @@ func dsCachedUntil(st state.State, apex zone.Name, now time.Time) time.Time {
 	return time.Time{}
 }
 
-// above are the platform zones for which the machine has to note what their parents have. It is kept there, because it counts
-// for two days, and leaders change.
+// parentStatusChanges returns the commands that update the recorded parent status of the platform
+// zones. That status is replicated because it matters for two days, during which the leader may
+// change.
 func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.RecordParentStatus) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()

@@ -18,17 +18,18 @@ const (
 	noSignatures       = -1
 )
 
-// signedZone is p-dns.test, which face1 signs and face2 copies.
+// A signedZoneCase describes the DNSSEC situation of p-dns.test, which the secondary face1 signs
+// and the secondary face2 transfers.
 type signedZoneCase struct {
 	ds, matchingDS    []string
 	keysProblem       string
-	requestedDS       string        // the DS record that face1 asks for
+	requestedDS       string        // the DS record that face1 requests
 	nodesPublic       bool          // the nodes are not hidden
-	extraNS           string        // what the parent lists beside the secondaries
-	fullySignedFor    time.Duration // how long resolvers have found secondaries alone; 0: three days
-	signatureDays     int           // days that the signatures at face2 have left; 0: ten
+	extraNS           string        // name servers that the parent lists besides the secondaries
+	fullySignedFor    time.Duration // how long only the secondaries have been listed; 0 means three days
+	signatureDays     int           // remaining validity of face2's signatures; 0 means ten days
 	queryProblem      string        // why face2 does not answer
-	validationProblem string        // who lacks the key
+	validationProblem string        // describes a secondary that lacks the key
 }
 
 func (z signedZoneCase) compare(t *testing.T) ParentCheck {
@@ -75,7 +76,8 @@ func (z signedZoneCase) compare(t *testing.T) ParentCheck {
 	}, now)
 }
 
-// A DS record that fits a key of the server that signs is right. Any other makes resolvers refuse all answers, and is told.
+// A DS record that matches a key of the signing secondary is correct. Any other can make resolvers
+// reject all answers, and must be reported.
 func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 	current, other := []string{currentDS}, []string{otherDS}
 	for name, c := range map[string]struct {
@@ -116,11 +118,12 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 	}
 }
 
-// If the DS record came while resolvers still get answers without signatures, they would refuse these.
+// If the DS record were published while resolvers can still get unsigned answers, they would reject
+// those answers.
 func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 	for name, c := range map[string]struct {
 		zone     signedZoneCase
-		wantText string // empty: the DS record is shown
+		wantText string // empty if the DS record is offered
 	}{
 		"all is done":                        {},
 		"the nodes were hidden an hour ago":  {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
@@ -140,7 +143,8 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 	}
 }
 
-// If a secondary has an old copy, resolvers would refuse its answers by the DS record of a new key.
+// If a secondary has an old copy of the zone, the DS record of a new key would make resolvers
+// reject its answers.
 func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 	keys, requestedDS := map[string][]string{"203.0.113.1": {currentDS, otherDS}}, otherDS
 	l, n := newTestLeader(t, func(c *Config) {
@@ -155,12 +159,12 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	for _, c := range []struct {
-		face2Keys               []string // the keys that face2 has
+		face2Keys               []string // DS records that match face2's keys
 		requested, want, reason string
 	}{
 		{[]string{currentDS}, otherDS, "", ""},
 		{[]string{currentDS, otherDS}, otherDS, otherDS, ""},
-		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot asks for no DS record once it is there
+		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot requests no DS record once the parent has it
 		{nil, otherDS, "", "face2 has an old copy at 203.0.113.2"},
 	} {
 		keys["203.0.113.2"], requestedDS = c.face2Keys, c.requested
@@ -172,7 +176,7 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 	}
 }
 
-// Signatures that have ended take a zone away as surely as a server that is off.
+// Expired signatures make a zone as unresolvable as a server that is down.
 func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 	_, n := newTestLeader(t, func(*Config) {})
 	now := time.Now()
@@ -191,7 +195,8 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 	}
 }
 
-// Whoever had hidden nodes before has given answers without signatures until now.
+// A platform whose nodes were already hidden has served unsigned answers until signing starts, so
+// the two-day wait must start then.
 func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	l, n := newTestLeader(t, func(*Config) {})
 	first := putBackupSecondary().(platform.PutSecondary)
@@ -216,7 +221,8 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	}
 }
 
-// The next leader has to know it, too.
+// That the parent had a DS record is stored in the replicated state, because the next leader must
+// know it too.
 func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newTestLeader(t, func(c *Config) { c.Now = time.Now })

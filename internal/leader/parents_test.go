@@ -17,8 +17,8 @@ import (
 	"authd/zone"
 )
 
-// parentSays is one server of test. with a delegation as text: name servers, each with its
-// addresses, such as "ns1=192.0.2.53 ns2=192.0.2.54".
+// parentServerWith returns a server of the zone "test." with the given delegation. That is a list
+// of name servers and their addresses, such as "ns1=192.0.2.53 ns2=192.0.2.54".
 func parentServerWith(t *testing.T, delegation string) zone.ParentServer {
 	t.Helper()
 	s := zone.ParentServer{Server: "a.nic.test./192.0.2.11"}
@@ -66,7 +66,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 		hosts     []zone.ParentHost
 		status    string
 		wantDiffs string
-		wantText  string // in what is said of it
+		wantText  string // substring of the messages
 	}{
 		"as it should be": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: parentStatusSame},
 		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
@@ -105,7 +105,8 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 	}
 }
 
-// The parent and authd have different addresses for ns1. The side that does not answer is likely wrong.
+// The parent and the configuration have different addresses for ns1. The side whose address does
+// not answer is probably wrong.
 func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 	_, n := newTestLeader(t, func(*Config) {})
 	apex, primary := parseName(t, "p-dns.test."), parseName(t, "ns1.p-dns.test.")
@@ -172,7 +173,7 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 	const both = defaultDelegation + " backup=203.0.113.53"
 	for _, c := range []struct {
 		cmd           state.Command
-		with, without string // faults where the parent lists the secondary, and where it does not
+		with, without string // differences if the parent does or does not list the secondary
 	}{
 		{cmd: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}}},
@@ -197,7 +198,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	var failure error
 	l, n := newTestLeader(t, func(c *Config) {
 		c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
-		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // by chance, a leader may begin at once
+		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // fixed jitter, so that the first check is never immediate
 	})
 	apex := parseName(t, "p-dns.test.")
 	checker := l.term.Load().parents
@@ -210,7 +211,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 		t.Fatalf("due: %v", due)
 	}
 	type summary struct {
-		Differences int // that count
+		Differences int // confirmed differences
 		Unknown     bool
 	}
 	check := func(delegation string, err error) summary {
@@ -268,7 +269,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 		}
 	}
 	l, _ := newTestLeader(t, func(c *Config) { c.QueryParent = queryParent })
-	// These begin a check or join one, and go away at once. The check goes on.
+	// These calls start or join a check and return at once. The check continues.
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 20 {
@@ -283,7 +284,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	if c := <-result; c.Status != parentStatusSame {
 		t.Errorf("%+v", c)
 	}
-	// The last may have come when the check had ended.
+	// The last call may have arrived after the check had finished.
 	if extra := len(started); extra > 1 {
 		t.Errorf("%d more checks of the parent were begun", extra)
 	}

@@ -17,18 +17,18 @@ import (
 	"authd/zone"
 )
 
-// propagation is the proof that every serving node answers with a new key's record. Each node
-// says over the node link that it has applied the change, and that a restart would not lose
-// it. Then the leader asks the node's DNS listener over TCP, and must get the record. If a
-// node cannot be reached, the new keys wait for it, however long that takes.
+// A propagationChecker verifies that every serving node serves a new key's record. Each node first
+// confirms over the peer connection that it has durably applied the change. The leader then queries
+// the node's DNS listener over TCP and must get the record. If a node is unreachable, new keys wait
+// for it indefinitely.
 //
-// What the node says is not enough, because its listener may belong to another process. A
-// node whose listeners are closed is not asked over DNS: it opens them only when it has
-// caught up. No node answers for a domain that is not proven, so there the first half of the
-// proof is all.
+// The node's confirmation alone is not enough, because another process may own its DNS port. A node
+// whose listeners are closed is not queried, since it opens them only after catching up. No node
+// serves an unproven delegated domain, so for such a domain the confirmation suffices.
 //
-// Secondaries are asked over DNS alone, each for the keys that it has. Only an emergency goes on without one, after
-// ten minutes. If the nodes are hidden, one secondary must answer all the same.
+// Secondaries are checked only over DNS, each for the keys that it should serve. Only an emergency
+// rotation proceeds without a secondary, after ten minutes. If the nodes are hidden, at least one
+// secondary must serve the key even then.
 type propagationChecker struct {
 	term *term
 
@@ -43,21 +43,22 @@ type propagationKey struct {
 	node   string
 }
 
-// PropagationWait is a key's record that a node has not been seen to answer.
+// A PropagationWait describes a key whose record has not yet been seen on one node or secondary.
 type PropagationWait struct {
 	Domain state.ID `cbor:"1,keyasint"`
 	Key    uint32   `cbor:"2,keyasint"`
 	Node   string   `cbor:"3,keyasint"`
-	Since  int64    `cbor:"4,keyasint"` // seconds since 1970
+	Since  int64    `cbor:"4,keyasint"` // in Unix seconds
 	Reason string   `cbor:"5,keyasint"`
 }
 
-// pass asks every serving node and secondary about standbys that were published by an index. It returns those that
-// all of them answer, by "". Emergencies that waited long enough for secondaries are by the names of these.
+// checkKeys checks the standby keys in batch on all serving nodes and secondaries, and returns the
+// tasks that may be confirmed. Those served everywhere are under the key "". Emergency keys that
+// have waited long enough are under a list of the secondaries that were skipped.
 func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map[string][]state.DueTask {
 	st := p.term.Node.State()
 	records, tasks := p.expectedRecords(st, batch.tasks)
-	waits := make([]map[string]string, len(tasks)) // why, by node
+	waits := make([]map[string]string, len(tasks)) // for each task: the problem, by node
 	for i := range waits {
 		waits[i] = make(map[string]string)
 	}
@@ -89,7 +90,8 @@ func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map
 	return passed
 }
 
-// lacking says which node or secondary does not answer with records that were published by an index; empty: all do.
+// checkRecords checks records that were published by the given log index. It describes the first
+// node or secondary that does not serve them, or returns "" if all do.
 func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, records []expectedRecord) string {
 	for _, member := range p.term.Serving.List() {
 		if problem := strings.Join(p.checkNode(ctx, member, index, records), ""); problem != "" {
@@ -104,8 +106,9 @@ func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, rec
 	return ""
 }
 
-// goesOn says whether a key is confirmed although some hold it. It is if these are secondaries, and an emergency
-// has waited long enough for them; without names them.
+// canConfirm reports whether a key may be confirmed, given the servers in waits that do not serve
+// it yet. If there are any, they must all be secondaries, and the key must belong to an emergency
+// rotation that has waited long enough. The skipped result then names them.
 func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits map[string]string) (skipped string, ok bool) {
 	if len(waits) == 0 {
 		return "", true
@@ -123,7 +126,8 @@ func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits m
 	return strings.Join(names, ", "), ok && ring.PendingSwitch[k.Algorithm].IsEmergency() && p.term.waitExpired(d.Name.Host(), waitEmergencyPropagation, k.CreatedAt) && isVisibleToResolvers(st, d, waits)
 }
 
-// receiversSee says whether anybody whom resolvers ask answers a domain's new key. If the nodes are hidden, that is a secondary.
+// isVisibleToResolvers reports whether any public name server serves d's new key. If the nodes are
+// hidden, that must be a secondary.
 func isVisibleToResolvers(st state.State, d *state.Domain, waits map[string]string) bool {
 	if !st.PlatformConfig().NodesHidden() {
 		return true
@@ -136,17 +140,20 @@ func isVisibleToResolvers(st state.State, d *state.Domain, waits map[string]stri
 	return false
 }
 
-// secondaryNode is how a secondary is named beside nodes. No node's ID has a space.
+// secondaryLabel returns the name of a secondary for use among node IDs. It cannot collide with
+// one, because node IDs contain no spaces.
 func secondaryLabel(name string) string { return "secondary " + name }
 
-// record is a record that a DNS listener should answer. The name is empty if the domain is
-// not proven yet: then no listener is asked for it.
+// An expectedRecord is a TXT record that DNS listeners should serve. Its name is empty if the
+// domain is not served yet, in which case no listener is queried for it.
 type expectedRecord struct {
 	name   zone.Name
 	text   string
-	domain *state.Domain // so that each secondary is asked for what it has; nil: the record is in a platform zone
+	domain *state.Domain // determines which secondaries serve it; nil for a platform zone's own record
 }
 
+// expectedRecords returns the records of the keys that still need confirmation, and the
+// corresponding tasks.
 func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTask) (list []expectedRecord, pending []state.DueTask) {
 	for _, t := range tasks {
 		d, ok := st.Domain(t.Domain)
@@ -167,8 +174,8 @@ func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTa
 	return list, pending
 }
 
-// ask asks one node. For each question it returns what is wrong with the node's answer, or an
-// empty text.
+// checkNode checks one node. For each record it returns the problem with the node's answer, or ""
+// if there is none.
 func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Member, index uint64, records []expectedRecord) []string {
 	problems := make([]string, len(records))
 	failAll := func(err error) []string {
@@ -182,7 +189,7 @@ func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Membe
 	case err != nil:
 		return failAll(err)
 	case server == "":
-		return problems // its listeners are closed, and open only once it is as far as its peers
+		return problems // its listeners are closed, and open only after it has caught up
 	}
 	if err := p.checkListener(ctx, server, records, func(rec expectedRecord) bool { return rec.name != "" }, problems); err != nil {
 		return failAll(err)
@@ -190,7 +197,8 @@ func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Membe
 	return problems
 }
 
-// askSecondary is ask for a secondary. Each of its addresses must answer, because other servers may be behind them.
+// checkSecondary is like checkNode, for a secondary. Every address must answer, because each may
+// belong to a different server.
 func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Secondary, records []expectedRecord) []string {
 	problems := make([]string, len(records))
 	shouldServe := func(rec expectedRecord) bool {
@@ -209,7 +217,8 @@ func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Sec
 	return problems
 }
 
-// askListener asks a DNS server for some of the records, and notes what is wrong with its answers.
+// checkListener queries server for the records selected by include, and stores a message in
+// problems for each wrong answer.
 func (p *propagationChecker) checkListener(ctx context.Context, server string, records []expectedRecord, include func(expectedRecord) bool, problems []string) error {
 	var names []zone.Name
 	var indexes []int
@@ -236,11 +245,11 @@ func (p *propagationChecker) checkListener(ctx context.Context, server string, r
 	return nil
 }
 
-// note keeps which keys wait for which nodes, and since when.
+// updateWaits records which keys are waiting for which servers, and since when.
 func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[string]string) {
 	now := p.term.Now().Unix()
 	st := p.term.Node.State()
-	relevant := make(map[string]bool) // who is waited for
+	relevant := make(map[string]bool) // servers that keys must wait for
 	for _, member := range p.term.Serving.List() {
 		relevant[member.ID] = true
 	}
@@ -251,7 +260,7 @@ func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[stri
 	defer p.mu.Unlock()
 	old := p.waits
 	p.waits = make(map[propagationKey]PropagationWait)
-	checked := make(map[propagationKey]bool) // without a node
+	checked := make(map[propagationKey]bool) // keys without the node field
 	for i, t := range tasks {
 		checked[propagationKey{domain: t.Domain, key: t.Step.KeyID}] = true
 		for node, problem := range waits[i] {
@@ -262,12 +271,14 @@ func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[stri
 			p.waits[propagationKey{t.Domain, t.Step.KeyID, node}] = w
 		}
 	}
-	for key, w := range old { // keys that this round did not ask about
+	for key, w := range old {
+		// Keep the waits of keys that this round did not check.
 		if !checked[propagationKey{domain: key.domain, key: key.key}] {
 			p.waits[key] = w
 		}
 	}
-	maps.DeleteFunc(p.waits, func(key propagationKey, _ PropagationWait) bool { // no longer waited for
+	maps.DeleteFunc(p.waits, func(key propagationKey, _ PropagationWait) bool {
+		// Drop the waits that no longer apply.
 		d, ok := st.Domain(key.domain)
 		if !ok || !relevant[key.node] {
 			return true
@@ -278,8 +289,7 @@ func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[stri
 	})
 }
 
-// waiting lists the keys that wait, and for which node: of one domain, or of all if id is the
-// zero ID.
+// listWaits returns the sorted waits of one domain, or of all domains if id is zero.
 func (p *propagationChecker) listWaits(id state.ID) []PropagationWait {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -295,7 +305,7 @@ func (p *propagationChecker) listWaits(id state.ID) []PropagationWait {
 	return list
 }
 
-// reason describes the keys that wait, for the check "rotation".
+// waitSummary describes the waiting keys for the "rotation" issue, or returns "" if there are none.
 func (p *propagationChecker) waitSummary() string {
 	list := p.listWaits(state.ID{})
 	if len(list) == 0 {

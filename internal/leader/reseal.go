@@ -9,30 +9,31 @@ import (
 	"authd/keys"
 )
 
-// A rotation of the key-encryption key is a version that the machine holds and a
-// count of the private keys that are not sealed under it yet. Both outlive any
-// leader, so that it goes on by itself until none is left.
+// A rotation of the key-encryption key (KEK) consists of a target version and a count of the
+// private keys that are not yet sealed under it. Both are replicated, so the rotation continues
+// across leader changes until the count is zero.
 //
-// A private key is replaced only if it still is the one that was opened. A version may be
-// deleted from the nodes' files when nothing is sealed under it, the CA's key included.
+// A sealed key is replaced only if it has not changed since it was opened. A KEK version may be
+// deleted from the nodes' files once nothing is sealed under it, including the CA's key.
 //
-// This is also how a deleted DKIM key ends for good. When a key is revoked, its sealed key
-// leaves the machine and all new snapshots. But it stays in the log until that is compacted,
-// in the last two snapshots, in backups, and in freed pages of the log's file. Nobody can
-// open it there once the key-encryption key of that time is gone. Clearing freed pages would
-// double what a compaction writes, and promises nothing on flash.
+// This is also how a revoked DKIM key is destroyed. Revocation removes the sealed key from the
+// state and from new snapshots, but it remains in the Raft log until compaction, in the last two
+// snapshots, in backups, and in freed pages of the log file. Those copies become unreadable when
+// their KEK is deleted. Overwriting freed pages would double the writes of a compaction, and
+// guarantees nothing on flash storage.
 
 const (
-	// resealWalk is how many domains one pass through the machine covers, at some
-	// microseconds each.
+	// maxResealScan limits the domains that are scanned for one batch. Each takes a few
+	// microseconds.
 	maxResealScan = 5000
-	// resealPause is the rest after a batch that was not taken.
+	// resealRetryDelay is the delay after a batch that failed or was rejected.
 	resealRetryDelay = time.Second
-	// oldPart is how much of a sealed key tells it apart: version and nonce.
+	// sealedPrefixLen is the length of the prefix that identifies a sealed key: its version and
+	// nonce.
 	sealedPrefixLen = 14
 )
 
-// runReseal seals anew what is not under the chosen version.
+// runReseal reseals all keys that are not under the current KEK version, until the term ends.
 func (r *rotator) runReseal() {
 	var cursor state.ID
 	for {
@@ -57,14 +58,16 @@ func (r *rotator) runReseal() {
 	}
 }
 
-// resealSome proposes the next batch, and says where to go on and whether that went
-// well. At the end it begins anew: what changed meanwhile is behind it.
+// resealBatch proposes the next batch of resealed keys. It returns the domain at which to continue,
+// and false if the caller should back off. After the last domain the cursor returns to zero, to
+// pick up keys that changed behind it.
 func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
 	if _, err := keyring.CheckKEK(st, r.term.KEKs); err != nil {
 		r.term.Logger.Error("sealing a private key anew", "error", err)
 		return cursor, false
 	}
-	// The root secret is in the first batch, so that the next leader can check its new version.
+	// The root secret goes into the first batch, so that the next leader can use it to verify the
+	// new KEK.
 	c := state.Reseal{Keys: append(r.resealCAKey(st), r.resealSecrets(st)...)}
 	scanned := 0
 	for d := range st.Domains(cursor) {
@@ -85,7 +88,7 @@ func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, o
 	return next, true
 }
 
-// resealedHalves seals the halves of a domain anew that are under another version.
+// resealDomainKeys reseals the private keys of d that are not under the given KEK version.
 func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []state.ResealedKey) {
 	for _, k := range d.Ring().Keys {
 		if len(k.Sealed) <= sealedPrefixLen || keys.SealedVersion(k.Sealed) == version {
@@ -102,7 +105,8 @@ func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []stat
 	return list
 }
 
-// resealedAuthority seals the key of the cluster's CA anew, where that is due.
+// resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
+// version.
 func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
 	if len(a.SealedKey) <= sealedPrefixLen || keys.SealedVersion(a.SealedKey) == st.KEKVersion() {

@@ -13,15 +13,16 @@ import (
 	"authd/keys"
 )
 
-// switchRest is how long the leader waits before it asks again whether all mail servers have
-// switched to a newer key.
+// switchPollInterval is how often the leader checks whether all mail servers have switched away
+// from a key that has a revocation deadline.
 const switchPollInterval = 5 * time.Second
 
-// maxLagging bounds the old keys for which the leader remembers who uses them.
+// maxLaggingKeys limits the retired keys for which the leader remembers the mail servers that still
+// use them.
 const maxLaggingKeys = 1000
 
-// runRetired asks the nodes about retired keys that are due to be revoked. If a node does not
-// say what it saw, these keys wait, and nothing else does.
+// runRevocations handles retired keys that are due for revocation, until the term ends. It has its
+// own goroutine so that a node that does not report key usage delays only these keys.
 func (r *rotator) runRevocations() {
 	for {
 		select {
@@ -34,6 +35,8 @@ func (r *rotator) runRevocations() {
 	}
 }
 
+// revokeRetiredKeys proposes the revocation of the keys in batch that are overdue or no longer in
+// use, and postpones the others.
 func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	st := r.term.Node.State()
 	if !r.term.Node.ClockTrusted() {
@@ -58,7 +61,7 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		}
 	}
 	if len(overdue) > 0 {
-		// Their time is up, whatever the nodes saw.
+		// These keys have reached their deadline, so their usage is irrelevant.
 		r.proposeTasks(overdue, func(t state.DueTask) (state.Command, error) {
 			return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 		})
@@ -70,7 +73,7 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		return
 	}
 	reports := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, refs)
-	now = r.term.Now().Unix() // a node that did not answer was waited for
+	now = r.term.Now().Unix() // the call may have waited for an unreachable node
 	var ready []state.DueTask
 	unreachable := ""
 	for i, t := range pending {
@@ -100,7 +103,8 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 	})
 }
 
-// noteLagging notes which of the platform's mail servers still use an old key that is due to be revoked.
+// setLaggingSigners records which of the platform's mail servers still use a retired key that is
+// due for revocation.
 func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.SignerFetch) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,7 +115,8 @@ func (r *rotator) setLaggingSigners(k keyusage.KeyRef, fetches []keyusage.Signer
 	}
 }
 
-// lagging names the mail servers that keep old keys from being revoked.
+// laggingSignerIssues returns an issue for each mail server that keeps retired keys from being
+// revoked.
 func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.AddressString())
@@ -121,8 +126,8 @@ func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue)
 	return list
 }
 
-// laggingSigners counts the old keys that each mail server still uses, of those that are due to be revoked.
-// It knows of maxLagging keys.
+// laggingSigners returns how many keys that are due for revocation each mail server still uses. It
+// covers at most maxLaggingKeys keys.
 func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
 	st, counts := t.Node.State(), make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
@@ -144,8 +149,8 @@ func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
 	return counts
 }
 
-// waitBeforeRevoking is how long to wait before the leader checks the key again; 0 if the
-// key can be revoked now.
+// revocationDelay returns how long to wait before considering the key again, or 0 if it can be
+// revoked now.
 func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, usage *keys.Usage) time.Duration {
 	d, ok := st.Domain(t.Domain)
 	if !ok {
@@ -163,7 +168,8 @@ func (r *rotator) revocationDelay(st state.State, t state.DueTask, now int64, us
 	return r.term.RejectionBackoff
 }
 
-// policyOf is the policy that a domain's keys follow.
+// keyPolicyOf returns the key policy of a domain's pool, or the default policy if the domain or
+// pool does not exist.
 func keyPolicyOf(st state.State, id state.ID) keys.Policy {
 	if d, ok := st.Domain(id); ok {
 		if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {

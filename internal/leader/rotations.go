@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// fleetFlight is how many entries of a rotation of many domains are under way at
-	// once: while one is applied the next is replicated.
+	// maxBulkProposalsInFlight is how many log entries of a bulk rotation are proposed
+	// concurrently, so that one is replicated while another is applied.
 	maxBulkProposalsInFlight = 3
-	// fleetPause is how long a rotation rests whose entries are not committed.
+	// bulkRetryDelay is the delay after a bulk rotation's entries have failed to commit.
 	bulkRetryDelay = 200 * time.Millisecond
 )
 
-// runFleet carries rotations of many domains forward, except planned ones. It
-// has a goroutine of its own, because an emergency must not wait behind a round
-// that makes keys. All it decides is when to propose: how many domains an entry
-// rotates, and where a stage ends, the machine says.
+// runBulkRotations advances all bulk rotations except planned ones, until the term ends. It has its
+// own goroutine, because an emergency must not wait behind a round that generates keys. It only
+// decides when to propose. The state machine decides how many domains an entry rotates and where a
+// stage ends.
 func (r *rotator) runBulkRotations() {
 	for {
 		changed := r.term.Node.Changed()
@@ -31,7 +31,7 @@ func (r *rotator) runBulkRotations() {
 		}
 		delay := r.term.MaxRoundInterval
 		if len(r.term.Node.State().Rotations().DueIDs(math.MaxInt64)) > 0 {
-			delay = max(bulkRetryDelay, r.term.MinRoundInterval) // what is due later is due by time alone
+			delay = max(bulkRetryDelay, r.term.MinRoundInterval) // poll, because a rotation can become due without a state change
 		}
 		select {
 		case <-changed:
@@ -42,8 +42,8 @@ func (r *rotator) runBulkRotations() {
 	}
 }
 
-// advanceAll moves every rotation that is due by some entries, the oldest first,
-// and says whether any was.
+// advanceBulkRotations advances every bulk rotation that is due, oldest first. It reports whether
+// there was one and all proposals were committed.
 func (r *rotator) advanceBulkRotations() bool {
 	advanced := false
 	for rotation := range r.term.Node.State().Rotations().All() {
@@ -59,8 +59,9 @@ func (r *rotator) advanceBulkRotations() bool {
 	return advanced
 }
 
-// fleetDue says whether a rotation goes on now. While no clock serves an emergency does,
-// at machine time, as one of a single domain: standbys that are ready are ready.
+// isBulkRotationDue reports whether an unplanned bulk rotation can advance now. If the clock is not
+// trusted, only a real emergency advances, using the state's time as the emergency rotation of a
+// single domain does. A standby key that was ready by then is still ready.
 func (r *rotator) isBulkRotationDue(id state.ID) bool {
 	st := r.term.Node.State()
 	rotation, ok := st.Rotations().Get(id)
@@ -73,8 +74,8 @@ func (r *rotator) isBulkRotationDue(id state.ID) bool {
 	return rotation.Emergency && !rotation.Drill && rotation.IsDue(st.Time())
 }
 
-// advance proposes entries side by side until the rotation is no longer due: one
-// too many does nothing. It says whether all were committed.
+// advanceBulkRotation proposes entries concurrently until the rotation is no longer due. A surplus
+// entry has no effect. It reports whether all entries were committed.
 func (r *rotator) advanceBulkRotation(id state.ID) bool {
 	if before, ok := r.term.Node.State().Rotations().Get(id); ok {
 		defer r.recheckRotatedDomains(before)
@@ -104,8 +105,9 @@ func (r *rotator) advanceBulkRotation(id state.ID) bool {
 	return committed
 }
 
-// beginPlanned lets planned rotations begin with more domains, and says whether any did. Each switch waits for
-// a check. So they begin with no more while enough switches wait: find has counted these a moment ago.
+// advancePlannedRotations starts more domains in each planned bulk rotation that is due, and
+// reports whether anything changed. Every key switch waits for a DNS check, so it does nothing
+// while there is a backlog of switches, which findWork has just counted.
 func (r *rotator) advancePlannedRotations(st state.State) bool {
 	if r.term.dnsChecksEnabled(st) && r.term.dnsChecker.hasSwitchBacklog() {
 		return false
@@ -119,7 +121,8 @@ func (r *rotator) advancePlannedRotations(st state.State) bool {
 	return len(commands) > 0 && slices.ContainsFunc(r.proposeCommands(commands), func(result state.Result) bool { return result.Changed })
 }
 
-// checkAgain checks the domains that a rotation has handled since: they went by their last checks.
+// recheckRotatedDomains schedules a DNS check of each domain that a bulk rotation has processed
+// since before, because the rotation relied on their last checks.
 func (r *rotator) recheckRotatedDomains(before *state.BulkRotation) {
 	st := r.term.Node.State()
 	after, ok := st.Rotations().Get(before.ID)

@@ -15,90 +15,102 @@ import (
 	"authd/zone"
 )
 
-// Secondaries are name servers that run other software. Each copies the platform zones from the nodes. The
-// leader tells them of changes (NOTIFY), and asks them which serial they have. So it knows which changes each
-// of them lacks. Some copy the delegated zones too: see delegated.go.
+// Secondaries are name servers that run other software and transfer the platform zones from the
+// nodes. The leader notifies them of changes (NOTIFY) and polls their serials, so it knows which
+// changes each one lacks. Some also transfer the delegated zones; see [delegatedZones].
 //
-// What it knows is in its memory alone. The next leader asks again.
+// This knowledge is kept only in the leader's memory. The next leader polls again.
 
 const (
-	// secondaryGather is how long the leader gathers changes before it tells a secondary.
+	// notifyBatchDelay is how long the leader collects changes before it notifies a secondary.
 	notifyBatchDelay = 200 * time.Millisecond
-	// secondaryFirst is the pause before the leader asks a secondary again that lacks a change. It doubles up to
-	// secondaryEvery, and begins anew when the secondary gets on.
+	// minSerialPollInterval is the initial delay between polls of a secondary that is behind. It
+	// doubles up to maxSerialPollInterval, and is reset when the secondary makes progress.
 	minSerialPollInterval = 500 * time.Millisecond
-	// secondaryEvery is the time between two checks of a secondary that has everything, or does not answer.
+	// maxSerialPollInterval is the time between polls of a secondary that is up to date or
+	// unreachable.
 	maxSerialPollInterval = 30 * time.Second
-	// secondaryAsk bounds one question.
+	// secondaryQueryTimeout limits one query or NOTIFY to a secondary.
 	secondaryQueryTimeout = 3 * time.Second
-	// secondaryLag is how long a secondary may lack changes before that is a problem.
+	// maxSecondaryLag is how long a secondary may be behind before that is an issue.
 	maxSecondaryLag = 5 * time.Minute
-	// secondaryForgotten is how long a secondary that is leaving still counts after the last server stopped
-	// naming it. That is the TTL of delegations in the largest parent zones. Our own NS records have half of it.
+	// delegationTTL is the TTL of delegations in the largest parent zones, and twice that of our
+	// own NS records. Resolvers may use a removed secondary or DS record for this long after the
+	// last server has stopped returning it.
 	delegationTTL = 48 * time.Hour
-	// SecondaryPort is where secondaries answer DNS, as all name servers.
+	// SecondaryPort is the port on which secondaries answer DNS queries.
 	SecondaryPort = 53
 )
 
-// ErrUnsigned means that a secondary answers queries without TSIG and does not acknowledge NOTIFY.
-// The public servers of a DNS company may behave this way and still copy the zones periodically.
+// ErrUnsignedReply means that a secondary answers queries without TSIG and does not acknowledge
+// NOTIFY. The public servers of a DNS provider may behave this way and still transfer the zones
+// periodically.
 var ErrUnsignedReply = errors.New("it does not sign its replies, so it is told of no changes. If a DNS company runs it, ask which address takes NOTIFY, and run: authd server set NAME ADDRESS --notify OTHER-ADDRESS. Otherwise it lacks the key: authd server show NAME --for all prints it")
 
-// SecondaryState is what the leader knows of a secondary's copy of a platform zone, or of the catalog and the zones in
-// it together. If the secondary lacks a few of these, each has a state of its own. Times are seconds since 1970.
+// A SecondaryState describes a secondary's copy of one platform zone, or of the catalog zone
+// together with the delegated zones in it. If only a few delegated zones are stale, each has a
+// SecondaryState of its own. Times are in Unix seconds.
 type SecondaryState struct {
 	Name string    `cbor:"1,keyasint"`
 	Zone zone.Name `cbor:"2,keyasint"`
-	// Serial is what it has, and Want what the nodes have. Of several addresses, the oldest serial counts. 0: it
-	// never answered.
+	// Serial is the secondary's serial, or 0 if it has never answered. If its addresses differ, the
+	// oldest counts. PrimarySerial is the serial on the nodes.
 	Serial        uint32 `cbor:"3,keyasint"`
 	PrimarySerial uint32 `cbor:"4,keyasint"`
-	// BehindSince is since when it lacks a change; 0: it has all.
+	// BehindSince is when the secondary fell behind, or 0 if it is up to date.
 	BehindSince int64 `cbor:"5,keyasint"`
-	// HasUntil: it has all changes that the cluster's time dates before this; 0: not known.
+	// SyncedUntil is the cluster time before which the secondary has all changes, or 0 if that is
+	// unknown.
 	SyncedUntil int64 `cbor:"6,keyasint"`
-	// AnsweredAt is when it last answered; 0: never.
+	// AnsweredAt is when the secondary last answered, or 0 if it never has.
 	AnsweredAt int64 `cbor:"7,keyasint"`
-	// Problem is why its last answer is missing or useless; empty: it was good.
+	// Problem explains why the last answer was missing or unusable. It is empty if the answer was
+	// good.
 	Problem string `cbor:"8,keyasint"`
-	// Named says, of a secondary that is leaving, who still names it to resolvers; empty: nobody.
+	// ReferredBy describes the server that still refers resolvers to a secondary that is being
+	// removed. It is empty if there is none.
 	ReferredBy string `cbor:"9,keyasint"`
-	// Next says, of a secondary that moves, what is wrong at its next addresses; empty: nothing.
+	// MoveProblem describes the problem, if any, at the new addresses of a secondary that is
+	// moving.
 	MoveProblem string `cbor:"10,keyasint,omitempty"`
-	// Silent says which addresses do not answer, and why. The others decide: see decisive. Empty: all answer, or all count.
+	// IgnoredAddresses lists the unreachable addresses that do not count, each with the reason. It
+	// is empty if all addresses count; see effectiveAddresses.
 	IgnoredAddresses string `cbor:"11,keyasint,omitempty"`
-	// Alone: Zone is that of one domain, and the state of the catalog does not count it.
+	// IsDelegatedZone is set if Zone is a single delegated zone, which the state of the catalog
+	// zone then leaves out.
 	IsDelegatedZone bool `cbor:"12,keyasint,omitempty"`
 }
 
-// Refuses says whether the secondary has lacked a change of one domain's zone for so long that it must refuse the zone. Only
-// that domain waits for it.
+// IsRejectingZone reports whether a single delegated zone has been stale for so long that the
+// secondary must be rejecting it. Only that domain waits for the secondary.
 func (s SecondaryState) IsRejectingZone(now int64) bool {
 	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(maxSecondaryLag/time.Second)
 }
 
-// Has says whether the secondary has a change that was made at a time of the cluster. serial is the zone's, as the
-// caller has it.
+// HasChange reports whether the secondary has a change that was made at the given cluster time. The
+// serial argument is the zone's serial on the calling node.
 func (s SecondaryState) HasChange(at int64, serial uint32) bool {
 	return s.Zone != zone.CatalogName && s.Serial != 0 && int32(serial-s.Serial) <= 0 || s.SyncedUntil > at
 }
 
-// secondaries follows each secondary while the term goes on.
+// A secondaryMonitor runs a secondaryWatcher for each secondary during one term.
 type secondaryMonitor struct {
 	term *term
 
-	mu       sync.Mutex // guards all, and what is in it
+	mu       sync.Mutex // guards watchers and their contents
 	watchers map[secondarySite]*secondaryWatcher
 }
 
-// site is a secondary at its addresses. While it moves, there are two.
+// A secondarySite identifies a secondary at one set of addresses. A secondary that is moving has
+// two sites.
 type secondarySite struct{ name, addresses string }
 
 func siteOf(s *platform.Secondary) secondarySite {
 	return secondarySite{s.Name, fmt.Sprint(s.Addresses)}
 }
 
-// sites are the secondaries, and once more those that move, as new ones at their next addresses.
+// secondarySites returns all secondaries by site. One that is moving also appears as a new
+// secondary at its future addresses.
 func secondarySites(st state.State) map[secondarySite]*platform.Secondary {
 	bySite := make(map[secondarySite]*platform.Secondary)
 	for sec := range st.PlatformConfig().Secondaries() {
@@ -110,36 +122,40 @@ func secondarySites(st state.State) map[secondarySite]*platform.Secondary {
 	return bySite
 }
 
-// follower follows one secondary at one site. Its goroutine alone changes it.
+// A secondaryWatcher notifies and polls one secondary at one site. Only its own goroutine modifies
+// it.
 type secondaryWatcher struct {
 	*secondaryMonitor
 	secondarySite
 	zones map[zone.Name]*secondaryZone
 	delegatedZones
 
-	// joining: it answers all zones, and is about to get into the NS records. Keys wait for it from now on. need are
-	// the serials that it must reach: keys were confirmed without it until then.
+	// joining is set once the secondary serves all zones and is about to be added to the NS
+	// records. From then on, new keys wait for it. It must first reach requiredSerials, because
+	// earlier keys were confirmed without it.
 	joining         bool
 	requiredSerials map[zone.Name]uint32
-	requiredIndex   uint64 // the index of the machine whose delegated zones it must have
-	// unnamed is since when no server names it, if it is leaving.
+	requiredIndex   uint64 // log index whose delegated zones it must have
+	// unreferencedSince is when the last server stopped referring to a secondary that is being
+	// removed.
 	unreferencedSince time.Time
-	// count are the addresses that count, as of the last check; nil: there was none.
+	// effectiveAddrs holds the addresses that counted in the last poll, or nil before the first.
 	effectiveAddrs []netip.Addr
 }
 
-// followed is a secondary's copy of one zone.
+// A secondaryZone tracks a secondary's copy of one zone.
 type secondaryZone struct {
 	SecondaryState
-	nextPollAt time.Time     // when it is asked again
-	backoff    time.Duration // until the question after that
-	// ahead is a serial later than ours that it had last time. Once is no proof: it may have copied the zone from a
-	// node that is a moment ahead of this one.
+	nextPollAt time.Time
+	backoff    time.Duration // delay before the poll after that
+	// aheadSerial is the serial from the last poll if it was later than ours. A single sighting
+	// proves nothing, because the secondary may have transferred the zone from a node that is
+	// briefly ahead of this one.
 	aheadSerial uint32
-	// unsigned: Problem is ErrUnsigned, which keeps the secondary from nothing.
+	// unsigned is set if Problem is ErrUnsignedReply, which does not disqualify the secondary.
 	unsigned bool
-	// joining: the zone is new, and the secondary is about to get into its NS records. As in follower, keys wait for it from now on, and need
-	// is the serial that it must reach.
+	// joining is set when the secondary is about to be added to the NS records of a new zone. From
+	// then on, new keys wait for it, and it must reach requiredSerial.
 	joining        bool
 	requiredSerial uint32
 }
@@ -148,7 +164,7 @@ func newSecondaryMonitor(t *term) *secondaryMonitor {
 	return &secondaryMonitor{term: t, watchers: make(map[secondarySite]*secondaryWatcher)}
 }
 
-// run starts a follower for each secondary.
+// run starts a watcher for each new secondary site, until the term ends.
 func (s *secondaryMonitor) run() {
 	for {
 		changed := s.term.Node.Changed()
@@ -172,7 +188,7 @@ func (s *secondaryMonitor) run() {
 	}
 }
 
-// run follows one secondary until it is removed, or has moved away.
+// run watches one secondary until it is removed or has moved to other addresses.
 func (w *secondaryWatcher) run() {
 	for {
 		changed := w.term.Node.Changed()
@@ -197,7 +213,7 @@ func (w *secondaryWatcher) run() {
 	}
 }
 
-// soonest is when a zone is due to be asked about.
+// nextPollTime returns the time at which the next zone is due to be polled.
 func (w *secondaryWatcher) nextPollTime() time.Time {
 	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.MinRoundInterval))
 	switch {
@@ -215,13 +231,14 @@ func (w *secondaryWatcher) nextPollTime() time.Time {
 	return earliest
 }
 
-// round goes through all zones that are due, and proposes what follows.
+// runRound checks all zones that are due, and proposes any resulting change to the secondary's
+// status.
 func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 	w.mu.Lock()
 	due := w.dueZones(st, sec)
 	w.mu.Unlock()
 	if slices.ContainsFunc(due, func(p platform.ZoneSerial) bool { return w.zones[p.Apex].isBehind() }) {
-		w.waitForAllNodes(st.Index()) // if a node is away, the secondary copies the zone from another one
+		w.waitForAllNodes(st.Index()) // on failure, go on: the secondary transfers from another node
 	}
 	for _, p := range due {
 		w.checkZone(st, sec, p)
@@ -232,7 +249,8 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 	w.removeIfForgotten(st, sec)
 }
 
-// due are the zones to ask about. It takes new ones in, and forgets those that are gone.
+// dueZones returns the zones to poll now. It also starts to track new zones and forgets removed
+// ones.
 func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
 	now, old := w.term.Now(), w.zones
 	w.zones = make(map[zone.Name]*secondaryZone)
@@ -250,7 +268,8 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 	return list
 }
 
-// want notes the serial that the nodes have, and says whether it is news for a secondary that had everything.
+// setWantSerial records the serial on the nodes, and reports whether it puts an up-to-date
+// secondary behind.
 func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
 	if z.PrimarySerial = p.Serial; !z.isBehind() {
@@ -266,11 +285,11 @@ func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now
 	return wasCurrent
 }
 
-// behind says whether the secondary lacks a change (RFC 1982 section 3.2).
+// isBehind reports whether the secondary's serial is older than the nodes' (RFC 1982, section 3.2).
 func (z *secondaryZone) isBehind() bool { return z.Serial == 0 || int32(z.PrimarySerial-z.Serial) > 0 }
 
-// everywhere waits until all serving nodes have a change, and says whether they do. A secondary that asked a node
-// without it would believe that it has everything.
+// waitForAllNodes waits until all serving nodes have applied index, and reports whether they did so
+// in time. A secondary that queried a lagging node would conclude that it is up to date.
 func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
 	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 	defer cancel()
@@ -290,14 +309,15 @@ func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
 	return len(missing) == 0
 }
 
-// check tells the secondary of a change that it lacks, and asks it for its serial.
+// checkZone notifies the secondary if it is behind, and polls its serial.
 func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p platform.ZoneSerial) {
 	z := w.zones[p.Apex]
 	var problem string
 	unsigned := false
 	if z.isBehind() {
 		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
-		// If another secondary signs the zone, this one copies it from there, and may refuse what the nodes tell it.
+		// If another secondary signs the zone, this one transfers it from there and may refuse
+		// NOTIFY from the nodes.
 		signer, signed := st.PlatformConfig().SigningSecondary()
 		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
 		if err := w.term.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
@@ -338,7 +358,8 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	}
 }
 
-// raise raises a zone's serial if the secondary has a later one: it would never take a copy with an earlier one.
+// raiseSerialIfAhead raises a zone's serial if two consecutive polls have found a later one on the
+// secondary, which would otherwise never transfer the zone again.
 func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
 	ours, ok := w.term.Node.State().PlatformConfig().SerialOf(apex)
 	if !ok || int32(serial-ours) <= 0 {

@@ -10,16 +10,18 @@ import (
 	"authd/zone"
 )
 
-// This is how a secondary gets into the NS records of the zones, and out of them.
+// This file adds secondaries to the NS records of the zones, and removes them again.
 
-// join puts the secondary, or its next addresses, into the NS records once it answers the zones there. From then on, resolvers
-// ask it. Zones that it refuses keep it out of no other zone's NS records.
+// listIfReady adds the secondary, or its new addresses, to the NS records once it serves the zones.
+// Resolvers query it from then on. A zone that it rejects does not keep it out of the other zones'
+// NS records.
 //
-// It must have every key that may sign. So keys first wait for it, and then it must get all changes until then.
+// The secondary must have every key that may sign. New keys therefore start to wait for it first,
+// and it must then catch up with all changes up to that point.
 func (w *secondaryWatcher) listIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()
-	// copied(1): it has had all delegated zones once
+	// Index 1 requires that it has had every delegated zone at some point.
 	if sec.ListedAt != 0 || sec.DeletingSince != 0 || !healthy || sec.ServesDelegated && !w.hasDelegatedZonesAt(1) {
 		w.joining = false
 		w.mu.Unlock()
@@ -49,7 +51,8 @@ func (w *secondaryWatcher) listIfReady(sec *platform.Secondary) {
 	}
 }
 
-// joinZones puts the secondary into the NS records of new platform zones, each once it answers the zone.
+// listInPendingZones adds the secondary to the NS records of each new platform zone once it serves
+// that zone.
 func (w *secondaryWatcher) listInPendingZones(sec *platform.Secondary) {
 	for _, apex := range sec.PendingZones {
 		w.mu.Lock()
@@ -73,8 +76,9 @@ func (w *secondaryWatcher) listInPendingZones(sec *platform.Secondary) {
 	}
 }
 
-// refused are the platform zones that the secondary has not answered for so long that it must refuse them. answers says whether its
-// last answers about all others were good.
+// rejectedZones returns the platform zones that the secondary has failed to serve for so long that
+// it must be rejecting them. The healthy result reports whether it serves all other zones,
+// including at least one platform zone.
 func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 	for apex, z := range w.zones {
 		switch {
@@ -92,13 +96,15 @@ func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 
 func (z *secondaryZone) isServed() bool { return z.Serial != 0 && (z.Problem == "" || z.unsigned) }
 
-// leave ends a secondary that is leaving when resolvers have forgotten it.
+// removeIfForgotten completes the removal of a secondary once no resolver can have it cached.
 func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secondary) {
-	if sec.DeletingSince == 0 || len(sec.NextAddresses) > 0 { // it stays, or comes back elsewhere
+	if sec.DeletingSince == 0 || len(sec.NextAddresses) > 0 {
+		// It is not being removed, or it is returning at new addresses.
 		w.unreferencedSince = time.Time{}
 		return
 	}
-	if sec.MarkedDown { // nobody asks it any more
+	if sec.MarkedDown {
+		// Resolvers no longer query it.
 		w.proposeRemoval(sec)
 		return
 	}
@@ -113,7 +119,8 @@ func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secon
 	case len(refs) > 0:
 		w.unreferencedSince = time.Time{}
 	case w.unreferencedSince.IsZero():
-		if w.waitForAllNodes(st.Index()) { // a node without the change still names it
+		if w.waitForAllNodes(st.Index()) {
+			// A lagging node would still list it.
 			w.unreferencedSince = now
 		}
 	case now.Sub(w.unreferencedSince) >= delegationTTL:
@@ -121,13 +128,14 @@ func (w *secondaryWatcher) removeIfForgotten(st state.State, sec *platform.Secon
 	}
 }
 
-// end ends a secondary, unless somebody has changed it meanwhile.
+// proposeRemoval deletes the secondary, unless it has been modified in the meantime.
 func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
 	w.proposeIf(state.Condition{ETags: []apply.ETag{sec.ETag()}}, platform.RemoveSecondary{Name: w.name, Immediate: true})
 }
 
-// named says, for each zone, who still names a secondary that is leaving: the parent zone, or a secondary whose copy
-// is older than its removal.
+// findReferences describes, for each zone, the server that still refers resolvers to a secondary
+// that is being removed. That is the parent zone, or another secondary whose copy predates the
+// removal.
 func (w *secondaryWatcher) findReferences(st state.State, sec *platform.Secondary) map[zone.Name]string {
 	refs := make(map[zone.Name]string)
 	for p := range st.PlatformConfig().AllZones() {

@@ -12,17 +12,19 @@ import (
 	"authd/zone"
 )
 
-// Most secondaries have an IPv4 and an IPv6 address, and many nodes have IPv4 alone. Such a node can't ask at the IPv6 address,
-// so the IPv4 address decides whether the secondary has a change.
+// Most secondaries have both an IPv4 and an IPv6 address, but many nodes have only IPv4. Such a
+// node cannot query the IPv6 address, so the IPv4 address alone determines whether the secondary
+// has a change.
 
-// ErrSilent is why an address of a secondary says nothing: no answer came from there.
+// ErrNoAnswer indicates that an address of a secondary did not respond to a query.
 var ErrNoAnswer = errors.New("no answer")
 
-// decisive are the addresses of a name server that count. If all of its IPv6 addresses are silent, and all of its IPv4 addresses
-// answer, there is no way over IPv6, and the IPv4 addresses count alone. The same goes for IPv4. Any other silent address
-// counts: another server may be behind it, with an older copy.
+// effectiveAddresses returns the addresses of a name server whose answers count. If all addresses
+// of one IP family are unreachable and all of the other answer, this node has no route for the
+// first family, and only the second counts. In any other case all addresses count, because an
+// unreachable one may belong to a separate server with an older copy.
 func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) bool) []netip.Addr {
-	var reachable, unreachable [2]int // of IPv4 and of IPv6
+	var reachable, unreachable [2]int // counts for IPv4 and IPv6
 	family := func(a netip.Addr) int {
 		if a.Is4() {
 			return 0
@@ -44,8 +46,9 @@ func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) b
 	return addresses
 }
 
-// reached is a secondary with the addresses that count. It awaits no zone for which keys wait for it already. Call it with the mutex, or
-// in the follower's goroutine.
+// effectiveSecondary returns a copy of sec with only the addresses that count, and without the
+// pending zones whose keys already wait for it. If w is nil, it returns sec. The caller must hold
+// the mutex or be the watcher's goroutine.
 func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform.Secondary {
 	if w == nil {
 		return sec
@@ -58,13 +61,13 @@ func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform
 	return &out
 }
 
-// copyAt is what a secondary says of its copy of a zone at one of its addresses.
+// A serialResult is the result of querying one address of a secondary for a zone's serial.
 type serialResult struct {
 	serial uint32
 	err    error
 }
 
-// ask asks a secondary at all of its addresses for the serial of its copy of a zone.
+// querySerials queries all addresses of a secondary concurrently for the serial of apex.
 func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name) []serialResult {
 	results := make([]serialResult, len(sec.Addresses))
 	var wg sync.WaitGroup
@@ -79,7 +82,8 @@ func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name)
 	return results
 }
 
-// serial is the oldest serial that the secondary has at its addresses.
+// queryOldestSerial returns the oldest serial of apex among the secondary's addresses. It fails if
+// any of the queries fails.
 func (w *secondaryWatcher) queryOldestSerial(sec *platform.Secondary, apex zone.Name) (uint32, error) {
 	return oldestSerial(w.querySerials(sec, apex))
 }
@@ -96,7 +100,8 @@ func oldestSerial(results []serialResult) (serial uint32, err error) {
 	return serial, nil
 }
 
-// serialReached is serial for the addresses that count. It notes which ones do, and says why the others don't.
+// queryEffectiveSerial is like queryOldestSerial, but uses only the addresses that count. It stores
+// those in w.effectiveAddrs, and returns the errors of the others in ignored.
 func (w *secondaryWatcher) queryEffectiveSerial(sec *platform.Secondary, apex zone.Name) (serial uint32, ignored string, err error) {
 	results := w.querySerials(sec, apex)
 	resultAt := func(a netip.Addr) serialResult { return results[slices.Index(sec.Addresses, a)] }
@@ -117,7 +122,8 @@ func (w *secondaryWatcher) queryEffectiveSerial(sec *platform.Secondary, apex zo
 	return serial, strings.Join(reasons, ", "), err
 }
 
-// silentIn says which addresses gave no answer when all name servers of a platform zone were asked.
+// unreachableIn returns a function that reports whether an address failed to answer during the
+// check that produced view.
 func unreachableIn(view *zone.ParentView) func(netip.Addr) bool {
 	return func(a netip.Addr) bool { return hostAt(view, a).QueryProblem != "" }
 }

@@ -12,9 +12,9 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// What the leader says of secondaries.
+// This file reports the status of secondaries.
 
-// states are all copies of zones that secondaries have, in order.
+// listStates returns the state of every zone on every secondary, sorted by secondary and zone.
 func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 	st := s.term.Node.State()
 	s.mu.Lock()
@@ -41,7 +41,8 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 	return list
 }
 
-// at is what the leader knows of a secondary at its addresses. Call it with the mutex.
+// statesAtSite returns the zone states of a secondary at the addresses in sec. The caller must hold
+// s.mu.
 func (s *secondaryMonitor) statesAtSite(sec *platform.Secondary) (list []SecondaryState) {
 	w := s.watchers[siteOf(sec)]
 	if w == nil {
@@ -55,14 +56,16 @@ func (s *secondaryMonitor) statesAtSite(sec *platform.Secondary) (list []Seconda
 	return append(list, w.isolatedStates(sec.Name)...)
 }
 
-// asked are the secondaries that resolvers may ask, or may ask soon, each with the addresses that count. One that moves may be there twice.
+// queriedSecondaries returns the secondaries that resolvers may query now or soon, each with only
+// the addresses that count. One that is moving may appear twice.
 func (s *secondaryMonitor) queriedSecondaries(st state.State) (list []*platform.Secondary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for site, sec := range secondarySites(st) {
 		if w := s.watchers[site]; sec.MayBeQueried() || w != nil && w.joining && !sec.MarkedDown {
 			sec = w.effectiveSecondary(sec)
-			if st.PlatformConfig().NodesHidden() { // a new zone has no other name servers
+			if st.PlatformConfig().NodesHidden() {
+				// With hidden nodes, a new zone has no other name servers.
 				sec.PendingZones = nil
 			}
 			list = append(list, sec)
@@ -71,7 +74,7 @@ func (s *secondaryMonitor) queriedSecondaries(st state.State) (list []*platform.
 	return list
 }
 
-// wrong is what secondaries lack that resolvers ask.
+// issues returns an issue for each zone in which a listed secondary has been behind for too long.
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	st, now := s.term.Node.State(), s.term.Now()
 	add := func(name string, since int64, format string, args ...any) {
@@ -96,7 +99,8 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	return list
 }
 
-// Secondaries asks the leader what it knows of secondaries. ok is false if no leader answers.
+// ListSecondaryStates asks the leader for the state of all secondaries. If no leader answers, ok is
+// false.
 func (l *Leader) ListSecondaryStates(ctx context.Context) (list []SecondaryState, ok bool) {
 	return callLeader[[]SecondaryState](ctx, l, leaderRequest{Kind: requestSecondaryStates})
 }

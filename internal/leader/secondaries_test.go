@@ -22,7 +22,8 @@ import (
 	"authd/zone"
 )
 
-// Changed wakes who waits after a time, as if something had changed; 0: nothing does.
+// Changed returns a channel that is closed after changeInterval, as if the state had changed. If
+// changeInterval is zero, the channel never becomes ready.
 func (n *fakeNode) Changed() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -38,22 +39,22 @@ func (n *fakeNode) List() []cluster.Member {
 	return []cluster.Member{{ID: "node-1", Address: n.address}}
 }
 
-// fakeSecondary copies the platform zones a second after it is told that they changed.
+// A fakeSecondary transfers a zone one second after it receives a NOTIFY for it.
 type fakeSecondary struct {
 	node *fakeNode
 
-	mu              sync.Mutex // guards what follows
+	mu              sync.Mutex // guards the fields below
 	serials         map[zone.Name]uint32
-	down            bool       // it does not answer
-	wrongAddr       netip.Addr // where nothing answers
-	unreachableAddr netip.Addr // the same, of a secondary that also has other addresses
-	transfersStuck  bool       // it answers, and copies nothing
-	rejectedZone    zone.Name  // which it does not copy
-	refusesNotify   bool       // it copies the platform zones from another secondary, and refuses what the nodes tell it
-	unsigned        bool       // it ignores NOTIFY and copies the zones within 90 seconds
+	down            bool       // does not answer at all
+	wrongAddr       netip.Addr // address at which queries fail
+	unreachableAddr netip.Addr // address at which queries fail with ErrNoAnswer
+	transfersStuck  bool       // answers queries but transfers nothing
+	rejectedZone    zone.Name  // zone that it never transfers
+	refusesNotify   bool       // transfers from another secondary, and refuses NOTIFY from the nodes
+	unsigned        bool       // ignores NOTIFY and transfers the zones within 90 seconds
 	numNotifies     int
 	numQueries      int
-	delegation      string // what the parent zone has
+	delegation      string // the delegation in the parent zone
 	signed          bool
 }
 
@@ -123,7 +124,7 @@ func (s *fakeSecondary) locked(change func()) {
 	change()
 }
 
-// counts are how often it was told and asked since the last call.
+// takeCounts returns the number of NOTIFYs and queries since the last call.
 func (s *fakeSecondary) takeCounts() (notifies, queries int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +133,7 @@ func (s *fakeSecondary) takeCounts() (notifies, queries int) {
 	return notifies, queries
 }
 
-// withSecondary runs a test in virtual time, with a leader that follows a new secondary.
+// withSecondary runs test in virtual time, with a leader that monitors one newly added secondary.
 func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -187,7 +188,7 @@ func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
 	})
 }
 
-// A typing error reaches no resolver, and keys do not wait for the wrong address. The next leader finds the same.
+// A mistyped new address must never reach resolvers, and keys must not wait for it.
 func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		move := func(to string) {
@@ -225,15 +226,16 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 	})
 }
 
-// Nodes without IPv6 can't ask at a secondary's IPv6 address. Keys then wait for its IPv4 address alone, and the other way round. A silent
-// address beside another one of its kind may be that of another server, so keys wait for it.
+// Nodes without IPv6 cannot query a secondary's IPv6 address, so keys wait only for its IPv4
+// address, and vice versa. An unreachable address in a family that otherwise works may belong to a
+// separate server, so it still counts.
 func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 	v4, v6, other := netip.MustParseAddr("203.0.113.53"), netip.MustParseAddr("2001:db8:1::53"), netip.MustParseAddr("203.0.113.54")
 	for _, c := range []struct {
 		name            string
 		addresses       []netip.Addr
 		unreachableAddr netip.Addr
-		wantEffective   []netip.Addr // nil: it does not serve
+		wantEffective   []netip.Addr // nil if the secondary must not be listed
 	}{
 		{"no IPv6", []netip.Addr{v4, v6}, v6, []netip.Addr{v4}},
 		{"no IPv4", []netip.Addr{v4, v6}, v4, []netip.Addr{v6}},
@@ -274,7 +276,8 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 	}
 }
 
-// Its operator has to give it the new zone first. Keys in that zone don't wait meanwhile, because no resolver asks it there.
+// The secondary's operator must configure a new zone first. Meanwhile, keys in that zone do not
+// wait for the secondary, because resolvers do not query it for that zone.
 func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
@@ -297,7 +300,8 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 	})
 }
 
-// One of two platform zones keeps a new secondary out of that zone alone.
+// A new secondary that rejects one of two platform zones is left out of that zone's NS records
+// only.
 func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true})
@@ -316,7 +320,8 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 	})
 }
 
-// The secondary that signs the platform zones tells the others of changes. They may refuse to hear it from the nodes.
+// The signing secondary notifies the other secondaries of changes, so they may refuse NOTIFY from
+// the nodes.
 func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := putBackupSecondary().(platform.PutSecondary)
@@ -339,7 +344,8 @@ func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 	})
 }
 
-// By the DS record, resolvers would refuse its answers.
+// While the parent has a DS record, resolvers would reject the answers of a secondary without
+// signatures.
 func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := putBackupSecondary().(platform.PutSecondary)
@@ -357,7 +363,8 @@ func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
 	})
 }
 
-// Signatures end also where nothing changes.
+// Signatures expire even if the zone does not change, so an unreachable signing secondary is an
+// issue although it is up to date.
 func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := putBackupSecondary().(platform.PutSecondary)
@@ -375,7 +382,8 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 	})
 }
 
-// New customers come all the time, so the name servers of a DNS company always lack something.
+// On a busy platform, the name servers of a DNS provider that transfers only periodically are
+// always behind.
 func TestAlwaysLaggingProviderIsStillListed(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		s.locked(func() { s.unsigned = true })
@@ -515,8 +523,8 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 	})
 }
 
-// A secondary that does not have a key's record holds the key, and only that of a domain in CNAME mode. An emergency goes on
-// after ten minutes.
+// A secondary that lacks a key's record blocks the key, if it serves keys for that domain's mode.
+// An emergency rotation proceeds after ten minutes.
 func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 	clock, othersServe := int64(0), true
 	l, n := newTestLeader(t, func(c *Config) {
@@ -545,7 +553,7 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 			Standby: []keys.Material{{Algorithm: keys.RSA2048, Selector: selectorFor(mode, "s", "k2"), Sealed: sealed, Payload: "PS", ID: 2}},
 		})
 	}
-	// The customer's records are there, so the first key signs.
+	// The customer's records exist, so the first key signs.
 	n.apply(state.StepKey{Domain: ids[zone.ModeCNAME], Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 	d, _ := n.State().Domain(ids[zone.ModeCNAME])
 	n.apply(state.RecordDNSCheck{ID: d.ID, Records: slices.Repeat([]state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}, d.ObservedCount())})
@@ -613,7 +621,7 @@ func putBackupSecondary() state.Command {
 	}
 }
 
-// texts are what is wrong, in words.
+// formatIssues returns the code and message of each issue, one per line.
 func formatIssues(list []cluster.Issue) (text string) {
 	for _, issue := range list {
 		text += issue.Code + ": " + issue.Message + "\n"
@@ -621,7 +629,7 @@ func formatIssues(list []cluster.Issue) (text string) {
 	return text
 }
 
-// SecondaryStates are what this node knows as the leader.
+// LocalSecondaryStates returns the states of the secondaries if this node is the leader.
 func (l *Leader) LocalSecondaryStates() []SecondaryState {
 	return callIfLeader[[]SecondaryState](l, leaderRequest{Kind: requestSecondaryStates})
 }

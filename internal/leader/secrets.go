@@ -9,7 +9,8 @@ import (
 	"authd/keys"
 )
 
-// rootSecret proposes the platform's root secret where there is none, and says whether it did.
+// ensureRootSecret proposes a root secret for the platform if it has none, and reports whether one
+// was created.
 func (r *rotator) ensureRootSecret(st state.State) bool {
 	if _, ok := st.Nodes().Secret(nodes.RootSecretName); ok {
 		return false
@@ -23,8 +24,7 @@ func (r *rotator) ensureRootSecret(st state.State) bool {
 	return len(results) == 1 && results[0].Changed
 }
 
-// resealedSecrets seals the platform's secrets anew that are under another version of the
-// key-encryption key.
+// resealSecrets reseals the platform secrets that are not under the current KEK version.
 func (r *rotator) resealSecrets(st state.State) (list []state.ResealedKey) {
 	for _, s := range st.Nodes().Secrets() {
 		if keys.SealedVersion(s.Sealed) == st.KEKVersion() {

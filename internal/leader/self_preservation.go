@@ -11,42 +11,47 @@ import (
 	"authd/zone"
 )
 
-// If the records of many customers vanish at once, the leader suspects its own resolvers. This is called self-preservation, as in
-// Eureka: the domains keep their state for six hours, unless an operator confirms that the records are gone.
+// If the records of many customers disappear at once, the leader suspects its own resolvers. This
+// is called self-preservation, as in Eureka: the domains keep their state for six hours, unless an
+// operator confirms that the records are gone.
 //
-// Anybody may have an account, and break domains of their own. So two rules keep strangers from delaying
-// the news of others:
+// An attacker can open an account and break domains on purpose. Two rules keep that from delaying
+// the results of other tenants:
 //
-//   - Registered domains count. A hundred names below one of them count as one.
-//   - A tenant's news waits only if other tenants' records vanish as well, or if nobody else's are found.
+//   - Registered domains are counted, so a hundred names below one of them count as one.
+//   - A tenant's failure is held only if other tenants' records disappear too, or if no other
+//     tenant's records are found.
 
 const (
-	// preserveDomains and preserveShare say how many registered domains with bad news within preserveWindow are too
-	// many: so many at least, and one in so many of the domains that are verified.
+	// Self-preservation starts when the registered domains that fail within preserveWindowSeconds
+	// number at least preserveMinDomains, and at least one in preserveDomainDivisor of the verified
+	// and degraded domains.
 	preserveMinDomains    = 20
 	preserveDomainDivisor = 100
-	preserveWindowSeconds = 3600 // seconds
-	// preserveTime is how long bad news waits then, in seconds from the first check.
+	preserveWindowSeconds = 3600
+	// preserveHoldSeconds is how long a failure is then held, counted from its first check.
 	preserveHoldSeconds = 6 * 3600
-	// preserveEvery is the time between two counts, in seconds.
+	// preserveRecountSeconds is the time between two counts of the failing domains.
 	preserveRecountSeconds = 10
 )
 
-// selfPreservation holds bad news back.
+// selfPreservation holds back confirmed failures while too many domains fail at once.
 type selfPreservation struct {
 	logger *slog.Logger
 
-	mu sync.Mutex // guards what follows
-	// bad are the domains that would lose their state after a check. No second check has refuted that.
+	mu sync.Mutex // guards the fields below
+	// failing holds the domains with an observed failure that would change their state and has not
+	// been refuted.
 	failing map[state.ID]failingDomain
-	// There were too many of them from from until until. wide: they are too many also without those of the
-	// tenant that has most.
+	// Too many domains were failing from activeFrom to activeUntil. isWidespread is set if there
+	// were too many even without the tenant that has the most.
 	activeFrom, activeUntil int64
 	isWidespread            bool
-	// well are the last tenants for whom a check found the records of a verified domain: two different ones.
+	// healthy holds the last two distinct tenants for which a check found the records of a verified
+	// domain.
 	healthy     [2]healthyTenant
-	confirmedAt int64 // when an operator last said that the news is true
-	nextCountAt int64 // when to count again
+	confirmedAt int64 // when an operator last confirmed the failures
+	nextCountAt int64
 }
 
 type failingDomain struct {
@@ -60,7 +65,7 @@ type healthyTenant struct {
 	at     int64
 }
 
-// note counts a domain that has bad news.
+// recordFailure counts d as failing, unless it is counted already.
 func (p *selfPreservation) recordFailure(d *state.Domain, at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,7 +81,7 @@ func (p *selfPreservation) recordFailure(d *state.Domain, at int64) {
 	}
 }
 
-// found notes that a tenant's domain has its records.
+// recordHealthy records that a check found the records of one of tenant's domains.
 func (p *selfPreservation) recordHealthy(tenant string, at int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -86,14 +91,15 @@ func (p *selfPreservation) recordHealthy(tenant string, at int64) {
 	p.healthy[0] = healthyTenant{tenant, at}
 }
 
-// forget takes a domain back: its news was not true.
+// clearFailure stops counting a domain whose failure was not confirmed.
 func (p *selfPreservation) clearFailure(id state.ID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.failing, id)
 }
 
-// weigh counts the domains with bad news of the last hour.
+// evaluate counts the recent failures, and starts or extends self-preservation if there are too
+// many.
 func (p *selfPreservation) evaluate(st state.State, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +126,8 @@ func (p *selfPreservation) evaluate(st state.State, now int64) {
 	p.activeUntil = now
 }
 
-// registered are the registered domains with bad news of the last hour, each with one tenant of it.
+// failingRegisteredDomains returns the registered domains with a failure in the last hour, each
+// mapped to one of its tenants. It also forgets older failures.
 func (p *selfPreservation) failingRegisteredDomains(now int64) map[zone.Name]string {
 	failing := make(map[zone.Name]string)
 	for id, d := range p.failing {
@@ -133,7 +140,8 @@ func (p *selfPreservation) failingRegisteredDomains(now int64) map[zone.Name]str
 	return failing
 }
 
-// holds says whether bad news of a tenant's domain has to wait that a check first brought at a time.
+// shouldHold reports whether a failure of one of tenant's domains, first observed at since, must be
+// held back.
 func (p *selfPreservation) shouldHold(tenant string, since int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,7 +149,7 @@ func (p *selfPreservation) shouldHold(tenant string, since int64) bool {
 	return since >= p.activeFrom && since <= p.activeUntil && since > p.confirmedAt && (p.isWidespread || !othersHealthy)
 }
 
-// confirm lets all news pass that came until now.
+// confirmAll releases all failures that were observed up to now.
 func (p *selfPreservation) confirmAll(now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -149,7 +157,7 @@ func (p *selfPreservation) confirmAll(now int64) {
 	p.failing = nil
 }
 
-// problem is for the checks.
+// problem returns the issue text for the given number of held domains, or "" if that is zero.
 func (p *selfPreservation) problem(preserved int) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

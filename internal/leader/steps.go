@@ -14,84 +14,89 @@ import (
 )
 
 const (
-	// pageTasks and maxPages bound how many due tasks a round looks at. Many of them may wait
-	// for a node.
+	// taskPageSize and maxTaskPages limit how many due tasks a round examines. Many of them may be
+	// waiting for a node.
 	taskPageSize = 256
 	maxTaskPages = 64
-	// beyondPages is how many more pages a round looks at when it has enough keys to make.
-	// After a theft of all keys, other due tasks stand behind thousands of keys to be made.
+	// maxLookaheadPages is how many more pages a round examines once it has enough keys to
+	// generate. After all keys have been compromised, other due tasks are queued behind thousands
+	// of those.
 	maxLookaheadPages = 4
-	// roundSteps and roundKeys bound what one round proposes. Few keys at a time,
-	// because each may have to be made first.
+	// maxStepsPerRound and maxKeysPerRound limit the proposals of one round. The second is small
+	// because each key may have to be generated first.
 	maxStepsPerRound = 64
 	maxKeysPerRound  = 16
-	// shareKeys is how many of them are one tenant's: fairqueue.Room leaves the others for tasks behind its own. Anybody can say at any time that
-	// the keys of all their domains were stolen.
+	// maxTenantKeysPerRound is how many of a round's keys [fairqueue.Semaphore] grants to one
+	// tenant, which leaves the rest for tasks queued behind its own. Any tenant can claim at any
+	// time that the keys of all its domains were stolen.
 	maxTenantKeysPerRound = maxKeysPerRound / 2
 	maxConfirmsPerRound   = 2048
 
-	// minPause is the shortest time between rounds that had nothing to do. Without it, every
+	// minRoundDelay is the shortest pause after a round that had nothing to do. Without it, every
 	// applied log entry would start a round.
 	minRoundDelay = 100 * time.Millisecond
-	// longestSleep is the longest time between two rounds. A task that becomes due by time
-	// alone waits that long.
+	// defaultMaxRoundInterval is the longest time between two rounds, and thus the longest delay of
+	// a task that becomes due without a state change.
 	defaultMaxRoundInterval = 10 * time.Second
-	// writeTime bounds a write.
+	// proposeTimeout limits one Raft proposal.
 	proposeTimeout = time.Minute
-	// restShare: after a round that had nothing to do, the rotator rests this many times as
-	// long as the round took. After an import, a round looks at many thousands of tasks.
+	// idlePauseFactor is the pause after a round that had nothing to do, as a multiple of the
+	// round's duration. After an import, a round examines many thousands of tasks.
 	idlePauseFactor = 9
-	// roundTime is how long a round prepares steps, so that a domain that needs a key more urgently
-	// does not wait long for the next round.
+	// prepareTimeout limits how long a round prepares commands, so that a domain that needs a key
+	// more urgently does not wait long for the next round.
 	prepareTimeout = 200 * time.Millisecond
-	// keyTime is how long a round waits for a key to be made.
+	// keyGenTimeout limits how long a round waits for one key to be generated.
 	keyGenTimeout = 5 * time.Second
-	// confirmTime is how long the leader waits for the members' answers before it makes a new
-	// list of keys to confirm.
+	// propagationTimeout limits how long the leader waits for the nodes' answers before it starts
+	// over with a new list of keys to confirm.
 	propagationTimeout = 5 * time.Second
-	// propagationPause is the pause before the leader asks nodes again that have not confirmed new
-	// keys. It doubles up to longestSleep, because a node may be away for weeks.
+	// minPropagationBackoff is the initial delay before the leader rechecks nodes that have not
+	// confirmed new keys. It doubles up to Config.MaxRoundInterval, because a node may be down for
+	// weeks.
 	minPropagationBackoff = 500 * time.Millisecond
-	// refusedRest is how long a refused step is postponed.
+	// defaultRejectionBackoff is how long a rejected step is postponed.
 	defaultRejectionBackoff = 30 * time.Second
-	// otherKeys is how many more keys a round tries if a new key is refused because it is
-	// already in use. With good random numbers, that never happens.
+	// maxDuplicateKeyRetries is how many more keys a round tries if a new key is rejected as
+	// already in use. That never happens with a good random source.
 	maxDuplicateKeyRetries = 3
 )
 
-// rotator proposes the steps of keys and domains that are due. It decides nothing:
-// state.Machine.DueAfter says what is due, and Apply checks that again.
+// A rotator proposes the life cycle steps of keys and domains when they are due. It makes no
+// decisions: [state.State.DueTasksAfter] determines what is due, and the state machine validates
+// each step again.
 type rotator struct {
 	term      *term
 	wakeCh    chan struct{}
 	confirmCh chan taskBatch
 	revokeCh  chan taskBatch
-	// Only run's goroutine uses these: the task behind which the next round begins, and the
-	// one behind which findBeyond goes on.
+	// The next round starts after cursor, and lookAhead continues after lookaheadCursor. Only the
+	// goroutine of run uses them.
 	cursor, lookaheadCursor state.DueTask
 
-	// mu guards what follows.
+	// mu guards the fields below.
 	mu                 sync.Mutex
-	propagationProblem string // what confirmations wait for; empty: nothing
-	usageProblem       string // whose key usage is missing; empty: nobody's
+	propagationProblem string // what unconfirmed keys are waiting for, or ""
+	usageProblem       string // which nodes have not reported key usage, or ""
 	lagging            map[keyusage.KeyRef][]keyusage.SignerFetch
 	postponedUntil     map[taskKey]time.Time
 }
 
-// confirmation is a list of tasks that need answers of all serving nodes first.
+// A taskBatch is a list of tasks that need answers from all serving nodes before they can be
+// proposed.
 type taskBatch struct {
 	tasks []state.DueTask
-	index uint64 // of the machine that had these tasks
+	index uint64 // log index of the state that had these tasks
 }
 
-// rest identifies a step that was refused.
+// A taskKey identifies a task in the set of postponed tasks.
 type taskKey struct {
 	domain state.ID
 	step   keys.Step
 	expire bool
 }
 
-// restOf identifies a task whatever its key usage.
+// taskKeyOf returns the key of t, which ignores the key usage attached to its step.
 func taskKeyOf(t state.DueTask) taskKey {
 	t.Step.Usage = nil
 	return taskKey{t.Domain, t.Step, t.Expire}
@@ -104,7 +109,7 @@ func newRotator(t *term) *rotator {
 	}
 }
 
-// wake starts a round soon.
+// wake makes the rotator start a round soon.
 func (r *rotator) wake() {
 	select {
 	case r.wakeCh <- struct{}{}:
@@ -112,7 +117,7 @@ func (r *rotator) wake() {
 	}
 }
 
-// run is the rotator's goroutine.
+// run proposes due tasks in rounds until the term ends.
 func (r *rotator) run() {
 	for {
 		changed := r.term.Node.Changed()
@@ -133,20 +138,20 @@ func (r *rotator) run() {
 	}
 }
 
-// work is what a round found to do.
+// roundWork holds the due tasks of one round, grouped by what they need.
 type roundWork struct {
-	steps   []state.DueTask // need nothing from outside
-	publish []state.DueTask // need a key
-	confirm taskBatch       // need the members
-	revoke  taskBatch       // need what the members saw
-	// busy are the domains in publish: one key at a time, since each is sealed for the
-	// next place in its ring.
+	steps   []state.DueTask // can be proposed at once
+	publish []state.DueTask // need a new key
+	confirm taskBatch       // need a propagation check
+	revoke  taskBatch       // need key usage from all nodes
+	// publishing holds the domains in publish. A domain gets one key per round, because each key is
+	// sealed for the next position in its ring.
 	publishing map[state.ID]bool
-	keyQuota   *fairqueue.Semaphore // for publish
+	keyQuota   *fairqueue.Semaphore // divides publish among tenants
 	material   state.State
 }
 
-// round proposes what is due and says whether there was anything.
+// runRound proposes the tasks that are due, and reports whether it made progress.
 func (r *rotator) runRound() bool {
 	material := r.term.Node.State()
 	if !r.term.Node.ClockTrusted() {
@@ -156,7 +161,8 @@ func (r *rotator) runRound() bool {
 	if len(w.confirm.tasks) > 0 {
 		select {
 		case r.confirmCh <- w.confirm:
-		default: // earlier ones are waited for
+		default:
+			// The previous batch is still being checked.
 		}
 	}
 	if len(w.revoke.tasks) > 0 {
@@ -180,8 +186,8 @@ func (r *rotator) runRound() bool {
 	return r.publishKeys(w.publish) || progressed
 }
 
-// publishAll publishes standby keys. If a key is refused because it is in use, it tries
-// another key before it postpones the step.
+// publishKeys generates and publishes standby keys, and reports whether anything changed. If a key
+// is rejected as already in use, it tries other keys before it postpones the step.
 func (r *rotator) publishKeys(tasks []state.DueTask) bool {
 	progressed := false
 	for range maxDuplicateKeyRetries {
@@ -194,12 +200,14 @@ func (r *rotator) publishKeys(tasks []state.DueTask) bool {
 	return r.proposeTasks(tasks, r.newPublishCommand) || progressed
 }
 
-// keyTaken says whether a publication was refused for its key alone.
+// isDuplicateKey reports whether a publish step was rejected only because its key is already in
+// use.
 func isDuplicateKey(t state.DueTask, rejection *apply.Rejection) bool {
 	return t.Step.Kind == keys.StepPublish && rejection.Kind == apply.KindConflict && rejection.Field == "keys"
 }
 
-// shareOf says whose part of something scarce a tenant uses.
+// quotaBucketOf returns the bucket that tenant's use of scarce resources counts against, or "" if
+// the tenant does not exist.
 func quotaBucketOf(material state.State, tenant string) string {
 	if t, ok := material.Accounts().Tenant(tenant); ok {
 		return t.QuotaBucket()
@@ -207,7 +215,7 @@ func quotaBucketOf(material state.State, tenant string) string {
 	return ""
 }
 
-// find draws up what there is to do, past tasks that only wait.
+// findWork collects the tasks for one round, skipping those that are only waiting.
 func (r *rotator) findWork(material state.State) (w roundWork) {
 	w.confirm.index, w.revoke.index = material.Index(), material.Index()
 	now := r.term.Now().Unix()
@@ -220,7 +228,8 @@ func (r *rotator) findWork(material state.State) (w roundWork) {
 		}
 		done := len(page) < taskPageSize || len(w.steps) >= maxStepsPerRound
 		if !done && len(w.publish) >= maxTenantKeysPerRound {
-			if last := page[len(page)-1]; !last.IsLowPriority() { // behind it are only more keys
+			if last := page[len(page)-1]; !last.IsLowPriority() {
+				// A low-priority task is followed only by more keys to generate.
 				r.lookAhead(material, now, last, &w)
 			}
 			done = true
@@ -231,14 +240,14 @@ func (r *rotator) findWork(material state.State) (w roundWork) {
 		}
 		last = page[len(page)-1]
 	}
-	// More wait than one round looks at: the next goes on behind them.
+	// There are more waiting tasks than one round examines. The next round continues after them.
 	r.cursor = last
 	return w
 }
 
-// findBeyond looks for tasks behind a long list of keys to be made. Those keys wait for the
-// key generator, but the tasks behind them need not. The next round goes on where this one
-// stopped.
+// lookAhead looks for tasks that are queued behind a long run of keys to generate. Those keys wait
+// for the key generator, but the tasks behind them need not. The next round continues where this
+// one stopped.
 func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask, w *roundWork) {
 	if r.lookaheadCursor.IsQueuedAfter(last) {
 		last = r.lookaheadCursor
@@ -259,7 +268,7 @@ func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask,
 	r.lookaheadCursor = last
 }
 
-// sort puts a task where it belongs, if there is room for it.
+// addTask adds t to the appropriate list of w, unless t must wait or the list is full.
 func (r *rotator) addTask(w *roundWork, t state.DueTask) {
 	switch {
 	case r.isPostponed(t):
@@ -273,7 +282,7 @@ func (r *rotator) addTask(w *roundWork, t state.DueTask) {
 			w.confirm.tasks = append(w.confirm.tasks, t)
 		}
 	case !t.Expire && t.Step.Kind == keys.StepPublish:
-		// Keys that can wait get rounds of their own: a round proposes its keys together.
+		// Low-priority keys get rounds of their own, because a round proposes its keys together.
 		if !w.publishing[t.Domain] && (!t.IsLowPriority() || len(w.publish) == 0 || w.publish[0].IsLowPriority()) && w.keyQuota.TryAcquire(quotaBucketOf(w.material, t.Tenant), 1) {
 			w.publishing[t.Domain] = true
 			w.publish = append(w.publish, t)
@@ -283,7 +292,7 @@ func (r *rotator) addTask(w *roundWork, t state.DueTask) {
 	}
 }
 
-// publish makes the key of a standby.
+// newPublishCommand generates a standby key and returns the command that publishes it.
 func (r *rotator) newPublishCommand(t state.DueTask) (state.Command, error) {
 	ctx, cancel := context.WithTimeout(r.term.ctx, keyGenTimeout)
 	defer cancel()
@@ -294,22 +303,22 @@ func (r *rotator) newPublishCommand(t state.DueTask) (state.Command, error) {
 	return state.StepKey{Domain: t.Domain, Step: t.Step, Material: &material[0]}, nil
 }
 
-// propose turns tasks into commands and proposes them. Those that are refused
-// rest for a while. It says whether any changed something.
+// proposeTasks proposes a command for each task, and postpones the tasks that are rejected. It
+// reports whether any command changed the state.
 func (r *rotator) proposeTasks(tasks []state.DueTask, newCommand func(state.DueTask) (state.Command, error)) bool {
 	progressed, _ := r.proposeTasksWithRetry(tasks, newCommand, func(state.DueTask, *apply.Rejection) bool { return false })
 	return progressed
 }
 
-// proposeEach is propose for callers that retry some refused tasks themselves. It returns
-// the tasks for which again says so, and does not postpone them.
+// proposeTasksWithRetry is like proposeTasks, but returns the rejected tasks for which shouldRetry
+// is true instead of postponing them.
 func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(state.DueTask) (state.Command, error), shouldRetry func(state.DueTask, *apply.Rejection) bool) (progressed bool, retry []state.DueTask) {
 	var proposed []state.DueTask
 	var commands []state.Command
 	start := time.Now()
 	for _, t := range tasks {
 		if len(commands) > 0 && time.Since(start) > prepareTimeout {
-			break // the others are still due
+			break // the remaining tasks stay due
 		}
 		c, err := newCommand(t)
 		if err != nil {
@@ -336,12 +345,13 @@ func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(s
 	return progressed, retry
 }
 
-// send proposes as the rotator; nil where it did not work.
+// proposeCommands proposes commands with the rotator as the actor. It returns nil if the proposal
+// fails.
 func (r *rotator) proposeCommands(commands []state.Command) []state.Result {
 	return r.proposeWithReason("", commands)
 }
 
-// sendFor is send with a reason for the audit.
+// proposeWithReason is like proposeCommands, with a reason for the audit log.
 func (r *rotator) proposeWithReason(reason string, commands []state.Command) []state.Result {
 	ctx, cancel := context.WithTimeout(r.term.ctx, proposeTimeout)
 	defer cancel()
@@ -352,7 +362,8 @@ func (r *rotator) proposeWithReason(reason string, commands []state.Command) []s
 	return results
 }
 
-// failed has a step tried again later. No step can be left out, so this wait has no deadline.
+// retryLater postpones a step that failed and records the wait. A step cannot be skipped, so the
+// wait has no timeout.
 func (r *rotator) retryLater(t state.DueTask) {
 	if d, ok := r.term.Node.State().Domain(t.Domain); ok {
 		r.term.waitExpired(d.Name.Host(), waitFailingStep, 0)
@@ -360,7 +371,7 @@ func (r *rotator) retryLater(t state.DueTask) {
 	r.postpone(t, r.term.RejectionBackoff)
 }
 
-// postpone keeps a task out of the next rounds, for a time.
+// postpone excludes t from the rounds for the given delay.
 func (r *rotator) postpone(t state.DueTask, delay time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -380,8 +391,9 @@ func (r *rotator) isPostponed(t state.DueTask) bool {
 	return ok && time.Now().Before(until)
 }
 
-// runConfirm asks the nodes whether they answer with published standby keys. If a node
-// cannot be reached, these keys wait, and nothing else does.
+// runConfirmations checks whether published standby keys have propagated, and confirms those that
+// have, until the term ends. It has its own goroutine so that an unreachable node delays only these
+// keys.
 func (r *rotator) runConfirmations() {
 	backoff := minPropagationBackoff
 	for {
@@ -415,7 +427,8 @@ func (r *rotator) runConfirmations() {
 	}
 }
 
-// confirmed proposes that keys are confirmed. If an emergency goes on without a secondary, the audit says so.
+// confirmKeys proposes the confirmation of keys that passed the propagation check. If an emergency
+// rotation skips a secondary, the audit log records that.
 func (r *rotator) confirmKeys(passed map[string][]state.DueTask) {
 	for skipped, tasks := range passed {
 		if skipped == "" {
@@ -433,7 +446,7 @@ func (r *rotator) confirmKeys(passed map[string][]state.DueTask) {
 	}
 }
 
-// problems are what the check "rotation" says.
+// problems returns the texts of the "rotation" issue.
 func (r *rotator) problems() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -12,14 +12,17 @@ import (
 	"authd/cluster/state"
 )
 
-// If the leader puts off some work because it waits for something outside, it asks term.over each time. That ends the wait at its deadline,
-// and after an hour the list of what is wrong names it. TestEveryWaitHasAnEnd in internal/archtest finds code that waits without asking.
+// Whenever the leader postpones work because it is waiting for something outside the cluster, it
+// calls [term.waitExpired]. That ends the wait at its timeout, and raises an issue after an hour.
+// TestEveryWaitHasAnEnd in package archtest finds code that waits without calling it.
 //
-// Only an emergency counts from a replicated time. The other waits begin again with each leader, on purpose. They are for the evidence that
-// one leader gathers, and a replicated time would be over before the first check after a restore or a long outage. A new leader often has
-// not got the old one's trouble, and otherwise the wait ends in the first term that lasts as long as the deadline.
+// Only an emergency rotation measures its wait from a replicated time. The other waits deliberately
+// restart with each leader. They give one leader time to gather evidence, and a replicated time
+// would have expired before the first check after a restore or a long outage. A new leader often
+// does not have its predecessor's problem; if it does, the wait ends in the first term that
+// outlasts the timeout.
 
-// awaited is what something waits for, as the end of the sentence "X waits for …".
+// A waitReason identifies a kind of wait. Its text completes the sentence "X waits for ...".
 type waitReason string
 
 const (
@@ -34,19 +37,20 @@ const (
 	waitFailingStep           waitReason = "a step of its keys that fails each time"
 )
 
-// deadline is how a wait ends, and who tells of it.
+// A waitPolicy determines when a kind of wait ends and how it is reported.
 type waitPolicy struct {
-	timeout     time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
-	hasOwnIssue bool          // something else than the entry "waits" tells of it
+	timeout     time.Duration // then the leader proceeds with what is confirmed; 0 means never
+	hasOwnIssue bool          // reported elsewhere, not by the generic "waits" issue
 }
 
-// deadlines has all waits. TestNoWaitLastsAsLongAsItsTrouble takes away each deadline in turn.
+// defaultWaitPolicies returns the policy for every kind of wait.
+// TestWaitsTimeOutUnderPermanentFaults removes each timeout in turn, to show that it is needed.
 func defaultWaitPolicies() map[waitReason]waitPolicy {
 	return map[waitReason]waitPolicy{
 		waitAgreedCheck:           {timeout: 24 * time.Hour},
 		waitFinalCheck:            {timeout: 24 * time.Hour},
 		waitSecondNode:            {timeout: 24 * time.Hour},
-		waitUnreachableProvider:   {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                            // the domain is doubted
+		waitUnreachableProvider:   {timeout: 3 * 24 * time.Hour, hasOwnIssue: true},                            // the domain is listed as suspect
 		waitOperatorConfirmation:  {timeout: preserveHoldSeconds * time.Second, hasOwnIssue: true},             // customer_dns
 		waitDelegatedZoneTransfer: {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
 		waitPlatformZoneTransfer:  {timeout: maxSecondaryLag, hasOwnIssue: true},                               // secondary_behind
@@ -55,7 +59,9 @@ func defaultWaitPolicies() map[waitReason]waitPolicy {
 	}
 }
 
-// over says whether what has waited long enough for whom. since is when the wait began, in seconds since 1970; 0: when the leader first asked.
+// waitExpired records that subject is waiting for reason, and reports whether the wait has timed
+// out. The since argument is the start of the wait in Unix seconds. Zero means the time of the
+// first call, and is valid only for waits without an issue of their own.
 func (t *term) waitExpired(subject string, reason waitReason, since int64) bool {
 	policy, now := t.leader.waitPolicies[reason], t.Now().Unix()
 	if !policy.hasOwnIssue {
@@ -65,28 +71,30 @@ func (t *term) waitExpired(subject string, reason waitReason, since int64) bool 
 }
 
 const (
-	// listWaitsAfter is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended, in seconds.
+	// A wait is reported as an issue after waitIssueSeconds. It counts as ended if it has not been
+	// recorded for waitForgetSeconds.
 	waitIssueSeconds  = 3600
 	waitForgetSeconds = 1800
-	// maxWaits bounds the waits that are remembered, and maxNamedWaits those that the list names.
+	// maxWaits limits the waits that are tracked, and maxNamedWaits those that one issue names.
 	maxWaits      = 10_000
 	maxNamedWaits = 3
 )
 
-// wait is one thing that waits, such as a domain, and what for.
+// A waitKey identifies a wait by its subject, such as a domain name, and its reason.
 type waitKey struct {
 	subject string
 	reason  waitReason
 }
 
-// waitList has what waits now.
+// A waitTracker tracks the waits in progress.
 type waitTracker struct {
-	mu          sync.Mutex // guards what follows
+	mu          sync.Mutex // guards the fields below
 	active      map[waitKey]struct{ since, lastSeen int64 }
-	lastSweepAt int64 // when a full list was last searched for waits that have ended
+	lastSweepAt int64 // when a full tracker was last searched for ended waits
 }
 
-// note says that something is put off once more, and gives since when it waits. That is began if the wait is new.
+// recordWait records that a wait is still in progress, and returns the time at which it began. That
+// is start if the wait is new or start is in the past.
 func (w *waitTracker) recordWait(key waitKey, start, now int64) (since int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -118,7 +126,8 @@ func (w *waitTracker) removeEnded(now int64) {
 	}
 }
 
-// wrong names what has waited longest, for each kind of wait.
+// issues returns one issue for each kind of wait that has lasted too long, naming the subjects that
+// have waited longest.
 func (w *waitTracker) issues(policies map[waitReason]waitPolicy, now int64) (list []cluster.Issue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

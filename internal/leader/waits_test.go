@@ -14,7 +14,8 @@ import (
 	"authd/zone"
 )
 
-// inYears runs a test on a platform with some domains whose keys are ready. change comes before the leader begins.
+// withSimulation runs test on a simulated platform with the given number of domains, once their
+// keys are ready. It calls configure before the first term starts.
 func withSimulation(t *testing.T, domains int, configure func(*simulation), test func(*testing.T, *simulation, []*state.Domain)) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimulation(t, 1)
@@ -34,7 +35,7 @@ func (sim *simulation) stateOf(d *state.Domain) string {
 	return "gone"
 }
 
-// rotate begins a planned rotation of all domains, in stages.
+// startPlannedRotation starts a planned rotation of all domains, in the given canary stages.
 func (sim *simulation) startPlannedRotation(id byte, canary ...uint8) {
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(sim.State().DomainCount()), CanaryStages: canary, PauseDuration: 60}
 	sim.mustApply(state.StartRotation{ID: state.ID{0: id}, RotationSpec: spec})
@@ -45,7 +46,8 @@ func (sim *simulation) isRotating(id byte) bool {
 	return r.State != state.RotationDone
 }
 
-// addRefusing adds a secondary that refuses one zone. It gives a function that says whether the secondary is still not in the NS records.
+// addRejectingSecondary adds a secondary that rejects one zone. It returns a function that reports
+// whether the secondary is still missing from the NS records.
 func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
 	sim.locked(func() { sim.rejectedZone = apex; delete(sim.secondaryZones, apex) })
 	add := putBackupSecondary().(platform.PutSecondary)
@@ -54,7 +56,8 @@ func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
 	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
 }
 
-// Some trouble lasts for ever. What waits for its end goes on all the same, at its deadline. Without that deadline, it would not.
+// Some faults never end. Work that waits for one must proceed at its timeout. Each case also runs
+// without the timeout, to show that the work would then wait forever.
 func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -88,7 +91,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 				list = list[1:]
 			}
 			sim.changeVisibility(func() { sim.deadZones[registrableOf(list[0].Name)] = true })
-			sim.addDomain() // its checks show that this node reaches other name servers
+			sim.addDomain() // its checks show that this node can reach other name servers
 			return verified(sim, list[0])
 		}},
 		waitOperatorConfirmation: {preserveMinDomains, 8 * hour, func(sim *simulation, list []*state.Domain) func() bool {
@@ -156,7 +159,8 @@ func TestFailingStepRaisesIssue(t *testing.T) {
 	})
 }
 
-// The second of two rotations waits for a day, until all receivers know its keys. That is as it should be.
+// The second of two rotations waits for a day, until all receivers know its keys. That is normal
+// and must not raise an issue.
 func TestHealthyRotationRaisesNoIssue(t *testing.T) {
 	withSimulation(t, 3, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		start := time.Now()
@@ -173,7 +177,8 @@ func TestHealthyRotationRaisesNoIssue(t *testing.T) {
 	})
 }
 
-// The leader can't send DNS queries, or its resolver names the wrong servers. The other nodes see what there is.
+// The leader cannot send DNS queries, or its resolver returns the wrong servers. The other nodes
+// see the real records.
 func TestHelpersVerifyDomainsWhenLeaderCannot(t *testing.T) {
 	for _, isolated := range []bool{true, false} {
 		withSimulation(t, 0, func(sim *simulation) { sim.nodeIsolated[0], sim.resolverLies[0] = isolated, !isolated }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
@@ -196,7 +201,7 @@ func TestHelpersVerifyDomainsWhenLeaderCannot(t *testing.T) {
 	}
 }
 
-// One node's resolver still finds records that are gone for the two others.
+// One node's resolver still finds records that the other two nodes see as missing.
 func TestOneNodeCannotReverifyLostDomain(t *testing.T) {
 	withSimulation(t, 0, func(*simulation) {}, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		d := sim.addConfiguredDomains(1)[0]
@@ -212,7 +217,7 @@ func TestOneNodeCannotReverifyLostDomain(t *testing.T) {
 	})
 }
 
-// The customer adds the records in the last moment, and only one node sees them.
+// The customer adds the records at the last moment, and only one node sees them.
 func TestFinalCheckBeforeExpiryUsesAllNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -246,7 +251,7 @@ func TestStagedRotationSkipsLostAndPendingDomains(t *testing.T) {
 	})
 }
 
-// One node's resolver says that nothing is there. No healthy domain is ever degraded for that.
+// One node's resolver denies that any record exists. That must never degrade a healthy domain.
 func TestOneLyingResolverDegradesNoDomain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")

@@ -13,44 +13,46 @@ import (
 )
 
 const (
-	// hookPause is the time between two rounds at least, and notePause between two notes of
-	// how far the webhooks are. If the leader dies, what it delivered since is delivered again.
+	// minDispatchInterval is the shortest time between two rounds of deliveries, and
+	// minCheckpointInterval the shortest time between two commits of the webhooks' cursors. If the
+	// leader dies, the deliveries since the last commit are repeated.
 	minDispatchInterval   = 100 * time.Millisecond
 	minCheckpointInterval = time.Second
-	// manyFlying is how many events are on their way until each tenant's receiver gets one at a time. Each takes a socket,
-	// and anybody may have hundreds of slow receivers.
+	// inFlightThrottleLimit is the total number of deliveries in flight at which each tenant's
+	// webhook is limited to one at a time. Every delivery uses a socket, and an attacker can
+	// register hundreds of slow receivers.
 	inFlightThrottleLimit = 1000
-	// keptAttempts is how many deliveries to each webhook the leader remembers.
+	// maxRecentAttempts is how many delivery attempts the leader remembers per webhook.
 	maxRecentAttempts = 20
 )
 
-// webhooks sends events to all webhooks. One goroutine decides what is sent, and each delivery has its
-// own. So no receiver waits for another.
+// A webhookDispatcher delivers events to all webhooks. One goroutine decides what to send, and each
+// delivery runs in its own, so that no receiver waits for another.
 type webhookDispatcher struct {
 	term             *term
 	endpoints        map[string]*webhookEndpoint
-	wakeAt           map[string]time.Time // when an endpoint has something to do; absent: when something happens
+	wakeAt           map[string]time.Time // when each endpoint next has work; absent if it waits for an event
 	completions      chan completion
-	inFlight         int       // events on their way
-	checkpointing    bool      // a note is on its way
-	lastCheckpointAt time.Time // when the last one left
+	inFlight         int       // running deliveries
+	checkpointing    bool      // a commit of the cursors is in progress
+	lastCheckpointAt time.Time // when the last commit started
 
 	mu       sync.Mutex
-	attempts map[string][]DeliveryAttempt // the last ones, by webhook; mu guards it
+	attempts map[string][]DeliveryAttempt // recent attempts, by webhook; guarded by mu
 }
 
-// answered is a delivery that ended.
+// A completion reports that a delivery or a checkpoint has finished.
 type completion struct {
-	endpoint *webhookEndpoint // nil: it was a note
+	endpoint *webhookEndpoint // nil for a checkpoint
 	delivery Delivery
 	result   DeliveryResult
 }
 
-// Attempt is a delivery as the leader remembers it.
+// A DeliveryAttempt records one recent attempt to deliver an event to a webhook.
 type DeliveryAttempt struct {
-	At     int64          `cbor:"1,keyasint"` // when it ended
+	At     int64          `cbor:"1,keyasint"` // when the attempt finished, in Unix seconds
 	ID     string         `cbor:"2,keyasint"`
-	Seq    uint64         `cbor:"3,keyasint"` // of the event; of missing events the last one
+	Seq    uint64         `cbor:"3,keyasint"` // of the event, or of the last missing event
 	Type   string         `cbor:"4,keyasint,omitempty"`
 	Domain string         `cbor:"5,keyasint,omitempty"`
 	Result DeliveryResult `cbor:"6,keyasint"`
@@ -63,7 +65,7 @@ func newWebhookDispatcher(t *term) *webhookDispatcher {
 	}
 }
 
-// run is the goroutine of webhooks.
+// run dispatches deliveries until the term ends.
 func (w *webhookDispatcher) run() {
 	changed := w.sendDue()
 	var throttled <-chan time.Time
@@ -83,7 +85,8 @@ func (w *webhookDispatcher) run() {
 		case <-changed:
 			changed, throttled = nil, time.After(minDispatchInterval)
 			w.sendDue()
-		case <-throttled: // there may have been more changes meanwhile
+		case <-throttled:
+			// The state may have changed again during the pause.
 			changed, throttled = w.sendDue(), nil
 		case <-timer:
 			w.sendDue()
@@ -93,7 +96,8 @@ func (w *webhookDispatcher) run() {
 	}
 }
 
-// sendDue sends what is due. The channel is closed when there is more to see.
+// sendDue refreshes the endpoints from the state and starts the deliveries that are due. It returns
+// a channel that is closed at the next state change.
 func (w *webhookDispatcher) sendDue() <-chan struct{} {
 	changed := w.term.Node.Changed()
 	st := w.term.Node.State()
@@ -122,7 +126,7 @@ func (w *webhookDispatcher) sendDue() <-chan struct{} {
 	return changed
 }
 
-// send begins the deliveries to an endpoint that are due.
+// startDeliveries starts the deliveries to e that are due.
 func (w *webhookDispatcher) startDeliveries(e *webhookEndpoint, st state.State) {
 	e.maxInFlight = maxEndpointInFlight
 	if w.inFlight >= inFlightThrottleLimit && e.hook.Tenant != "" {
@@ -145,13 +149,13 @@ func (w *webhookDispatcher) signalCompletion(c completion) {
 	}
 }
 
-// take goes on after a delivery.
+// finishDelivery records the result of a delivery and starts the endpoint's next ones.
 func (w *webhookDispatcher) finishDelivery(c completion) {
 	w.recordAttempt(c)
 	w.inFlight--
 	e := c.endpoint
 	if w.endpoints[e.hook.ID] != e {
-		return // it was removed, or somebody had it go on elsewhere
+		return // the webhook was removed or reconfigured
 	}
 	e.applyResult(&c.delivery, c.result, w.term.Now(), w.term.Node.ClockTrusted())
 	if c.delivery.skipped {
@@ -163,7 +167,9 @@ func (w *webhookDispatcher) finishDelivery(c completion) {
 	w.startDeliveries(e, w.term.Node.State())
 }
 
-// wake is when there is something to do though nothing happens; zero: never. It notes what is due to be noted.
+// checkpointIfDue starts to commit changed cursors and disabled webhooks, if that is due. It
+// returns the time at which the dispatcher next has work without a new event, or the zero time if
+// there is none.
 func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
 	for _, t := range w.wakeAt {
 		at = earlierNonZero(at, t)
@@ -200,7 +206,8 @@ func (w *webhookDispatcher) checkpointIfDue() (at time.Time) {
 	return at
 }
 
-// note tells the next leader where to go on. If that fails, it happens again.
+// commitCheckpoint proposes the commands that tell the next leader where to resume. If that fails,
+// a later checkpoint repeats them.
 func (w *webhookDispatcher) commitCheckpoint(commands []state.Command) {
 	for batch := range slices.Chunk(commands, state.MaxBatchCommands) {
 		ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
@@ -212,7 +219,7 @@ func (w *webhookDispatcher) commitCheckpoint(commands []state.Command) {
 	}
 }
 
-// remember keeps a delivery for those who look for a mistake.
+// recordAttempt remembers a delivery attempt, to help users debug their receivers.
 func (w *webhookDispatcher) recordAttempt(c completion) {
 	d := &c.delivery
 	attempt := DeliveryAttempt{At: w.term.Now().Unix(), ID: d.ID, Seq: d.To, Result: c.result}
@@ -228,7 +235,7 @@ func (w *webhookDispatcher) recordAttempt(c completion) {
 	w.attempts[d.Webhook.ID] = append(list, attempt)
 }
 
-// last are the last deliveries to a webhook, the newest first.
+// recentAttempts returns the last delivery attempts of a webhook, newest first.
 func (w *webhookDispatcher) recentAttempts(id string) []DeliveryAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -237,8 +244,8 @@ func (w *webhookDispatcher) recentAttempts(id string) []DeliveryAttempt {
 	return list
 }
 
-// Attempts asks the leader for its last deliveries to a webhook, the newest first. It returns false if there
-// is no leader to ask.
+// RecentDeliveryAttempts asks the leader for the last delivery attempts of a webhook, newest first.
+// It returns false if no leader answers.
 func (l *Leader) RecentDeliveryAttempts(ctx context.Context, webhook string) (list []DeliveryAttempt, ok bool) {
 	return callLeader[[]DeliveryAttempt](ctx, l, leaderRequest{Webhook: webhook, Kind: requestWebhookAttempts})
 }

@@ -14,40 +14,45 @@ import (
 )
 
 const (
-	// flight is how many events are on their way to one receiver at once. Those of one domain never are.
+	// maxEndpointInFlight limits the concurrent deliveries to one receiver. Events of the same
+	// domain are never delivered concurrently.
 	maxEndpointInFlight = 8
-	// readAtOnce is how many events are read for one receiver before the others have their turn, also those that
-	// it does not get. Whoever has webhooks may have them begin anew with the oldest event at any time.
+	// maxEventsPerRead limits the events that are scanned for one receiver before the others are
+	// served, including events that it does not subscribe to. A webhook's owner can rewind it to
+	// the oldest event at any time.
 	maxEventsPerRead = 5000
-	// ahead is how many events wait for one receiver in memory, behind one that it does not take. If the
-	// leader dies, at most as many are sent again.
+	// maxBufferedEvents limits the events that are queued in memory for one receiver, behind one
+	// that it does not accept. If the leader dies, at most this many are delivered again.
 	maxBufferedEvents = 1000
-	// giveUp is for how long an event is tried.
+	// deliveryGiveUpTimeout is how long the delivery of an event is retried.
 	deliveryGiveUpTimeout = 5 * 24 * time.Hour
-	// ownTries is for how long a leader tries by itself before it disables a webhook: a new one does not know
-	// yet what the receiver takes.
+	// minTryDuration is how long the current leader must have seen failures before it disables a
+	// webhook. A new leader does not yet know which events the receiver accepts.
 	minTryDuration = time.Hour
-	// longestPause bounds what a receiver asks for with Retry-After, for the domain of the event, and
-	// longestHold for all others: the reply to one event must not stop them for long.
+	// maxDomainRetryAfter caps a receiver's Retry-After for the event's domain, and
+	// maxEndpointRetryAfter caps it for all other domains. The reply to one event must not stop
+	// those for long.
 	maxDomainRetryAfter   = 24 * time.Hour
 	maxEndpointRetryAfter = time.Minute
-	// newsPause is the time between two attempts at least, if a new event is the reason to try.
+	// minRetryInterval is the shortest time between two attempts when a new event triggers an early
+	// retry.
 	minRetryInterval = 5 * time.Second
 )
 
-// pauses are those between attempts if nothing new happens. The last one repeats: a receiver may be back at
-// any time, and one message an hour costs nothing.
+// retryDelays holds the delays between attempts when there is no new event. The last one repeats,
+// because a receiver may recover at any time and one request an hour costs nothing.
 var retryDelays = [...]time.Duration{5 * time.Second, 30 * time.Second, 2 * time.Minute, 10 * time.Minute, 30 * time.Minute, time.Hour}
 
-// pause is the time until the next attempt. It grows with each failure, and a new event cuts it short.
+// A retryBackoff determines when a failed delivery is retried. The delay grows with each failure,
+// and a new event cuts it short.
 type retryBackoff struct {
-	numFailures   int       // how often it has grown
-	retryAt       time.Time // the next attempt; zero: now
-	lastFailureAt time.Time // the last failure
-	hasNewEvent   bool      // there is a new event since the last attempt
+	numFailures   int       // index into retryDelays
+	retryAt       time.Time // next regular attempt; zero means now
+	lastFailureAt time.Time
+	hasNewEvent   bool // an event has arrived since the last attempt
 }
 
-// end is when the next attempt may begin.
+// nextAttemptAt returns the earliest time for the next attempt.
 func (b *retryBackoff) nextAttemptAt() time.Time {
 	if soon := b.lastFailureAt.Add(minRetryInterval); b.hasNewEvent && soon.Before(b.retryAt) {
 		return soon
@@ -55,8 +60,8 @@ func (b *retryBackoff) nextAttemptAt() time.Time {
 	return b.retryAt
 }
 
-// fail begins the next pause. An attempt for a new event comes between two others, and does not make
-// their pause longer.
+// recordFailure starts the next delay. The failure of an early retry for a new event neither
+// restarts nor lengthens the current delay.
 func (b *retryBackoff) recordFailure(now time.Time) {
 	b.lastFailureAt = now
 	if !now.Before(b.retryAt) {
@@ -65,68 +70,70 @@ func (b *retryBackoff) recordFailure(now time.Time) {
 	}
 }
 
-// endpoint is what the leader knows of one webhook. Only the goroutine of webhooks touches it.
+// A webhookEndpoint holds the delivery state of one webhook. Only the dispatcher's goroutine uses
+// it.
 //
-// Each domain's events wait in a queue of their own, so that they arrive in order, and an event that the
-// receiver does not take stops its own domain alone. A receiver that takes nothing at all is down: it gets
-// one event at a time, and after the first that it takes, all others at once.
+// Each domain's events have their own queue, so that they arrive in order and an event that the
+// receiver rejects blocks only its domain. A receiver that accepts nothing is considered down. It
+// then gets one event at a time, and after the first success all others are sent at once.
 type webhookEndpoint struct {
-	hook    accounts.Webhook               // as the machine has it
-	readSeq uint64                         // up to this event, all that it gets are in queues, or delivered
-	queues  map[state.ID]*domainEventQueue // by domain; the zero ID: events of no domain
-	// waiting counts the events in queues, flying those on their way.
+	hook    accounts.Webhook               // copy from the replicated state
+	readSeq uint64                         // matching events up to here are queued or delivered
+	queues  map[state.ID]*domainEventQueue // by domain; the zero ID holds events without one
+	// numQueued counts the events in queues, and inFlight those that are being delivered.
 	numQueued, inFlight int
-	maxInFlight         int // how many may be on their way
+	maxInFlight         int // current limit for inFlight
 
-	numFailingDomains int       // domains that have begun to fail since the receiver last took something
-	retryBackoff                // of a receiver that is down
-	holdUntil         time.Time // nothing is sent before, because the receiver asked for it
-	peekedSeq         uint64    // up to this event, it is known whether there is a new one
-	firstFailureAt    time.Time // the first failure that this leader saw
-	lastSuccessAt     time.Time // when the receiver last took something from this leader
+	numFailingDomains int       // domains that began to fail since the last success
+	retryBackoff                // applies while the receiver is down
+	holdUntil         time.Time // the receiver asked for a pause until then
+	peekedSeq         uint64    // peekForNewEvents has looked up to here
+	firstFailureAt    time.Time // first failure in this term
+	lastSuccessAt     time.Time // last success in this term
 
-	deliveredSeq     uint64 // the latest event that the receiver took
-	failingSince     int64  // since when it does not take the oldest one that waits; 0: it was not tried
-	restoreAnnounced bool   // it knows of the restore
-	disableReason    string // why it gets nothing more
+	deliveredSeq     uint64 // latest event that was accepted or skipped
+	failingSince     int64  // first failure of the oldest queued event, or 0
+	restoreAnnounced bool   // the receiver has been told of the restore
+	disableReason    string // set if the webhook is to be disabled
 }
 
-// hookQueue has the events of one domain, oldest first, by number.
+// A domainEventQueue holds the sequence numbers of one domain's undelivered events, oldest first.
 type domainEventQueue struct {
 	events   []uint64
 	inFlight bool
 	retryBackoff
-	// ended is how often the pause was cut short because the receiver took something else. If it refuses this
-	// event each time, the event is the reason.
+	// numEarlyRetries counts how often the backoff was cut short because the receiver accepted
+	// another event. If it rejects this event every time, the event itself is the cause.
 	numEarlyRetries int
 }
 
-// Delivery is what a receiver is sent.
+// A Delivery is one message to a webhook: an event, or a notice that events are missing.
 type Delivery struct {
 	Webhook accounts.Webhook
-	ID      string      // the same for each attempt, and from each leader
-	State   state.State // what is so now
-	// Event is nil if events from From to To are missing: nobody remembers them. From is 0 if a backup
-	// took the place of all.
+	ID      string      // the same for all attempts and leaders
+	State   state.State // the current state
+	// Event is nil for a notice that the events From through To are no longer available. From is 0
+	// if a restored backup replaced all events.
 	Event    *audit.Event
 	From, To uint64
 
-	domain  state.ID // the domain
+	domain  state.ID
 	queue   *domainEventQueue
-	skipped bool // the receiver has refused it for too long
+	skipped bool // given up after being rejected for too long
 }
 
-// Answer is what came of a delivery.
+// A DeliveryResult is the outcome of one attempt to deliver a webhook. It is sent between nodes
+// with its field names as CBOR keys.
 type DeliveryResult struct {
-	Status     int    // of HTTP; 0: there was no answer
-	Failure    string // why there was none
-	Body       string // its first kilobyte
+	Status     int    // HTTP status code, or 0 if there was no response
+	Failure    string // why there was no response
+	Body       string // first kilobyte of the response
 	Duration   time.Duration
-	RetryAfter time.Duration // what the receiver asks for; 0: nothing
-	Throttled  bool          // it was not sent, because others had their turn: try after RetryAfter
+	RetryAfter time.Duration // delay that the receiver asked for, or 0
+	Throttled  bool          // not sent because of rate limiting; retry after RetryAfter
 }
 
-// OK says whether the receiver took it.
+// OK reports whether the receiver accepted the delivery.
 func (r *DeliveryResult) OK() bool { return r.Status >= 200 && r.Status < 300 }
 
 func (r *DeliveryResult) describe() string {
@@ -140,10 +147,10 @@ func newWebhookEndpoint(h accounts.Webhook) *webhookEndpoint {
 	return &webhookEndpoint{hook: h, readSeq: h.After, queues: map[state.ID]*domainEventQueue{}, failingSince: h.FailingSince, maxInFlight: maxEndpointInFlight}
 }
 
-// down says whether the receiver seems to take nothing.
+// isDown reports whether the receiver appears to accept no events at all.
 func (e *webhookEndpoint) isDown() bool { return e.numFailingDomains >= maxEndpointInFlight }
 
-// oldest is the number of the oldest event that waits; 0: none does.
+// oldestQueuedSeq returns the sequence number of the oldest queued event, or 0 if there is none.
 func (e *webhookEndpoint) oldestQueuedSeq() (seq uint64) {
 	for _, q := range e.queues {
 		if seq == 0 || q.events[0] < seq {
@@ -153,7 +160,7 @@ func (e *webhookEndpoint) oldestQueuedSeq() (seq uint64) {
 	return seq
 }
 
-// place is the last event up to which the receiver has all.
+// cursor returns the sequence number up to which all events have been delivered.
 func (e *webhookEndpoint) cursor() uint64 {
 	if seq := e.oldestQueuedSeq(); seq != 0 {
 		return seq - 1
@@ -161,7 +168,8 @@ func (e *webhookEndpoint) cursor() uint64 {
 	return e.readSeq
 }
 
-// due is what to send now. wake is when there may be more; zero: when something happens.
+// dueDeliveries returns the deliveries to start now, and counts them as in flight. The wakeAt
+// result is when more may be due, or zero if that takes a new event or a finished delivery.
 func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []Delivery, wakeAt time.Time) {
 	if e.disableReason != "" {
 		return nil, wakeAt
@@ -178,7 +186,7 @@ func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []D
 		id, q, wakeAt := e.nextQueue(now)
 		if q == nil {
 			if head, _ := st.AuditLog().Head(); e.readSeq < head && e.numQueued < maxBufferedEvents {
-				wakeAt = now // there is more to read
+				wakeAt = now // more events remain to be read
 			}
 			return list, wakeAt
 		}
@@ -194,7 +202,7 @@ func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []D
 	}
 }
 
-// findNews finds out whether a receiver that is down has a new event.
+// peekForNewEvents sets hasNewEvent if an event has arrived for a receiver that is backing off.
 func (e *webhookEndpoint) peekForNewEvents(st state.State) {
 	if e.hasNewEvent || e.retryAt.IsZero() {
 		return
@@ -207,7 +215,8 @@ func (e *webhookEndpoint) peekForNewEvents(st state.State) {
 	}
 }
 
-// missing tells the receiver first that it will not get some events. Nothing else is sent meanwhile.
+// gapNotice returns the delivery that tells the receiver which events it will not get. It returns
+// nil while another delivery is in flight, because the notice must be sent alone.
 func (e *webhookEndpoint) gapNotice(st state.State, dropped uint64) []Delivery {
 	if e.inFlight > 0 {
 		return nil
@@ -222,20 +231,20 @@ func (e *webhookEndpoint) gapNotice(st state.State, dropped uint64) []Delivery {
 	return []Delivery{d}
 }
 
-// readable is the last event that may be read at once after a number.
+// readLimit returns the last sequence number that one read starting after the given one may cover.
 func readLimit(st state.State, after uint64) uint64 {
 	head, _ := st.AuditLog().Head()
 	return max(after, min(head, after+maxEventsPerRead))
 }
 
-// fill reads events into the queues.
+// fillQueues reads new events into the queues.
 func (e *webhookEndpoint) fillQueues(st state.State) {
 	if e.numQueued >= maxBufferedEvents {
 		return
 	}
 	last := readLimit(st, e.readSeq)
 	for event := range st.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, e.readSeq, last) {
-		id, _ := state.ParseID(event.DomainID) // the zero ID where there is none
+		id, _ := state.ParseID(event.DomainID) // zero for an event without a domain
 		q := e.queues[id]
 		if q == nil {
 			q = &domainEventQueue{}
@@ -250,8 +259,9 @@ func (e *webhookEndpoint) fillQueues(st state.State) {
 	e.readSeq = last
 }
 
-// choose is the queue whose turn it is; nil: none, before wake. If the receiver is down, it is the one whose last
-// attempt is the longest ago: one event that is always refused must not hide that others are taken.
+// nextQueue returns the queue to deliver from next. If none is ready, it returns nil and the time
+// at which one will be. While the receiver is down, it picks the queue that failed least recently,
+// so that an event that is always rejected cannot hide that others are accepted.
 func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEventQueue, wakeAt time.Time) {
 	if e.inFlight >= e.maxInFlight || e.isDown() && e.inFlight > 0 {
 		return id, nil, wakeAt
@@ -268,7 +278,7 @@ func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEve
 	return id, best, wakeAt
 }
 
-// sooner is the earlier time of two, of which zero is never.
+// earlierNonZero returns the earlier of two times, where the zero time means never.
 func earlierNonZero(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
@@ -283,7 +293,8 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-// answered takes in what came of a delivery. sure says whether the clock may end a webhook.
+// applyResult updates e with the result of a delivery. Unless clockTrusted is set, it does not give
+// up on an event or a webhook because of elapsed time.
 func (e *webhookEndpoint) applyResult(d *Delivery, res DeliveryResult, now time.Time, clockTrusted bool) {
 	e.inFlight--
 	if d.queue != nil {
@@ -294,15 +305,18 @@ func (e *webhookEndpoint) applyResult(d *Delivery, res DeliveryResult, now time.
 		e.handleSuccess(d, now)
 	case res.Status == 410:
 		e.disableReason = "the receiver says that it is gone (410)"
-	case res.Throttled: // which is no fault of the receiver
+	case res.Throttled:
+		// This is not the receiver's fault.
 		e.holdUntil = laterTime(e.holdUntil, now.Add(res.RetryAfter))
 	default:
 		e.handleFailure(d, res, now, clockTrusted)
 	}
 }
 
+// handleSuccess dequeues an accepted delivery, and resets or shortens the backoffs.
 func (e *webhookEndpoint) handleSuccess(d *Delivery, now time.Time) {
-	for _, q := range e.queues { // the receiver works, so it may take what it refused before
+	for _, q := range e.queues {
+		// The receiver works, so it may now accept events that it rejected before.
 		if soon := q.lastFailureAt.Add(minRetryInterval << min(q.numEarlyRetries, len(retryDelays)*2)); soon.Before(q.retryAt) {
 			q.retryAt = soon
 			q.numEarlyRetries++
@@ -318,7 +332,7 @@ func (e *webhookEndpoint) handleSuccess(d *Delivery, now time.Time) {
 	e.dequeue(d)
 }
 
-// forget takes an event out of its queue. The next one of its domain has its turn.
+// dequeue removes a finished event from its queue, which lets the domain's next event be delivered.
 func (e *webhookEndpoint) dequeue(d *Delivery) {
 	if e.oldestQueuedSeq() == d.Event.Seq {
 		e.failingSince = 0
@@ -330,6 +344,8 @@ func (e *webhookEndpoint) dequeue(d *Delivery) {
 	}
 }
 
+// handleFailure backs off after a failed delivery. After deliveryGiveUpTimeout it skips the event
+// if the receiver accepts others, and otherwise disables the webhook.
 func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now time.Time, clockTrusted bool) {
 	if e.firstFailureAt.IsZero() {
 		e.firstFailureAt = now
@@ -356,7 +372,8 @@ func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now tim
 	since := time.Unix(e.failingSince, 0)
 	switch {
 	case !clockTrusted || now.Sub(since) < deliveryGiveUpTimeout:
-	case e.lastSuccessAt.After(since): // it takes others, so this event is the reason
+	case e.lastSuccessAt.After(since):
+		// The receiver accepts other events, so this one is the cause.
 		if d.Event != nil && e.oldestQueuedSeq() == d.Event.Seq {
 			d.skipped = true
 			e.deliveredSeq = max(e.deliveredSeq, d.Event.Seq)
@@ -367,7 +384,9 @@ func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now tim
 	}
 }
 
-// title makes a text one that the machine takes as a reason. A receiver chooses the words of some errors, such as the names in its certificate.
+// sanitizeReason turns text into a reason that the state machine accepts: valid UTF-8 of limited
+// length, without control characters. A receiver controls parts of some errors, such as the names
+// in its certificate.
 func sanitizeReason(text string) string {
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
@@ -378,11 +397,13 @@ func sanitizeReason(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), apply.MaxDisplayTextLen)], "")
 }
 
-// noteLag is how far a webhook's place may be behind where only events passed that it does not get: far
-// fewer than are remembered, so that the next leader does not take them for missing.
+// maxCursorLag is how far a committed cursor may fall behind while only unsubscribed events occur.
+// It is far below the number of retained events, so that the next leader does not report them as
+// missing.
 const maxCursorLag = audit.MaxEvents / 10
 
-// worth is the webhook's place, if the next leader should know it.
+// cursorToCommit returns the webhook's current cursor, and reports whether it has changed enough to
+// be committed.
 func (e *webhookEndpoint) cursorToCommit() (cursor accounts.WebhookCursor, ok bool) {
 	cursor = accounts.WebhookCursor{ID: e.hook.ID, Revision: e.hook.Revision, After: e.cursor(), FailingSince: e.failingSince, RestoreAnnounced: e.restoreAnnounced}
 	moved := cursor.After > e.hook.After && (e.deliveredSeq > e.hook.After || cursor.After-e.hook.After > maxCursorLag)

@@ -12,7 +12,8 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// receiver is an endpoint with a machine that has events, and a clock.
+// An endpointFixture is a webhook endpoint together with a node that emits events, and a fake
+// clock.
 type endpointFixture struct {
 	*testing.T
 	*webhookEndpoint
@@ -28,7 +29,7 @@ func newEndpointFixture(t *testing.T, types ...string) *endpointFixture {
 	return &endpointFixture{t, newWebhookEndpoint(h), n, time.Unix(1_800_000_000, 0)}
 }
 
-// send gives what is due now, as numbers of events.
+// takeDue returns the deliveries that are due now, and marks them as in flight.
 func (f *endpointFixture) takeDue() (list []Delivery) {
 	list, _ = f.dueDeliveries(f.node.State(), f.now)
 	return list
@@ -38,14 +39,15 @@ func (f *endpointFixture) respond(d Delivery, status int) {
 	f.applyResult(&d, DeliveryResult{Status: status}, f.now, true)
 }
 
-// zones makes events that are about no domain.
+// emitEvents emits n events that belong to no domain.
 func (f *endpointFixture) emitEvents(n int) {
 	for i := range n {
 		f.node.apply(accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", f.node.State().Index(), i), Name: "x"})
 	}
 }
 
-// A receiver begins anew with old events. It reads some, and then others have their turn.
+// A webhook with a long backlog reads only part of it at a time, so that other webhooks are served
+// in between.
 func TestWebhookBacklogIsReadInBatches(t *testing.T) {
 	f := newEndpointFixture(t, "webhook.*")
 	f.emitEvents(maxEventsPerRead)
@@ -109,7 +111,7 @@ func TestDeliveryIsRetriedForFiveDays(t *testing.T) {
 	}
 }
 
-// The reply to one event holds up its own domain. Others wait for a minute at most.
+// Retry-After delays the event's own domain in full, and other domains by at most a minute.
 func TestWebhookHonorsRetryAfter(t *testing.T) {
 	for retryAfter, want := range map[time.Duration]time.Duration{time.Hour: time.Hour, time.Second: 5 * time.Second, 100 * 24 * time.Hour: maxDomainRetryAfter} {
 		f := newEndpointFixture(t, "none")
@@ -141,7 +143,8 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 	}
 }
 
-// Others had their turn first. The receiver did nothing wrong, so the message follows soon, however often that happens.
+// A delivery that was held back by rate limiting is not the receiver's fault, so it is retried
+// promptly however often that happens.
 func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
 	f := newEndpointFixture(t, "tenant.*")
 	f.emitEvents(1)
@@ -158,10 +161,11 @@ func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
 	}
 }
 
-// A receiver is away for a night, and nobody sends anything by hand. The next event finds it working, and all others
-// follow at once, also those whose own pauses are long.
+// A receiver is down overnight, and no one retries by hand. The next event finds it working, and
+// all other events follow at once, even those with a long backoff.
 func TestNewEventTriggersEarlyRetry(t *testing.T) {
-	for _, numQueued := range []int{1, 20} { // with 20 the receiver counts as down, with one it does not
+	for _, numQueued := range []int{1, 20} {
+		// The receiver counts as down with 20 failing domains, but not with one.
 		f := newEndpointFixture(t, "tenant.*")
 		f.queuePerDomain(numQueued)
 		for end := f.now.Add(10 * time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
@@ -195,8 +199,8 @@ func TestNewEventTriggersEarlyRetry(t *testing.T) {
 	}
 }
 
-// A receiver that is down is asked every five seconds at most, however many events come. These attempts do not
-// make the pause longer that begins when no more events come.
+// A receiver that is down is tried at most every five seconds, however many events arrive. Those
+// attempts do not lengthen the backoff that applies once the events stop.
 func TestEarlyRetriesAreRateLimited(t *testing.T) {
 	f := newEndpointFixture(t, "tenant.*")
 	f.queuePerDomain(maxEndpointInFlight)
@@ -224,13 +228,15 @@ func TestEarlyRetriesAreRateLimited(t *testing.T) {
 	}
 }
 
-// An event that the receiver refuses while it takes others is skipped after five days. The webhook stays.
+// An event that the receiver rejects while accepting others is skipped after five days. The webhook
+// stays enabled.
 func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
 	f := newEndpointFixture(t, "none")
 	f.queuePerDomain(3)
 	rejectedSeq, skipped, tries := f.oldestQueuedSeq(), false, 0
 	for end := f.now.Add(deliveryGiveUpTimeout + 2*time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
-		if n := f.readSeq; f.numQueued < 2 { // others go on
+		if n := f.readSeq; f.numQueued < 2 {
+			// Keep other events flowing.
 			f.emitEvents(1)
 			f.readSeq = n + 1
 			f.queues[state.ID{99}] = &domainEventQueue{events: []uint64{f.readSeq}}
@@ -263,7 +269,7 @@ func TestStatusGoneDisablesWebhook(t *testing.T) {
 	}
 }
 
-// queued puts an event into the queue of each of n domains.
+// queuePerDomain queues one event for each of n domains.
 func (f *endpointFixture) queuePerDomain(n int) {
 	f.emitEvents(n)
 	f.readSeq, _ = f.node.State().AuditLog().Head()
@@ -273,8 +279,8 @@ func (f *endpointFixture) queuePerDomain(n int) {
 	f.numQueued = n
 }
 
-// One event that a receiver cannot take stops its own domain. A receiver that takes nothing is asked with one
-// event at a time, and gets all at once when it is back.
+// An event that the receiver rejects blocks only its own domain. A receiver that accepts nothing
+// gets one event at a time, and all of them once it recovers.
 func TestRejectedEventBlocksOnlyItsDomain(t *testing.T) {
 	f := newEndpointFixture(t, "none")
 	f.queuePerDomain(20)
@@ -334,8 +340,8 @@ func TestRestoreNoticePrecedesEvents(t *testing.T) {
 	}
 }
 
-// Two hundred accounts have slow receivers. Each event that is on its way takes a socket. The platform's own receiver gets
-// as many at once as ever.
+// Many accounts have slow receivers, and each delivery in flight uses a socket. The total must stay
+// bounded, while the platform's own receiver keeps its full concurrency.
 func TestSlowReceiversUseBoundedSockets(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	l, _ := newTestLeader(t, func(c *Config) {
@@ -370,7 +376,8 @@ func TestSlowReceiversUseBoundedSockets(t *testing.T) {
 	}
 }
 
-// A receiver chooses the names in its certificate, and so the words of an error. The machine must take them, or the webhook is never disabled.
+// A receiver controls the names in its certificate, and thus part of the error text. The state
+// machine must accept that text, or the webhook would never be disabled.
 func TestDisableReasonIsSanitized(t *testing.T) {
 	f := newEndpointFixture(t, "tenant.*")
 	f.emitEvents(1)

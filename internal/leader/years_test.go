@@ -20,14 +20,16 @@ import (
 )
 
 const (
-	simRoundInterval = 5 * time.Minute // between two rounds of the leader's work
+	simRoundInterval = 5 * time.Minute // time between two rounds of the leader's jobs
 	hour             = time.Hour
 	day              = 24 * hour
-	numSimDomains    = 12 // domains that there are
+	numSimDomains    = 12 // domains at the start of each episode
 )
 
-// Trouble, then a month in which the platform is healthy, again and again, without an operator. Then nothing waits, each domain is what its
-// customer's DNS says, and what stayed wrong for long was told. AUTHD_YEARS=10 lets five seeds live for as many years.
+// The simulation alternates periods of random faults with healthy months, without an operator.
+// After each healthy month nothing may be waiting, and each domain's state must match its
+// customer's DNS. Any anomaly that lasts long must have been reported. AUTHD_YEARS=10 runs five
+// seeds for ten years each.
 func TestLongSimulationWithoutOperator(t *testing.T) {
 	days, seeds := 180, 1
 	if testing.Short() {
@@ -36,7 +38,7 @@ func TestLongSimulationWithoutOperator(t *testing.T) {
 	if years, err := strconv.Atoi(os.Getenv("AUTHD_YEARS")); err == nil {
 		days, seeds = 365*years, 5
 	}
-	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would run all the time
+	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would otherwise run constantly
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed", seed+1), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runSimulation(t, uint64(seed+1), time.Duration(days)*day) })
@@ -51,7 +53,8 @@ func runSimulation(t *testing.T, seed uint64, duration time.Duration) {
 	defer func() { sim.endTerm() }()
 	start := time.Now()
 	time.Sleep(3 * day)
-	for d := range sim.State().Domains(state.ID{}) { // a healthy world is quiet
+	for d := range sim.State().Domains(state.ID{}) {
+		// Without faults, all domains are verified and there are no issues.
 		if d.State != state.DomainVerified {
 			t.Fatalf("to begin with, %s is %s: %+v", d.Name.Host(), d.State, d.Observed)
 		}
@@ -74,7 +77,8 @@ func runSimulation(t *testing.T, seed uint64, duration time.Duration) {
 	sim.locked(func() { t.Logf("seed %d: %v", seed, sim.eventCounts) })
 }
 
-// trouble lets some days of it happen. Each hour, what has been wrong for long must have been told.
+// runFaultyPeriod injects random events for several days. Every hour, it checks that each
+// long-lasting anomaly has been reported.
 func (sim *simulation) runFaultyPeriod(episode int) {
 	firstSeen := map[string]time.Time{}
 	reported := map[string]bool{}
@@ -86,7 +90,9 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 		current := map[string]time.Time{}
 		for _, a := range sim.currentAnomalies() {
 			since, ok := firstSeen[a.kind+a.subject]
-			if !ok || a.domain != nil && sim.numNodesSeeingDNS() < 2 || a.domain == nil && since.Before(sim.termStart) { // nobody can know, or a new leader counts anew
+			if !ok || a.domain != nil && sim.numNodesSeeingDNS() < 2 || a.domain == nil && since.Before(sim.termStart) {
+				// Restart the clock if the anomaly cannot be detected, or if a new leader has
+				// restarted its own.
 				since = time.Now()
 			}
 			current[a.kind+a.subject] = since
@@ -99,7 +105,7 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 	}
 }
 
-// happen is one thing that happens.
+// injectRandomEvent causes one random fault, recovery or API request.
 func (sim *simulation) injectRandomEvent() {
 	d := sim.randomDomain()
 	if d == nil {
@@ -129,7 +135,8 @@ func (sim *simulation) injectRandomEvent() {
 		sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = !sim.deadZones[registrableOf(d.Name)] })
 	case 6:
 		count("domain added")
-		if d := sim.addDomain(); sim.numDomainsCreated%2 == 0 { // its customer adds the records in the last second
+		if d := sim.addDomain(); sim.numDomainsCreated%2 == 0 {
+			// Its customer adds the records in the last second.
 			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setRecords(d, allRecords) })
 		}
 	case 7:
@@ -194,7 +201,8 @@ func (sim *simulation) injectRandomEvent() {
 		count("key generator fails or not")
 		sim.locked(func() { sim.keyGenFails = !sim.keyGenFails && sim.rng.IntN(2) == 0 })
 	case 27:
-		if sim.rng.IntN(4) == 0 { // no command removes a tenant: a platform removes its domains, and suspends it
+		if sim.rng.IntN(4) == 0 {
+			// No command removes a tenant. A platform deletes its domains and suspends it instead.
 			count("tenant removed")
 			for d := range sim.State().Domains(state.ID{}) {
 				if d.Tenant == tenant {
@@ -218,10 +226,11 @@ func (sim *simulation) restoreBackup() {
 	must(sim.t, err)
 	next, _ := s.Finish(sim.st)
 	sim.setState(next.WithIndex(sim.st.Index() + 1))
-	sim.changeVisibility(func() {}) // what the leader knew since the backup is lost
+	sim.changeVisibility(func() {}) // the restore discards everything observed since the backup
 }
 
-// heal repairs all that is the platform's, and some customers' DNS.
+// clearFaults ends all faults on the platform's side and lifts all suspensions. It leaves the
+// customers' DNS as it is.
 func (sim *simulation) clearFaults() {
 	sim.changeVisibility(func() {
 		sim.nodeDown, sim.nodeIsolated, sim.resolverLies, sim.secondaryDown, sim.transferDelay, sim.rejectedZone, sim.keyGenFails = [3]bool{}, [3]bool{}, [3]bool{}, false, 0, "", false
@@ -232,7 +241,8 @@ func (sim *simulation) clearFaults() {
 	}
 }
 
-// operator removes customers who are gone for good, and brings new ones. It ends what stands, so that each episode finds its own faults.
+// resetEpisode acts as an operator between episodes. It aborts unfinished rotations, repairs or
+// deletes the unverified domains, and adds new ones, so that each episode starts clean.
 func (sim *simulation) resetEpisode() {
 	for r := range sim.State().Rotations().All() {
 		if !r.HasEnded() {
@@ -253,15 +263,16 @@ func (sim *simulation) resetEpisode() {
 	time.Sleep(2 * 24 * hour)
 }
 
-// fault is something that is not as it should be.
+// An anomaly is a difference between the expected and the actual condition of the platform.
 type anomaly struct {
 	kind, subject string
 	domain        *state.Domain
-	maxUnreported time.Duration // how long it may be so in silence
-	code          string        // of the entry that tells of it, besides "waits"; empty: none does
+	maxUnreported time.Duration // how long it may last without being reported
+	code          string        // issue that reports it, besides "waits"; empty if none
 }
 
-// truth is the state that a domain should have by its customer's DNS.
+// actualRecords returns how many of d's key and delegation records exist in the customer's DNS, how
+// many are required, and whether the zone is dead.
 func (sim *simulation) actualRecords(d *state.Domain) (found, total int, dead bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
@@ -276,7 +287,7 @@ func (sim *simulation) actualRecords(d *state.Domain) (found, total int, dead bo
 	return found, total, sim.deadZones[registrableOf(d.Name)]
 }
 
-// wrong is what is wrong now, while there is trouble.
+// currentAnomalies returns the anomalies that exist now, while faults are active.
 func (sim *simulation) currentAnomalies() (list []anomaly) {
 	for d := range sim.State().Domains(state.ID{}) {
 		found, _, dead := sim.actualRecords(d)
@@ -287,9 +298,9 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 			if dead {
 				kind = fmt.Sprintf("a domain counts as verified, and its zone is dead (own servers %t)", hasOwnServers(registrableOf(d.Name)))
 			}
-			maxUnreported := 4 * day // each domain is checked once a day, and the leader may be blind at that time
+			maxUnreported := 4 * day // the daily check may fall in a period when the leader is isolated
 			if dead {
-				maxUnreported = 5 * day // so long may a DNS host be down
+				maxUnreported = 5 * day // a DNS provider may be down for this long
 			}
 			list = append(list, anomaly{kind, d.Name.Host(), d, maxUnreported, ""})
 		case (d.State == state.DomainDegraded || d.State == state.DomainLost) && works:
@@ -303,24 +314,28 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 		switch {
 		case task.Expire:
 			late.kind = "a domain ends late"
-		case task.Step.Kind == keys.StepRevoke: // due until mail servers and receivers let go of the key
+		case task.Step.Kind == keys.StepRevoke:
+			// It stays due until mail servers and receivers stop using the key.
 			continue
 		case task.Step.Kind == keys.StepConfirm:
 			late.code = "rotation"
-		case task.Step.Kind == keys.StepPublish && sim.keyGenFails: // the keys are made in turn, so only the first domains are named
+		case task.Step.Kind == keys.StepPublish && sim.keyGenFails:
+			// Keys are generated in order, so only the first domains are named.
 			late.code = "waits " + string(waitFailingStep)
 		}
 		list = append(list, late)
 	}
 	for r := range st.Rotations().All() {
-		if r.State == state.RotationRunning && !r.Emergency && !sim.canProgress(st, r) { // the API tells of emergencies
+		if r.State == state.RotationRunning && !r.Emergency && !sim.canProgress(st, r) {
+			// The API reports stalled emergencies.
 			list = append(list, anomaly{kind: "a rotation waits, and none of its domains has a step to come", subject: r.ID.String(), maxUnreported: hour})
 		}
 	}
 	return list
 }
 
-// goesOn says whether a rotation waits for a domain that has a step to come. If that step is late, it is a fault of its own.
+// canProgress reports whether r is waiting for a domain that has a step scheduled. If that step is
+// overdue, it is a separate anomaly.
 func (sim *simulation) canProgress(st state.State, r *state.BulkRotation) bool {
 	for d := range st.Domains(state.ID{}) {
 		if r.Outcome(d) == state.OutcomeWaiting && d.DueAt != 0 {
@@ -330,7 +345,7 @@ func (sim *simulation) canProgress(st state.State, r *state.BulkRotation) bool {
 	return false
 }
 
-// seeing is how many nodes see what customers' DNS has.
+// numNodesSeeingDNS returns how many nodes see the customers' real records.
 func (sim *simulation) numNodesSeeingDNS() int {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
@@ -343,7 +358,8 @@ func (sim *simulation) numNodesSeeingDNS() int {
 	return n
 }
 
-// voice says whether anybody was told of it.
+// wasReported reports whether an issue, the list of suspect domains, or an event since the given
+// time reveals the anomaly.
 func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	st := sim.State()
 	for _, issue := range sim.leader.Issues() {
@@ -371,7 +387,8 @@ func (sim *simulation) wasReported(a anomaly, since time.Time) bool {
 	return false
 }
 
-// waitsFor says whether something is in an entry "waits", which has room for only three names.
+// isReportedWait reports whether subject counts toward a "waits" issue, whose text names at most
+// three subjects.
 func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
 	tracker := &sim.leader.term.Load().waits
 	tracker.mu.Lock()
@@ -380,7 +397,8 @@ func (sim *simulation) isReportedWait(subject string, reason waitReason) bool {
 	return times.lastSeen-times.since >= waitIssueSeconds
 }
 
-// unrest is what still waits, or does not fit, after a month of health.
+// remainingAnomalies returns everything that is still waiting or inconsistent after a healthy
+// month.
 func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	st, now := sim.State(), time.Now().Unix()
 	add := func(kind, format string, args ...any) {
@@ -455,7 +473,8 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	}
 	sim.locked(func() {
 		for apex, serial := range sim.servedByNodes(st).serials {
-			if data := sim.secondaryZones[apex]; (data == nil || data.serials[apex] != serial) && now-st.Time() > 60 { // else it is copying the last change
+			if data := sim.secondaryZones[apex]; (data == nil || data.serials[apex] != serial) && now-st.Time() > 60 {
+				// Allow a minute for the transfer of the last change.
 				add("the secondary does not have what the nodes have", "%s", apex.Host())
 			}
 		}

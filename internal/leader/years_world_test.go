@@ -30,49 +30,51 @@ import (
 	"authd/zone"
 )
 
-// years is a platform that lives for years without an operator: the whole leader, three nodes, a secondary,
-// customers who edit their DNS. Everything around the leader can fail.
+// A simulation runs a platform for years of virtual time without an operator. It has all the
+// leader's jobs, three nodes, a secondary, and customers who edit their DNS. Everything around the
+// leader can fail.
 type simulation struct {
-	*fakeNode // holds the machine
+	*fakeNode // holds the replicated state
 	t         testing.TB
 	rng       *mrand.Rand
 	leader    *Leader
 	cancel    context.CancelFunc
 	done      chan struct{}
-	termStart time.Time // when the term began
+	termStart time.Time
 
-	changed chan struct{} // closed at each change; fakeNode.mu guards it
+	changed chan struct{} // closed at each state change; guarded by fakeNode.mu
 
-	envMu        sync.Mutex // guards what follows
+	envMu        sync.Mutex // guards the fields below
 	targets      map[zone.Name][]zone.Name
-	isDelegation map[zone.Name]bool // they are name servers
+	isDelegation map[zone.Name]bool // the targets are name servers, not aliases
 	deadZones    map[zone.Name]bool
-	nodeDown     [3]bool   // nodes that do not answer the leader. The leader is 0
-	nodeIsolated [3]bool   // nodes that reach no customer's name server
-	resolverLies [3]bool   // nodes whose resolvers say that nothing is there
-	busyZone     zone.Name // whose name servers have no time for anybody
-	// gone is when a customer removed the record that pointed to a name, and unsure when the leader last could not know of such changes.
+	nodeDown     [3]bool   // nodes that do not answer the leader, which is node 0
+	nodeIsolated [3]bool   // nodes that cannot reach customers' name servers
+	resolverLies [3]bool   // nodes whose resolvers deny that any record exists
+	busyZone     zone.Name // zone whose name servers are overloaded
+	// removedAt is when a customer removed the record that pointed to each target. lastBlindSpot is
+	// the last time at which the leader may have been unable to notice such a change.
 	removedAt         map[zone.Name]time.Time
 	lastBlindSpot     time.Time
-	secondaryDown     bool          // the secondary
-	transferDelay     time.Duration // until it has copied a zone
+	secondaryDown     bool
+	transferDelay     time.Duration // time that the secondary needs to transfer a zone
 	rejectedZone      zone.Name
-	secondaryZones    map[zone.Name]*servedData // what it has of each zone
-	primaryData       *servedData               // what the nodes have
-	keyGenFails       bool                      // the key generator fails
+	secondaryZones    map[zone.Name]*servedData // the secondary's copy of each zone
+	primaryData       *servedData               // the data that the nodes serve
+	keyGenFails       bool
 	backup            state.State
 	numDomainsCreated int
 	eventCounts       map[string]int
 }
 
-// served is what a machine has in DNS.
+// servedData holds the DNS data that one version of the state produces.
 type servedData struct {
 	index      uint64
 	serials    map[zone.Name]uint32
-	keyRecords map[zone.Name]string // of keys
+	keyRecords map[zone.Name]string // TXT values of DKIM keys
 }
 
-// serve gives what the nodes have in DNS. Call it with w.
+// servedByNodes returns the DNS data that the nodes serve. The caller must hold envMu.
 func (sim *simulation) servedByNodes(st state.State) *servedData {
 	if sim.primaryData != nil && sim.primaryData.index >= st.Index() {
 		return sim.primaryData
@@ -93,7 +95,8 @@ func (sim *simulation) servedByNodes(st state.State) *servedData {
 	return sim.primaryData
 }
 
-// copyOf is the secondary's copy of the zone that has a name; nil: it has none. Call it with w.
+// secondaryCopyOf returns the secondary's copy of the zone that contains name, or nil if it has
+// none. The caller must hold envMu.
 func (sim *simulation) secondaryCopyOf(name zone.Name) *servedData {
 	for ; name.NumLabels() > 1; name = name.Parent() {
 		if data := sim.secondaryZones[name]; data != nil {
@@ -103,7 +106,7 @@ func (sim *simulation) secondaryCopyOf(name zone.Name) *servedData {
 	return nil
 }
 
-// eyes are how one node sees the customers' DNS.
+// A nodeProber is one node's view of the customers' DNS.
 type nodeProber struct {
 	*simulation
 	node int
@@ -150,10 +153,11 @@ func (p nodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnspr
 	return traces, nil
 }
 
-// astray is where customers point their records by mistake.
+// wrongTarget is the name to which customers point their records by mistake.
 var wrongTarget, _ = zone.ParseName("mail.elsewhere.test.")
 
-// hostOf are the servers of a zone. Two of three zones are at one large DNS host, the others have servers of their own.
+// firstServerOf returns the number of the first of a zone's two name servers. Two thirds of the
+// zones are at one large DNS provider, and the others have their own servers.
 func firstServerOf(z zone.Name) int {
 	if hasOwnServers(z) {
 		return 100 + providerServerOf(z)
@@ -200,7 +204,8 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 	return results
 }
 
-// checkEnd fails if a pending domain ends although a node can see all its records. Call it with mu.
+// checkExpiry fails the test if a pending domain is deleted although a node can see all its
+// records. The caller must hold mu.
 func (sim *simulation) checkExpiry(after state.State, id state.ID) {
 	d, ok := sim.st.Domain(id)
 	if _, stays := after.Domain(id); !ok || stays || d.State != state.DomainPending {
@@ -212,7 +217,8 @@ func (sim *simulation) checkExpiry(after state.State, id state.ID) {
 	}
 }
 
-// checkSwitch fails if a key begins to sign that a receiver cannot find, and if the leader could have known that. Call it with mu.
+// checkKeySwitch fails the test if a key starts to sign although receivers cannot find its record
+// and the leader could have known that. The caller must hold mu.
 func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 	oldRing := old.Ring()
 	before, _ := oldRing.ActiveKey(keys.RSA2048)
@@ -237,7 +243,7 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 			removedAt = laterTime(removedAt, sim.removedAt[r.Target])
 		}
 	}
-	detectionDelay := 2 * day // by the daily check
+	detectionDelay := 2 * day // allows for the daily scan
 	stolen := oldRing.PendingSwitch[k.Algorithm].IsEmergency()
 	switch cmd := cmd.(type) {
 	case state.StepKey:
@@ -251,7 +257,8 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 		stolen = r.Emergency && !r.Drill
 	}
 	switch {
-	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector): // nobody finds the stolen key either
+	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector):
+		// Receivers cannot find the stolen key either.
 	case !removedAt.IsZero() && (sim.deadZones[registrableOf(d.Name)] || sim.nodeIsolated != [3]bool{} || sim.resolverLies != [3]bool{} || time.Since(laterTime(removedAt, sim.lastBlindSpot)) < detectionDelay):
 	default:
 		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
@@ -260,14 +267,15 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 
 func nowString() string { return time.Now().UTC().Format(time.DateTime) }
 
-// note counts what happens.
+// countEvent counts an occurrence for the summary at the end of the test.
 func (sim *simulation) countEvent(name string) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	sim.eventCounts[name]++
 }
 
-// replace has a new machine, and wakes who waits for it. Call it with mu.
+// setState installs a new state and wakes the goroutines that wait for a change. The caller must
+// hold mu.
 func (sim *simulation) setState(st state.State) {
 	sim.st = st
 	close(sim.changed)
@@ -365,7 +373,7 @@ func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id 
 	return []keys.Material{{Algorithm: algorithms[0], ID: place.ID, Selector: place.Selector, Payload: "v=DKIM1; k=rsa; p=" + text, Sealed: []byte("sealed key of " + text)}}, nil
 }
 
-// texts answers for the nodes and for the secondary.
+// queryTXT answers TXT queries for the nodes and for the secondary.
 func (sim *simulation) queryTXT(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
 	st := sim.State()
 	sim.envMu.Lock()
@@ -402,7 +410,9 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 			defer sim.envMu.Unlock()
 			if data := sim.secondaryZones[apex]; !sim.secondaryDown && apex != sim.rejectedZone && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
 				sim.secondaryZones[apex] = current
-				if apex == zone.CatalogName { // it deletes the zones that have left the catalog (RFC 9432 section 5.3), but for the one that it is stuck with
+				if apex == zone.CatalogName {
+					// The secondary deletes the zones that have left the catalog (RFC 9432, section
+					// 5.3), except for the one that it rejects.
 					maps.DeleteFunc(sim.secondaryZones, func(name zone.Name, _ *servedData) bool {
 						return current.serials[name] == 0 && name != sim.rejectedZone
 					})
@@ -473,7 +483,7 @@ func (sim *simulation) startTerm() {
 
 func (sim *simulation) endTerm() { sim.cancel(); <-sim.done }
 
-// join adds a domain whose customer has added nothing yet.
+// addDomain adds a domain whose customer has not created any records yet.
 func (sim *simulation) addDomain() *state.Domain {
 	sim.numDomainsCreated++
 	var id state.ID
@@ -492,7 +502,8 @@ func (sim *simulation) addDomain() *state.Domain {
 	return d
 }
 
-// edit has a customer's DNS contain some of the records; each says which.
+// setRecords makes the customer's DNS contain exactly the required records of d for which include
+// returns true.
 func (sim *simulation) setRecords(d *state.Domain, include func(i int) bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
@@ -513,7 +524,7 @@ func (sim *simulation) setRecords(d *state.Domain, include func(i int) bool) {
 	}
 }
 
-// settle adds domains whose customers have added all records.
+// addConfiguredDomains adds domains whose customers have created all their records.
 func (sim *simulation) addConfiguredDomains(count int) (list []*state.Domain) {
 	for range count {
 		d := sim.addDomain()
@@ -526,7 +537,7 @@ func (sim *simulation) addConfiguredDomains(count int) (list []*state.Domain) {
 func allRecords(int) bool { return true }
 func noRecords(int) bool  { return false }
 
-// mislead has a customer's records point to a wrong name.
+// pointRecordsAtWrongTarget makes all of d's records point to wrongTarget.
 func (sim *simulation) pointRecordsAtWrongTarget(d *state.Domain) {
 	sim.setRecords(d, noRecords)
 	sim.locked(func() {
@@ -542,12 +553,13 @@ func (sim *simulation) locked(change func()) {
 	change()
 }
 
-// see changes what nodes see of customers' DNS.
+// changeVisibility runs a change to the nodes' view of the customers' DNS, and records that the
+// leader may have missed something until now.
 func (sim *simulation) changeVisibility(change func()) {
 	sim.locked(func() { change(); sim.lastBlindSpot = time.Now() })
 }
 
-// any is one of the domains; nil: there is none.
+// randomDomain returns a random domain, or nil if there is none.
 func (sim *simulation) randomDomain() *state.Domain {
 	all := slices.Collect(sim.State().Domains(state.ID{}))
 	if len(all) == 0 {
