@@ -204,10 +204,10 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	if err != nil {
 		cert.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxCertErrorLen)], "")
 		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
-		c.term.Logger.Warn("no public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
+		c.term.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
 		cert = Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
-		c.term.Logger.Info("the nodes have a new public certificate", "ca", ca)
+		c.term.Logger.Info("obtained new public certificate", "ca", ca)
 	}
 	for i := range challenges {
 		challenges[i].Data = nil
@@ -255,7 +255,7 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("not all name servers answer with the proof for the CA: %s", reason)
+			return fmt.Errorf("not all name servers serve the ACME challenge: %s", reason)
 		case <-time.After(time.Second):
 		}
 	}

@@ -113,23 +113,23 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 	c := newFakeCA(t)
 	for _, elapsed := range []time.Duration{0, time.Minute, 60*day - 2*time.Minute, 2 * time.Minute, day} {
 		if problem := c.renewAfter(elapsed); problem != "" {
-			t.Error(problem)
+			t.Errorf("renewIfDue() after another %s = %q, want no problem", elapsed, problem)
 		}
 	}
 	if got := fmt.Sprint(c.requestTimes); got != "[0s 1440h1m0s]" {
-		t.Errorf("the CA was asked after %s", got)
+		t.Errorf("CA request times = %s, want [0s 1440h1m0s]", got)
 	}
 	if p, _ := c.State().PlatformConfig().FirstZone(); len(p.Records) != 0 {
-		t.Errorf("proofs are left: %v", p.Records)
+		t.Errorf("zone records after renewal = %v, want the challenges removed", p.Records)
 	}
 	c.setDirectoryURL("https://other.example/directory")
 	if c.renewAfter(0); len(c.requestTimes) != 3 {
-		t.Error("another CA was not asked at once")
+		t.Errorf("got %d requests after changing the CA, want 3", len(c.requestTimes))
 	}
 	c.setDirectoryURL("")
 	c.renewAfter(0)
 	if cert, err := PublicCertificate(c); err != nil || cert.Key != nil || len(c.requestTimes) != 3 {
-		t.Errorf("without a CA, there is %v, %v", cert, err)
+		t.Errorf("PublicCertificate() without a CA = %v, %v; want no certificate and no further request", cert, err)
 	}
 }
 
@@ -141,10 +141,10 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 		problem = c.renewAfter(time.Minute)
 	}
 	if got := fmt.Sprint(c.requestTimes); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
-		t.Errorf("the CA was asked after %s", got)
+		t.Errorf("CA request times = %s, want [0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]", got)
 	}
 	if !strings.HasPrefix(problem, "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
-		t.Error(problem)
+		t.Errorf("renewIfDue() = %q, want the CA's error and the time of the next attempt", problem)
 	}
 	c.retryAfter = 48 * time.Hour // as for "too many certificates already issued"
 	wantRequests := len(c.requestTimes) + 1
@@ -152,7 +152,7 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 		c.renewAfter(time.Hour)
 	}
 	if len(c.requestTimes) != wantRequests {
-		t.Errorf("the CA was asked %d times while it wanted to be left alone", len(c.requestTimes)-wantRequests)
+		t.Errorf("got %d requests during the CA's Retry-After period, want 0", len(c.requestTimes)-wantRequests)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	tm := c.leader.term.Load()
 	records := []expectedRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
 	if problem := tm.propagation.checkRecords(t.Context(), index, records); problem != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
-		t.Errorf("a node without the record: %s", problem)
+		t.Errorf("checkRecords() with a node that lacks the record = %s, want NXDOMAIN from node-1", problem)
 	}
 	c.apply(
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
@@ -175,7 +175,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		return []zone.TXTAnswer{{Text: "old"}}, nil
 	}
 	if problem := tm.propagation.checkRecords(t.Context(), index, records); !strings.HasPrefix(problem, "secondary backup: ") || !strings.HasSuffix(problem, " answers another record") {
-		t.Errorf("a secondary without it: %s", problem)
+		t.Errorf("checkRecords() with an outdated secondary = %s, want it to name the secondary", problem)
 	}
 }
 
@@ -190,10 +190,10 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
 	second := c.renewAfter(0)
 	if !strings.Contains(first, "was not asked yet") || !strings.Contains(second, "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestTimes) != 0 {
-		t.Errorf("%q, then %q: asked after %v", first, second, c.requestTimes)
+		t.Errorf("renewIfDue() = %q, then %q, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestTimes)
 	}
 	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusSame, resolvable: true}, c.now)
 	if problem := c.renewAfter(0); problem != "" || len(c.requestTimes) != 1 {
-		t.Errorf("%q: asked after %v", problem, c.requestTimes)
+		t.Errorf("renewIfDue() for a resolvable zone = %q with requests at %v, want no problem and one request", problem, c.requestTimes)
 	}
 }

@@ -21,7 +21,7 @@ func (r *rotator) renewCookieSecret(st state.State) bool {
 	}
 	var c nodes.SetCookieSecret
 	if _, err := io.ReadFull(r.term.Random, c.Secret[:]); err != nil {
-		r.term.Logger.Error("drawing a secret for DNS cookies", "error", err)
+		r.term.Logger.Error("generating DNS cookie secret", "error", err)
 		return false
 	}
 	results := r.proposeCommands([]state.Command{c})

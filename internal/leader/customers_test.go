@@ -152,11 +152,11 @@ func (n *fakeNode) WaitApplied(context.Context, uint64) error { return nil }
 func (n *fakeNode) ClockTrusted() bool { return true }
 
 func (n *fakeNode) NewRootSecret(io.Reader) (c nodes.PutSecret, err error) {
-	return c, errors.New("nothing is sealed here")
+	return c, errors.New("fakeNode does not create secrets")
 }
 
 func (n *fakeNode) GenerateNextKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm) ([]keys.Material, error) {
-	return nil, errors.New("no key is made here")
+	return nil, errors.New("fakeNode does not generate keys")
 }
 
 func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) (ids []state.ID) {
@@ -192,7 +192,7 @@ func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...sta
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.noQuorum {
-		return nil, 0, errors.New("no majority")
+		return nil, 0, errors.New("no quorum")
 	}
 	n.numProposed += len(commands)
 	entries := make([]state.Entry, len(commands))

@@ -44,11 +44,11 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 		s.locked(func() { s.rejectedZone = rejected })
 		time.Sleep(maxSecondaryLag - time.Minute)
 		if n.mustGetBackup(t).ListedAt != 0 {
-			t.Error("resolvers ask it, and it may still copy a customer's zone")
+			t.Error("secondary was listed while it might still transfer the last zone, want it unlisted until maxSecondaryLag")
 		}
 		time.Sleep(2 * time.Minute)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Fatalf("for one zone, it never serves: %+v", l.LocalSecondaryStates())
+			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.LocalSecondaryStates())
 		}
 		changedAt := n.State().Time()
 		n.addDelegatedDomain(t, 20)
@@ -56,19 +56,19 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 		for _, zs := range l.LocalSecondaryStates() {
 			switch {
 			case zs.Zone == rejected && (zs.HasChange(changedAt, 0) || !zs.IsRejectingZone(time.Now().Unix())):
-				t.Errorf("it seems to have the zone that it refuses: %+v", zs)
+				t.Errorf("state of the rejected zone = %+v, want it behind and reported as rejected", zs)
 			case zs.Zone != rejected && (zs.BehindSince != 0 || zs.Problem != "" || !zs.HasChange(changedAt, 0)):
-				t.Errorf("another zone waits: %+v", zs)
+				t.Errorf("state of another zone = %+v, want it up to date", zs)
 			}
 		}
 		monitor := l.term.Load().secondaries
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "has not copied the zone send.c7.test, and only") || strings.Contains(issues, "lacks changes") {
-			t.Errorf("the check says %q", issues)
+			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
 		if issues := formatIssues(monitor.issues()); issues != "" || len(l.LocalSecondaryStates()) != 2 {
-			t.Errorf("it has all zones: %q, %+v", issues, l.LocalSecondaryStates())
+			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.LocalSecondaryStates())
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
 			time.Sleep(700 * time.Millisecond)
 		}
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("after 140 s with a new customer in each, it does not serve: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.LocalSecondaryStates())
 		}
 	})
 }
@@ -94,23 +94,23 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 					return zs
 				}
 			}
-			t.Fatal("nothing is known of the catalog")
+			t.Fatal("no SecondaryState for the catalog zone")
 			return SecondaryState{}
 		}
 		time.Sleep(2 * time.Minute)
 		s.takeCounts()
 		time.Sleep(time.Hour)
 		if notifies, queries := s.takeCounts(); notifies != 0 || queries > 260 {
-			t.Errorf("in an hour without changes it was told %d times, and asked %d times", notifies, queries)
+			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 260", notifies, queries)
 		}
 		apex := n.addDelegatedDomain(t, 20)
 		time.Sleep(10 * time.Second)
 		if zs := catalogState(); zs.BehindSince != 0 || !zs.HasChange(n.State().Time(), 0) {
-			t.Errorf("10 s after a new customer: %+v", zs)
+			t.Errorf("catalog state 10s after adding a domain = %+v, want it up to date", zs)
 		}
 		s.locked(func() {
 			if s.serials[apex] == 0 {
-				t.Error("nobody asked whether it has the new customer's zone")
+				t.Error("secondary has not transferred the new domain's zone")
 			}
 			s.transfersStuck = true
 		})
@@ -118,12 +118,12 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}})
 		time.Sleep(10 * time.Minute)
 		if zs := catalogState(); zs.BehindSince == 0 || zs.HasChange(changedAt+1, 0) || !strings.Contains(zs.Problem, "11 delegated zones") {
-			t.Errorf("it lacks a change of all zones: %+v", zs)
+			t.Errorf("catalog state with all zones stale = %+v, want it behind in 11 delegated zones", zs)
 		}
 		s.locked(func() { s.transfersStuck = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if zs := catalogState(); zs.BehindSince != 0 {
-			t.Errorf("it has all: %+v", zs)
+			t.Errorf("catalog state after recovery = %+v, want BehindSince 0", zs)
 		}
 	})
 }
@@ -140,14 +140,14 @@ func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 		for range 120 {
 			time.Sleep(time.Second)
 			if !slices.ContainsFunc(l.LocalSecondaryStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
-				t.Fatal("it has an older copy, and seems to lack nothing")
+				t.Fatal("secondary has a stale zone, but no state reports a problem")
 			}
 		}
 		s.locked(func() { s.transfersStuck = false })
 		time.Sleep(3 * maxSerialPollInterval)
 		s.locked(func() {
 			if s.serials[apex] != serialInState(n.State(), apex) {
-				t.Error("it still has the older copy")
+				t.Error("secondary still has the old serial, want the current one")
 			}
 		})
 	})

@@ -370,7 +370,7 @@ func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSC
 	switch {
 	case err != nil:
 		if c.term.ctx.Err() == nil {
-			c.term.Logger.Info("what a customer's DNS holds is not committed; the leader will check again", "id", obs.ID, "error", err)
+			c.term.Logger.Info("DNS check result was not committed; the leader will check again", "id", obs.ID, "error", err)
 		}
 		return "", false
 	case results[0].Rejection != nil:

@@ -18,7 +18,7 @@ func TestSuspectDomainsAreReportedBeforeDegrading(t *testing.T) {
 		tc.startTerm()
 		time.Sleep(time.Minute)
 		if list := tc.leader.SuspectDomains(t.Context()); len(list) != 0 {
-			t.Fatalf("all is well, and the leader doubts %v", list)
+			t.Fatalf("SuspectDomains() with healthy domains = %v, want none", list)
 		}
 		d, _ := tc.State().Domain(unreachable)
 		other, _ := tc.State().Domain(mistyped)
@@ -34,17 +34,17 @@ func TestSuspectDomainsAreReportedBeforeDegrading(t *testing.T) {
 		want := []state.ID{unreachable, mistyped}
 		slices.SortFunc(want, func(a, b state.ID) int { return slices.Compare(a[:], b[:]) })
 		if got := tc.leader.SuspectDomains(t.Context()); !slices.Equal(got, want) || tc.stateOf(unreachable) != state.DomainVerified || tc.stateOf(mistyped) != state.DomainVerified {
-			t.Errorf("the leader doubts %v, want %v", got, want)
+			t.Errorf("SuspectDomains() = %v, want %v, both still verified", got, want)
 		}
 		last := tc.leader.LastDNSChecks(t.Context(), []state.ID{unreachable, ids[0]})
 		if len(last) != 2 || last[0].UnreachableSince < start || last[0].UnreachableSince > start+60 || last[1].UnreachableSince != 0 {
-			t.Errorf("the leader tells %+v", last)
+			t.Errorf("LastDNSChecks() = %+v, want only the first domain unreachable, since the outage began", last)
 		}
 		tc.dns.locked(func() { clear(tc.dns.deadZones) })
 		tc.publishRecords(mistyped)
 		time.Sleep(2 * time.Hour)
 		if list := tc.leader.SuspectDomains(t.Context()); len(list) != 0 {
-			t.Errorf("all is well again, and the leader doubts %v", list)
+			t.Errorf("SuspectDomains() after recovery = %v, want none", list)
 		}
 	})
 }

@@ -18,11 +18,11 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 		ready := func() bool { return tc.leader.term.Load().rotator.isReadyForStep(task) }
 		before := tc.leader.DNSCheckCounts().Unchanged
 		if ready() {
-			t.Error("a key is switched by what was known long ago")
+			t.Error("isReadyForStep() = true without a recent check, want false")
 		}
 		time.Sleep(5 * time.Second)
 		if n := tc.leader.DNSCheckCounts().Unchanged - before; !ready() || n != 1 {
-			t.Errorf("nothing is wrong: the step may be taken: %t, after %d checks", ready(), n)
+			t.Errorf("healthy domain: isReadyForStep() = %t after %d checks, want true after 1", ready(), n)
 		}
 
 		time.Sleep(time.Hour)
@@ -33,12 +33,12 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 				break
 			}
 			if ready() {
-				t.Fatalf("after %d minutes, a key is switched although the next one's record seems to be gone", waited)
+				t.Fatalf("isReadyForStep() = true after %d minutes, want false while the next key's record appears to be missing", waited)
 			}
 			time.Sleep(time.Minute)
 		}
 		if d.Observed[1].Status != state.StatusMissing {
-			t.Errorf("the record is gone, and the machine has %+v", d.Observed[1])
+			t.Errorf("committed observation of the removed record = %+v, want StatusMissing", d.Observed[1])
 		}
 
 		time.Sleep(time.Hour)
@@ -46,7 +46,7 @@ func TestPlannedKeySwitchWaitsForDNSCheck(t *testing.T) {
 		ready()
 		time.Sleep(5 * time.Second)
 		if !ready() {
-			t.Error("nobody answers, and the switch waits for an answer")
+			t.Error("isReadyForStep() = false after a check without an answer, want true")
 		}
 	})
 }
@@ -105,21 +105,21 @@ func TestPlannedBulkRotationChecksDNSFirst(t *testing.T) {
 		for range 2 * domains / maxChecksPerRound {
 			time.Sleep(time.Second)
 			if r := rotation(); r.Waiting > 2*maxBlockedSwitches {
-				t.Fatalf("%d domains wait for checks, so new customers would wait behind them", r.Waiting)
+				t.Fatalf("%d domains wait for checks, want at most 2*maxBlockedSwitches so that new customers are not delayed", r.Waiting)
 			}
 		}
 		if r := rotation(); r.Switched != domains-removed || r.Waiting != removed {
-			t.Errorf("after their checks, %d domains switched and %d wait: want %d and %d", r.Switched, r.Waiting, domains-removed, removed)
+			t.Errorf("after the checks, %d domains have switched and %d wait, want %d and %d", r.Switched, r.Waiting, domains-removed, removed)
 		}
 		time.Sleep(11 * time.Minute) // until the confirming checks are done
 		for i, id := range ids {
 			d, _ := tc.State().Domain(id)
 			if k, _ := d.Ring().ActiveKey(keys.RSA2048); (k.ID == 1) != (i < removed) {
-				t.Errorf("domain %d signs with key %d", i, k.ID)
+				t.Errorf("domain %d signs with key %d, want key 1 exactly if the next key's record was removed", i, k.ID)
 			}
 		}
 		if r := rotation(); r.Waiting != removed {
-			t.Errorf("%d domains wait for their customers, not %d", r.Waiting, removed)
+			t.Errorf("%d domains wait for their customers, want %d", r.Waiting, removed)
 		}
 	})
 }
@@ -137,15 +137,15 @@ func TestEmergencyBulkRotationChecksDNSAfterwards(t *testing.T) {
 		rotation := tc.startBulkRotation(state.RotationSpec{Emergency: true, OldKeyAction: keys.ActionRevoke})
 		time.Sleep(1100 * time.Millisecond)
 		if r := rotation(); r.State != state.RotationDone || r.Switched != domains {
-			t.Errorf("an emergency waits for checks: %+v", r)
+			t.Errorf("emergency rotation after 1.1s = %+v, want it done without waiting for checks", r)
 		}
 		time.Sleep(3 * time.Second)
 		if n := tc.leader.DNSCheckCounts().Unchanged - before; n < domains-1 {
-			t.Errorf("the leader checked %d of %d domains afterwards", n, domains)
+			t.Errorf("the leader rechecked %d of %d domains without a change, want all but one", n, domains)
 		}
 		time.Sleep(11 * time.Minute)
 		if d, _ := tc.State().Domain(ids[0]); d.Observed[1].Status != state.StatusMissing {
-			t.Errorf("the record of a key that signs is gone, and the machine has %+v", d.Observed[1])
+			t.Errorf("committed observation of the active key's removed record = %+v, want StatusMissing", d.Observed[1])
 		}
 	})
 }

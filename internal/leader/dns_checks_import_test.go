@@ -124,7 +124,7 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 		domains = n
 	}
 	goal := 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
-	for name, tenants := range map[string]int{"one tenant": 1, "a tenant each": domains} {
+	for name, tenants := range map[string]int{"one tenant": 1, "one tenant per domain": domains} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				tc, provider, ids := newImportCluster(t, domains, tenants)
@@ -140,16 +140,16 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 					}
 					took, complete := tc.interactiveCheck(prober, ids[pending])
 					if slowest = max(slowest, took); !complete {
-						t.Errorf("after %s, a person learns nothing", time.Since(start))
+						t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
 					}
 				}
 				took := time.Since(start)
 				if took > goal || slowest > 5*time.Second {
 					// Five seconds is the longest time that package dnsprobe lets a query wait.
-					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", tc.State().StateCount(state.DomainVerified), domains, took, slowest)
+					t.Errorf("%d of %d domains verified after %s, slowest interactive check %s; want all within %s, and at most 5s", tc.State().StateCount(state.DomainVerified), domains, took, slowest, goal)
 				}
 				tc.endTerm()
-				t.Logf("verified after %s; a person waited for %s at most; %v questions; %+v", took, slowest, provider.queryCounts, tc.leader.DNSCheckCounts())
+				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v", took, slowest, provider.queryCounts, tc.leader.DNSCheckCounts())
 			})
 		})
 	}
@@ -165,13 +165,13 @@ func TestFullCheckFollowsFirstCheck(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if n := provider.maxQueriesPerAddr(); n > 3*len(ids) {
-			t.Errorf("%d domains are verified after %d questions to one address", tc.State().StateCount(state.DomainVerified), n)
+			t.Errorf("verifying %d domains took %d queries to one address, want at most 3 per domain", tc.State().StateCount(state.DomainVerified), n)
 		}
 		time.Sleep(30 * time.Minute)
 		for _, id := range ids {
 			d, _ := tc.State().Domain(id)
 			if d.ScopeLabels != uint8(d.RegisteredDomain.NumLabels()) || slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status != state.StatusFound }) {
-				t.Errorf("half an hour later, a domain that signs up to %s has %+v", d.SigningScope(), d.Observed)
+				t.Errorf("after 30m: signing scope %s and observations %+v, want the registrable domain and all records found", d.SigningScope(), d.Observed)
 			}
 		}
 		tc.endTerm()
@@ -179,11 +179,11 @@ func TestFullCheckFollowsFirstCheck(t *testing.T) {
 }
 
 // maxQueriesPerAddr returns the highest number of queries that one address has received.
-func (fp *fakeProvider) maxQueriesPerAddr() (maxQueriesPerAddr int) {
+func (fp *fakeProvider) maxQueriesPerAddr() (highest int) {
 	fp.mu.Lock()
 	defer fp.mu.Unlock()
 	for _, n := range fp.queryCounts {
-		maxQueriesPerAddr = max(maxQueriesPerAddr, n)
+		highest = max(highest, n)
 	}
-	return maxQueriesPerAddr
+	return highest
 }

@@ -27,7 +27,7 @@ const importEnv = "AUTHD_IMPORT"
 func TestImportAgainstRealNameServers(t *testing.T) {
 	text := os.Getenv(importEnv)
 	if text == "" {
-		t.Skip("measures for minutes: set " + importEnv)
+		t.Skip("skipping measurement that takes minutes; set " + importEnv)
 	}
 	domains, err := strconv.Atoi(text)
 	must(t, err)
@@ -54,7 +54,7 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	var latencies []time.Duration
 	for n := 0; tc.State().StateCount(state.DomainVerified) < domains; n++ {
 		if time.Since(start) > timeout {
-			t.Fatalf("%d of %d domains are verified after %s: %+v", tc.State().StateCount(state.DomainVerified), domains, timeout, tc.leader.DNSCheckCounts())
+			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().StateCount(state.DomainVerified), domains, timeout, tc.leader.DNSCheckCounts())
 		}
 		time.Sleep(time.Second)
 		pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
@@ -63,12 +63,12 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 		}
 		took, complete := tc.interactiveCheck(prober, ids[pending])
 		if latencies = append(latencies, took); !complete {
-			t.Errorf("after %s, a person learns nothing", time.Since(start))
+			t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
 		}
 	}
 	took := time.Since(start)
 	slices.Sort(latencies)
-	t.Logf("the last of %d domains was verified after %s; %d times a person checked a domain, and waited for %s (median), %s at most; %+v",
+	t.Logf("verified %d domains in %s; %d interactive checks took %s (median) and %s (maximum); %+v",
 		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond), latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckCounts())
 }
 

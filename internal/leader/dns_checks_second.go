@@ -82,10 +82,10 @@ func (c *dnsChecker) confirmFailure(ctx context.Context, job checkJob) checkOutc
 		return checkOutcome{result: resultUnknown, state: d.State, failure: job.failure}
 	}
 	if unreachable {
-		c.term.Logger.Info("a customer's name servers do not answer, as two nodes found", "domain", d.Name.Host(), "id", d.ID, "state", after)
+		c.term.Logger.Info("confirmed that a customer's name servers are unreachable", "domain", d.Name.Host(), "id", d.ID, "state", after)
 		return checkOutcome{result: resultUnknown, state: after, unreachable: true}
 	}
-	c.term.Logger.Info("records in a customer's DNS are gone, as two DNS checks found", "domain", d.Name.Host(), "id", d.ID, "state", after)
+	c.term.Logger.Info("confirmed that a customer's DNS records are missing or wrong", "domain", d.Name.Host(), "id", d.ID, "state", after)
 	return checkOutcome{result: resultRegressed, state: after}
 }
 
@@ -186,4 +186,4 @@ func runConfirmingCheck(ctx context.Context, prober dnscheck.Prober, st state.St
 	return helperReply{Observation: report.Command(), Unreachable: len(report.Servers) == 0}, nil
 }
 
-var errNameServersBusy = errors.New("too many questions wait for the customer's name servers")
+var errNameServersBusy = errors.New("too many queries are waiting for the customer's name servers")

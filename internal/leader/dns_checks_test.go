@@ -76,7 +76,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 						continue
 					}
 					if removed[id].IsZero() {
-						t.Fatalf("%s: domain %s has all records and is %s", time.Since(start), id, tc.stateOf(id))
+						t.Fatalf("%s: domain %s has all its records but is %s, want verified", time.Since(start), id, tc.stateOf(id))
 					}
 					found[id] = time.Since(removed[id])
 				}
@@ -85,7 +85,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		var hourly, daily []time.Duration
 		for id := range removed {
 			if found[id] == 0 {
-				t.Errorf("the removal at %s was not found", id)
+				t.Errorf("removal of the records of %s was not detected", id)
 			} else if slices.Contains(tc.activeDomains, id) {
 				hourly = append(hourly, found[id])
 			} else {
@@ -95,12 +95,12 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		slices.Sort(hourly)
 		slices.Sort(daily)
 		if slowest := hourly[len(hourly)-1]; slowest > 90*time.Minute {
-			t.Errorf("a removal at an active domain was found after %s", slowest)
+			t.Errorf("slowest detection for an active domain = %s, want at most 90m", slowest)
 		}
 		if slowest := daily[len(daily)-1]; slowest > 26*time.Hour {
-			t.Errorf("a removal at a quiet domain was found after %s", slowest)
+			t.Errorf("slowest detection for an idle domain = %s, want at most 26h", slowest)
 		}
-		t.Logf("%d removals found: %d of active domains after %s, at most %s; %d of others after %s, at most %s; %+v; %d log entries",
+		t.Logf("detected %d removals: %d at active domains (median %s, maximum %s), %d at idle ones (median %s, maximum %s); %+v; %d log entries",
 			len(found), len(hourly), hourly[len(hourly)/2], hourly[len(hourly)-1], len(daily), daily[len(daily)/2], daily[len(daily)-1],
 			tc.leader.DNSCheckCounts(), tc.entryCount()-entries)
 	})
@@ -113,12 +113,12 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 		time.Sleep(3 * time.Hour)
 		s, ok := tc.leader.LastDNSCheck(t.Context(), id)
 		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
-			t.Errorf("the leader tells %+v", s)
+			t.Errorf("LastDNSCheck() = %+v, want a past check with 5 records and advice to add them, and a future check", s)
 		}
 		// The interval grows by a twentieth of the time waited, which makes 44 checks in three
 		// hours. Only the first, which finds no records, is committed.
 		if c := tc.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || tc.entryCount() != 1 {
-			t.Errorf("%+v, %d log entries", c, tc.entryCount())
+			t.Errorf("counts = %+v with %d log entries, want 38 to 50 unchanged and 1 entry", c, tc.entryCount())
 		}
 		// Another node has checked since, because a user pressed the button on the setup page.
 		tc.publishRecords(id)
@@ -132,21 +132,21 @@ func TestNewDomainIsVerifiedSoonAfterRecordsAppear(t *testing.T) {
 			// The first report is older than the leader's and must be ignored.
 			tc.leader.ShareDNSCheck(t.Context(), report, at)
 			if status, _ := tc.leader.LastDNSCheck(t.Context(), id); (len(status.Records) != 0) != (at < s.CheckedAt) {
-				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.CheckedAt, status)
+				t.Errorf("after sharing a successful check dated %d s after the leader's: LastDNSCheck() = %+v, want the newer of the two", at-s.CheckedAt, status)
 			}
 		}
 		tc.leader.CheckDNSSoon(t.Context(), id)
 		time.Sleep(5 * time.Second)
 		if s := tc.stateOf(id); s != state.DomainVerified {
-			t.Errorf("a moment after the page was opened it is %s", s)
+			t.Errorf("state 5s after CheckDNSSoon = %s, want verified", s)
 		}
 		notes := func() int { s, _ := tc.leader.LastDNSCheck(t.Context(), id); return len(s.Notes) }
 		if notes() == 0 {
-			t.Error("all records are there, and whoever has the page open no longer reads that the domain has no DMARC record")
+			t.Error("LastDNSCheck() has no notes while the domain is boosted, want the note about its missing DMARC record")
 		}
 		time.Sleep(25 * time.Hour)
 		if notes() != 0 {
-			t.Error("nobody has the page open, and the leader still keeps the notes")
+			t.Error("LastDNSCheck() still has notes a day after the boost, want none")
 		}
 	})
 }
@@ -159,11 +159,11 @@ func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
 		id, now := tc.addDomains("acme", 1, false)[0], time.Now().Unix()
 		status, ok := tc.leader.LastDNSCheck(t.Context(), id)
 		if wait := status.NextCheckAt - now; !ok || wait < 1 || wait > int64(minCheckInterval/time.Second) {
-			t.Errorf("the first check comes in %d s", wait)
+			t.Errorf("first check is due in %d s, want between 1 s and minCheckInterval", wait)
 		}
 		time.Sleep(5 * time.Second)
 		if later, _ := tc.leader.LastDNSCheck(t.Context(), id); later.NextCheckAt != status.NextCheckAt {
-			t.Errorf("the first check was planned for %d, and then for %d", status.NextCheckAt, later.NextCheckAt)
+			t.Errorf("NextCheckAt changed from %d to %d, want it unchanged", status.NextCheckAt, later.NextCheckAt)
 		}
 	})
 }
@@ -184,13 +184,13 @@ func TestReminderForMissingNextKeyRecord(t *testing.T) {
 			return d.State == state.DomainVerified && d.RecordRequestedAt != 0
 		}
 		if reminded() || tc.stateOf(id) != state.DomainVerified {
-			t.Errorf("the first of its records is there, and the domain is %s", tc.stateOf(id))
+			t.Errorf("with only the first key's record: state = %s, want verified and no reminder yet", tc.stateOf(id))
 		}
 		tc.endTerm()
 		time.Sleep(70 * 24 * time.Hour)
 		tc.startTerm()
 		if !reminded() {
-			t.Error("the next key is due in less than a month, and nobody was told that its record is missing")
+			t.Error("no reminder for the missing record of a key that is due within a month")
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestBoostsOfUnprovenDomainsAreLimited(t *testing.T) {
 			}
 		}
 		if boosted["acme"] != 1 || boosted["all"] != maxUnprovenBoosts+1 || boosted["free49"] != maxUnprovenBoostsPerTenant {
-			t.Errorf("checked every minute: %v", boosted)
+			t.Errorf("boosted domains by tenant = %v, want 1 for acme, maxUnprovenBoostsPerTenant for free49 and maxUnprovenBoosts+1 in all", boosted)
 		}
 	})
 }
@@ -235,20 +235,20 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 		tc.removeRecords(id)
 		time.Sleep(25 * time.Hour)
 		if s := tc.stateOf(id); s != state.DomainDegraded {
-			t.Fatalf("after a day without records it is %s", s)
+			t.Fatalf("state after a day without records = %s, want degraded", s)
 		}
 		time.Sleep(47 * time.Hour)
 		if s := tc.stateOf(id); s == state.DomainLost {
-			t.Error("it is lost before 72 hours")
+			t.Error("domain is lost after less than 72 hours of being degraded")
 		}
 		time.Sleep(26 * time.Hour)
 		if s := tc.stateOf(id); s != state.DomainLost {
-			t.Errorf("after four days without records it is %s", s)
+			t.Errorf("state after four days without records = %s, want lost", s)
 		}
 		tc.publishRecords(id)
 		time.Sleep(4*time.Hour + time.Minute)
 		if s := tc.stateOf(id); s != state.DomainVerified {
-			t.Errorf("four hours after its records came back it is %s", s)
+			t.Errorf("state four hours after the records returned = %s, want verified", s)
 		}
 	})
 }
@@ -257,7 +257,7 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, faulty := range map[string]string{"the leader is blind": "leader", "a helper does not see it": "helper"} {
+	for name, faulty := range map[string]string{"leader sees no records": "leader", "one helper misses the removal": "helper"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dns, emptyDNS := newFakeCustomerDNS(1), newFakeCustomerDNS(2)
@@ -270,10 +270,10 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 					tc.startTerm()
 					time.Sleep(48 * time.Hour)
 					if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
-						t.Errorf("%d of %d domains are verified still", n, len(ids))
+						t.Errorf("%d of %d domains are still verified, want all", n, len(ids))
 					}
 					if c := tc.leader.DNSCheckCounts(); c.Refuted < 10 || c.Regressed > 0 {
-						t.Errorf("%+v", c)
+						t.Errorf("counts = %+v, want at least 10 refuted and none regressed", c)
 					}
 					tc.endTerm()
 					return
@@ -287,7 +287,7 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 				tc.removeRecords(id)
 				time.Sleep(3 * time.Hour)
 				if s := tc.stateOf(id); s != state.DomainDegraded {
-					t.Errorf("one of two helpers sees the removal, and it is %s", s)
+					t.Errorf("state after one of two helpers saw the removal = %s, want degraded", s)
 				}
 				tc.endTerm()
 			})
@@ -306,24 +306,24 @@ func TestSelfPreservationHoldsMassFailure(t *testing.T) {
 		numUnverified := func() int { return len(ids) - tc.State().StateCount(state.DomainVerified) }
 		early := numUnverified()
 		if preserved := tc.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
-			t.Errorf("%d domains lost their state, %d are preserved", early, preserved)
+			t.Errorf("%d domains are degraded and %d are preserved, want at most 20 degraded and at least 100 in total", early, preserved)
 		}
 		if customers, _ := tc.leader.term.Load().dnsChecker.problems(); customers == "" {
-			t.Error("nobody is told")
+			t.Error("problems() reports nothing during self-preservation, want an issue")
 		}
 		tc.dns.locked(func() { tc.dns.hideAllRecords = false })
 		time.Sleep(90 * time.Minute)
 		if c := tc.leader.DNSCheckCounts(); numUnverified() > 0 || c.preserved > 0 {
-			t.Errorf("the records are back, %d domains are not verified, %+v", numUnverified(), c)
+			t.Errorf("after the records returned: %d domains are unverified and counts = %+v, want none unverified or preserved", numUnverified(), c)
 		}
 		tc.dns.locked(func() { tc.dns.hideAllRecords = true })
 		time.Sleep(2 * time.Hour)
 		if n, ok := tc.leader.ConfirmMissingRecords(t.Context()); !ok || n < 80 {
-			t.Errorf("%d domains are confirmed", n)
+			t.Errorf("ConfirmMissingRecords() = %d, want at least 80", n)
 		}
 		time.Sleep(5 * time.Minute)
 		if numUnverified() < 100 {
-			t.Errorf("%d domains are bad after an operator confirmed it", numUnverified())
+			t.Errorf("%d domains are unverified after the operator's confirmation, want at least 100", numUnverified())
 		}
 	})
 }
@@ -337,7 +337,7 @@ func TestSelfPreservationEndsAfterSixHours(t *testing.T) {
 		before := tc.State().StateCount(state.DomainVerified)
 		time.Sleep(4 * time.Hour)
 		if after := tc.State().StateCount(state.DomainVerified); before < 40 || after > 0 {
-			t.Errorf("%d domains are verified after five hours, %d after nine", before, after)
+			t.Errorf("%d domains are verified after five hours and %d after nine, want at least 40 and then 0", before, after)
 		}
 	})
 }
@@ -356,10 +356,10 @@ func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 		tc.removeRecords(other[0])
 		time.Sleep(90 * time.Minute)
 		if s := tc.stateOf(other[0]); s != state.DomainDegraded {
-			t.Errorf("the other tenant's domain is %s", s)
+			t.Errorf("state of the other tenant's domain = %s, want degraded", s)
 		}
 		if preserved, degraded := tc.leader.DNSCheckCounts().preserved, tc.State().StateCount(state.DomainDegraded); preserved != 0 || degraded != len(flood)+1 {
-			t.Errorf("%d domains are preserved, %d are degraded", preserved, degraded)
+			t.Errorf("%d domains are preserved and %d are degraded, want 0 and %d", preserved, degraded, len(flood)+1)
 		}
 	})
 }
@@ -383,10 +383,10 @@ func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
 		tc.removeRecords(others[0])
 		time.Sleep(90 * time.Minute)
 		if s := tc.stateOf(others[0]); s != state.DomainDegraded {
-			t.Errorf("the other tenant's domain is %s", s)
+			t.Errorf("state of the other tenant's domain = %s, want degraded", s)
 		}
 		if preserved := tc.leader.DNSCheckCounts().preserved; preserved != 0 {
-			t.Errorf("%d domains are preserved", preserved)
+			t.Errorf("%d domains are preserved, want 0", preserved)
 		}
 	})
 }
@@ -408,12 +408,12 @@ func TestDNSChecksAreFairAmongTenants(t *testing.T) {
 		time.Sleep(62 * time.Second)
 		for _, id := range small {
 			if s := tc.stateOf(id); s != state.DomainVerified {
-				t.Errorf("a domain of the small tenant is %s", s)
+				t.Errorf("state of the small tenant's domain = %s, want verified", s)
 			}
 		}
 		time.Sleep(3 * time.Minute)
 		if c := tc.leader.DNSCheckCounts(); c.Unchanged < uint64(len(flood)) {
-			t.Errorf("%+v: some of the %d domains had no check", c, len(flood))
+			t.Errorf("counts = %+v, want at least one check for each of the %d domains", c, len(flood))
 		}
 	})
 }
@@ -432,7 +432,7 @@ func TestSlowNameServersDoNotDelayOtherTenants(t *testing.T) {
 		time.Sleep(70 * time.Second)
 		for _, id := range small {
 			if s := tc.stateOf(id); s != state.DomainVerified {
-				t.Fatalf("a domain of the small tenant is %s", s)
+				t.Fatalf("state of the small tenant's domain = %s, want verified", s)
 			}
 		}
 	})
@@ -454,7 +454,7 @@ func TestClaimFloodDoesNotDelayNewCustomer(t *testing.T) {
 		tc.publishRecords(id)
 		time.Sleep(70 * time.Second)
 		if s := tc.stateOf(id); s != state.DomainVerified {
-			t.Errorf("70 seconds after a customer came with all records, the domain is %s", s)
+			t.Errorf("state 70s after adding a domain with all its records = %s, want verified", s)
 		}
 	})
 }
@@ -472,7 +472,7 @@ func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
 	}
 	for i := range 500 {
 		if !sched.evictFor("acme") || sched.numWaiting != maxWaitingDomains-1 {
-			t.Fatalf("customer %d finds no place; %d wait", i, sched.numWaiting)
+			t.Fatalf("domain %d: evictFor did not free exactly one entry; numWaiting = %d", i, sched.numWaiting)
 		}
 		e := sched.addEntry(state.ID{15: 1, 14: byte(i), 13: byte(i >> 8)}, "acme")
 		sched.setWaitingSince(e, 1)
@@ -485,14 +485,14 @@ func TestFullSchedulerEvictsFromLargestTenant(t *testing.T) {
 		}
 	}
 	if sched.evictFor(largest) {
-		t.Error("one of those who have most takes another's place")
+		t.Error("evictFor(largest tenant) = true, want false")
 	}
 	popped := 0
 	for sched.queue.pop(maxWaitingDomains) != nil {
 		popped++
 	}
 	if popped != maxWaitingDomains {
-		t.Errorf("%d of %d domains have a check", popped, maxWaitingDomains)
+		t.Errorf("popped %d scheduled checks, want %d", popped, maxWaitingDomains)
 	}
 }
 
@@ -500,7 +500,7 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, providerDown := range map[string]bool{"the domain is dead": false, "the DNS host is dead": true} {
+	for name, providerDown := range map[string]bool{"zone is dead": false, "provider is down": true} {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
 				ids := tc.addDomains("acme", 300, true)
@@ -527,7 +527,7 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 				tc.startTerm()
 				time.Sleep(11 * time.Hour)
 				if s := tc.stateOf(ids[0]); s != state.DomainVerified {
-					t.Errorf("within a day it is %s", s)
+					t.Errorf("state after 23 hours = %s, want verified", s)
 				}
 				time.Sleep(4 * time.Hour)
 				want := state.DomainDegraded
@@ -535,12 +535,12 @@ func TestUnreachableDomainDegradesOnlyIfProviderIsUp(t *testing.T) {
 					want = state.DomainVerified
 				}
 				if d, _ := tc.State().Domain(ids[0]); d.State != want || d.IsUnresolvable() == providerDown {
-					t.Errorf("after a day it is %s, unresolvable %t", d.State, d.IsUnresolvable())
+					t.Errorf("after a day: state = %s, unresolvable = %t; want %s, %t", d.State, d.IsUnresolvable(), want, !providerDown)
 				}
 				tc.dns.locked(func() { clear(tc.dns.deadZones); tc.dns.serverMode = func(int) serverBehavior { return serverWorking } })
 				time.Sleep(2 * time.Hour)
 				if n := tc.State().StateCount(state.DomainVerified); n != len(ids) {
-					t.Errorf("all is well again, and %d of %d domains are verified", n, len(ids))
+					t.Errorf("%d of %d domains are verified after recovery, want all", n, len(ids))
 				}
 			})
 		})
@@ -578,7 +578,7 @@ func TestScanContinuesAfterLeaderChange(t *testing.T) {
 		// Each leader rewinds by a quarter of an hour, so a quarter of the domains are checked
 		// twice.
 		if len(checkCounts) != 1000 || twice > 300 {
-			t.Errorf("%d of 1000 domains were checked within a day, %d of them more than once", len(checkCounts), twice)
+			t.Errorf("%d domains were checked within a day, %d of them more than once; want 1000 and at most 300", len(checkCounts), twice)
 		}
 	})
 }
@@ -589,7 +589,7 @@ func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for name, sends := range map[string]bool{"a domain that sends mail": true, "a quiet domain": false} {
+	for name, sends := range map[string]bool{"active domain": true, "idle domain": false} {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
 				ids := tc.addDomains("acme", 8, true)
@@ -608,7 +608,7 @@ func TestNewLeaderRediscoversUnconfirmedFailure(t *testing.T) {
 					tc.startTerm()
 					time.Sleep(2 * confirmDelay)
 					if s := tc.stateOf(id); s != state.DomainDegraded {
-						t.Errorf("20 minutes after another leader began, domain %s is %s", id, s)
+						t.Errorf("20m after the leader change, domain %s is %s, want degraded", id, s)
 					}
 				}
 			})
@@ -642,7 +642,7 @@ func TestDomainIsRecheckedAfterFailedCommit(t *testing.T) {
 		setNoQuorum(false)
 		time.Sleep(2 * failingInterval)
 		if d, _ := tc.State().Domain(id); d.Observed[1].Status != state.StatusFound {
-			t.Errorf("the record is there, and the machine has %+v", d.Observed[1])
+			t.Errorf("committed observation of the existing record = %+v, want StatusFound", d.Observed[1])
 		}
 	})
 }
@@ -656,10 +656,10 @@ func TestScanToleratesClockSetBack(t *testing.T) {
 		var scanner domainScanner
 		scanner.scanDue(tc.State(), noon, noneScheduled)
 		if due := scanner.scanDue(tc.State(), noon.Add(-2*time.Second), noneScheduled); len(due) > 1 {
-			t.Errorf("two seconds back, the walk comes to %d of 300 domains", len(due))
+			t.Errorf("scanDue() after setting the clock back 2s returned %d of 300 domains, want at most 1", len(due))
 		}
 		if due := scanner.scanDue(tc.State(), noon.Add(6*time.Hour), noneScheduled); len(due) < 70 || len(due) > 80 {
-			t.Errorf("in six hours, the walk comes to %d of 300 domains", len(due))
+			t.Errorf("scanDue() after six hours returned %d of 300 domains, want 70 to 80", len(due))
 		}
 	})
 }
@@ -677,7 +677,7 @@ func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		for _, id := range ids {
 			if s := tc.stateOf(id); s != state.DomainVerified {
-				t.Errorf("all records were there for 5 minutes, and the domain ends in state %v", s)
+				t.Errorf("state at expiry, 5m after the records were added = %v, want verified", s)
 			}
 		}
 	})

@@ -75,11 +75,11 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	retried := counts.Unknown // on a busy machine, some checks time out and are repeated
 	counts.Unknown = 0
 	if checked != domains+int(retried) || counts != (DNSCheckCounts{Unchanged: uint64(domains)}) || tc.entryCount() != entries || len(checker.entries) != 0 {
-		t.Errorf("%d checks of %d domains found %+v, and wrote %d log entries; %d domains are remembered", checked, domains, counts, tc.entryCount()-entries, len(checker.entries))
+		t.Errorf("%d checks of %d domains gave counts %+v, %d log entries and %d scheduler entries; want every domain unchanged and no entries", checked, domains, counts, tc.entryCount()-entries, len(checker.entries))
 	}
 	if measure {
 		perCheck := used / time.Duration(checked)
-		t.Logf("%d checks in %s: %s of processor time each; a million a day take %.1f %% of a core; %d bytes of memory more for each domain",
+		t.Logf("%d checks in %s: %s of CPU time each; a million a day use %.1f %% of a core; %d bytes of extra memory per domain",
 			checked, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e6/(24*3600), (int64(memAfter.HeapAlloc)-int64(memBefore.HeapAlloc))/int64(checked))
 	}
 }
@@ -149,7 +149,7 @@ func startRootAndResolver(lab *zonetest.Lab, tldZone string) {
 	lab.StartKnot("root", []string{labRootAddr}, map[string]string{".": ". NS a.root.\na.root. A " + labRootAddr + "\ntest. NS a.root.\n", "test.": tldZone}, "test.")
 	r, err := zonetest.Query(labRootAddr+":53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
-		lab.Fatalf("asking for the key of test.: %v, %v", r, err)
+		lab.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
 	lab.StartUnbound(labResolverAddr, ". NS a.root.\na.root. A "+labRootAddr+"\n", r.Answer[0].String())
 }

@@ -146,21 +146,21 @@ var _ cluster.LeaderJobs = (*Leader)(nil)
 func New(cfg Config) (*Leader, error) {
 	switch {
 	case cfg.Node == nil:
-		return nil, errors.New("making leader: Node is not set")
+		return nil, errors.New("creating leader: Node is not set")
 	case cfg.Serving == nil:
-		return nil, errors.New("making leader: Serving is not set")
+		return nil, errors.New("creating leader: Serving is not set")
 	case cfg.Keyring == nil:
-		return nil, errors.New("making leader: Material is not set")
+		return nil, errors.New("creating leader: Keyring is not set")
 	case cfg.KeyUsage == nil:
-		return nil, errors.New("making leader: Usage is not set")
+		return nil, errors.New("creating leader: KeyUsage is not set")
 	case cfg.KEKs == nil:
-		return nil, errors.New("making leader: KEKs is not set")
+		return nil, errors.New("creating leader: KEKs is not set")
 	case cfg.Logger == nil:
-		return nil, errors.New("making leader: Logger is not set")
+		return nil, errors.New("creating leader: Logger is not set")
 	case cfg.Now == nil:
-		return nil, errors.New("making leader: Now is not set")
+		return nil, errors.New("creating leader: Now is not set")
 	case cfg.Random == nil:
-		return nil, errors.New("making leader: Random is not set")
+		return nil, errors.New("creating leader: Random is not set")
 	}
 	if cfg.MaxRoundInterval == 0 {
 		cfg.MaxRoundInterval = defaultMaxRoundInterval
@@ -284,7 +284,7 @@ func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
 	}
 	t := l.term.Load()
 	if t == nil {
-		return nil, errors.New("this node does not lead")
+		return nil, errors.New("this node is not the leader")
 	}
 	return t.handleRequest(req), nil
 }
@@ -340,7 +340,7 @@ func callIfLeader[T any](l *Leader, req leaderRequest) (reply T) {
 	return reply
 }
 
-var errNoDomain = errors.New("there is no such domain")
+var errNoDomain = errors.New("no such domain")
 
 // HandleHelperCall implements [cluster.LeaderJobs]. It repeats a check of a customer's domain or of
 // a platform zone on behalf of the leader.
@@ -353,7 +353,7 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 		return helperReply{ZoneResolves: l.CheckParent(ctx, req.Zone).resolvable}, nil
 	}
 	if l.cfg.Prober == nil {
-		return nil, errors.New("this node does not ask customers' DNS")
+		return nil, errors.New("DNS checks are disabled on this node")
 	}
 	return l.serveHelperCheck(ctx, req)
 }

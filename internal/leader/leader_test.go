@@ -109,14 +109,14 @@ func parseName(t testing.TB, text string) zone.Name {
 func TestLeaderCallsAreServedOnlyDuringTerm(t *testing.T) {
 	l, _ := newTestLeader(t, func(*Config) {})
 	if reply, err := l.HandleLeaderCall([]byte{0xa0}); err != nil || reply == nil {
-		t.Errorf("the leader says %v, %v", reply, err)
+		t.Errorf("HandleLeaderCall() on the leader = %v, %v; want a reply", reply, err)
 	}
 	if _, err := l.HandleLeaderCall([]byte("no CBOR")); err == nil {
-		t.Error("a question that cannot be read is answered")
+		t.Error("HandleLeaderCall() with invalid CBOR succeeded, want error")
 	}
 	l.term.Store(nil)
 	if _, err := l.HandleLeaderCall([]byte{0xa0}); err == nil {
-		t.Error("a node that does not lead answers as the leader")
+		t.Error("HandleLeaderCall() outside a term succeeded, want error")
 	}
 }
 
@@ -126,17 +126,17 @@ func TestNewNamesMissingConfigField(t *testing.T) {
 		name string
 		set  func()
 	}{
-		{"Node", func() { c.Node = n }}, {"Serving", func() { c.Serving = n }}, {"Material", func() { c.Keyring = n }}, {"Usage", func() { c.KeyUsage = n }},
+		{"Node", func() { c.Node = n }}, {"Serving", func() { c.Serving = n }}, {"Keyring", func() { c.Keyring = n }}, {"KeyUsage", func() { c.KeyUsage = n }},
 		{"KEKs", func() { c.KEKs = keys.NewMemoryKEKs([32]byte{1}) }}, {"Logger", func() { c.Logger = slog.New(slog.DiscardHandler) }},
 		{"Now", func() { c.Now = time.Now }}, {"Random", func() { c.Random = rand.Reader }},
 	} {
 		if _, err := New(c); err == nil || !strings.Contains(err.Error(), part.name+" is not set") {
-			t.Errorf("without %s: %v", part.name, err)
+			t.Errorf("New() without %s: error = %v, want it to name that field", part.name, err)
 		}
 		part.set()
 	}
 	if _, err := New(c); err != nil {
-		t.Error(err)
+		t.Errorf("New() with all required fields: %v", err)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 	})
 	want := []string{"", "", "192.0.2.1:53 answers NXDOMAIN", "192.0.2.1:53 answers another record", ""}
 	if fmt.Sprintf("%q", problems) != fmt.Sprintf("%q", want) {
-		t.Errorf("%q, want %q", problems, want)
+		t.Errorf("checkNode() = %q, want %q", problems, want)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestEmergencyFloodDoesNotDelayOtherTenant(t *testing.T) {
 	id := addStolenDomain(0xffff, "acme")
 	work := l.term.Load().rotator.findWork(n.State())
 	if len(work.publish) != maxTenantKeysPerRound+1 || work.publish[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("the next round makes keys for %+v", work.publish)
+		t.Errorf("keys to publish = %+v, want the flooding tenant's quota followed by the other tenant's domain", work.publish)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestNewAccountsShareOneKeyQuota(t *testing.T) {
 	id := addStolenDomain(0xffff, "old")
 	work := l.term.Load().rotator.findWork(n.State())
 	if len(work.publish) != maxTenantKeysPerRound+1 || work.publish[maxTenantKeysPerRound].Domain != id {
-		t.Errorf("the next round makes keys for %+v", work.publish)
+		t.Errorf("keys to publish = %+v, want one tenant's quota followed by the established tenant's domain", work.publish)
 	}
 }
 
@@ -234,7 +234,7 @@ func TestRevocationFloodLeavesOtherKeysWatched(t *testing.T) {
 	monitor := l.term.Load().revokedKeys
 	monitor.watchNewlyRevoked()
 	if _, ok := monitor.watched[keyusage.KeyRef{Domain: id, Key: 1}]; !ok || len(monitor.watched) > maxWatchedKeys/2+1 {
-		t.Errorf("%d keys are watched, the customer's among them: %t", len(monitor.watched), ok)
+		t.Errorf("%d keys are watched, including the customer's: %t; want at most maxWatchedKeys/2+1, and true", len(monitor.watched), ok)
 	}
 }
 
@@ -249,7 +249,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	tm.dnsChecker.counts.preserved = 5
 	tm.dnsChecker.entries = map[state.ID]*scheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextAt: now.Unix()}}
 	if got, want := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("issue codes = %s, want %s", got, want)
 	}
 
 	// A machine was lost and its node removed, but a name server still has its address. Behind NAT,
@@ -257,11 +257,11 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	checker := tm.parents
 	checker.zones = map[zone.Name]*parentHistory{apex: {last: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
 	if got := issueCodes(checker.issues(now)); got != "" {
-		t.Errorf("behind NAT: %s", got)
+		t.Errorf("issues behind NAT = %s, want none", got)
 	}
 	n.address = "192.0.2.54:7301"
 	if got := issueCodes(checker.issues(now)); got != "server_address ns1" {
-		t.Errorf("after a machine was lost: %s", got)
+		t.Errorf("issues after losing a machine = %s, want server_address ns1", got)
 	}
 
 	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
@@ -274,17 +274,17 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		checker.recordCheck(unreached, now)
 		checker.recordCheck(unreached, now)
 		if got := issueCodes(checker.issues(now)); got != want {
-			t.Errorf("never reached: %q, want %q", got, want)
+			t.Errorf("issues for a zone that was never reached = %q, want %q", got, want)
 		}
 	}
 
 	// If a check on request has reached the addresses before, the state must record that.
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
-		t.Errorf("never reached: %+v", changes)
+		t.Errorf("parentStatusChanges() for a zone that was never reached = %+v, want none", changes)
 	}
 	checker.resolvedZones.Store(apex, true)
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].Resolvable {
-		t.Errorf("reached once: %+v", changes)
+		t.Errorf("parentStatusChanges() for a zone that was reached once = %+v, want one that marks it resolvable", changes)
 	}
 
 	// A zone that has never resolved is probably not delegated yet. One that has resolved before
@@ -297,7 +297,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		checker.recordCheck(down, now)
 		checker.recordCheck(down, now)
 		if got := checker.issues(now); issueCodes(got) != "zone_not_found p-dns.test" || got[0].BreaksMail != c.breaksMail {
-			t.Errorf("%+v: %+v", c, got)
+			t.Errorf("%+v: issues = %+v, want zone_not_found with BreaksMail = %t", c, got, c.breaksMail)
 		}
 	}
 }

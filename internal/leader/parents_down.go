@@ -137,7 +137,7 @@ func (pc *parentChecker) commitZoneStatus(now time.Time) {
 	st := pc.term.Node.State()
 	for _, c := range pc.zoneStatusChanges(st, now) {
 		if c.Unresolvable {
-			pc.term.Logger.Error("resolvers cannot find a platform zone: signing moves to keys in the others", "zone", c.Apex.Host())
+			pc.term.Logger.Error("platform zone is unresolvable; signing moves to keys in the other zones", "zone", c.Apex.Host())
 		}
 		pc.proposeZoneStatus(c.Apex, c)
 	}
@@ -150,6 +150,6 @@ func (pc *parentChecker) proposeZoneStatus(apex zone.Name, c state.Command) {
 	ctx, cancel := context.WithTimeout(pc.term.ctx, proposeTimeout)
 	defer cancel()
 	if _, _, err := pc.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, c); err != nil && pc.term.ctx.Err() == nil {
-		pc.term.Logger.Warn("the state of a platform zone is not committed; the leader tries again", "zone", apex.Host(), "error", err)
+		pc.term.Logger.Warn("platform zone status was not committed; the leader will retry", "zone", apex.Host(), "error", err)
 	}
 }

@@ -59,10 +59,10 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 		f.setDown(first, true)
 		time.Sleep(3 * time.Minute)
 		if keyFound(0) || !keyFound(1) || keyFound(2) {
-			t.Errorf("the first zone is down, and the keys are found: %t %t %t", keyFound(0), keyFound(1), keyFound(2))
+			t.Errorf("with the first zone down: slots found = %t %t %t, want false true false", keyFound(0), keyFound(1), keyFound(2))
 		}
 		if n := tc.entryCount() - before; n != 1 || !tc.State().IsRescheduling() {
-			t.Errorf("%d log entries for 50 domains", n)
+			t.Errorf("got %d log entries for 50 domains, want 1 that starts rescheduling", n)
 		}
 		for tc.State().IsRescheduling() {
 			tc.apply(state.Reschedule{})
@@ -70,18 +70,18 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 		f.setDown(second, true)
 		time.Sleep(10 * time.Minute)
 		if !keyFound(1) {
-			t.Error("both zones are down, and no key is left to sign with")
+			t.Error("with both zones down, no key is left to sign with; want the second zone's slot still found")
 		}
 		f.setDown(second, false)
 		time.Sleep(3 * time.Minute) // otherwise the first zone returns at once, for lack of a fallback
 		f.setDown(first, false)
 		time.Sleep(50 * time.Minute)
 		if keyFound(0) {
-			t.Error("caches may remember still that the first zone was not there")
+			t.Error("first zone's slot counts as found before zoneRecoveryDelay, while resolvers may have the failure cached")
 		}
 		time.Sleep(20 * time.Minute)
 		if !keyFound(0) || !keyFound(1) || !keyFound(2) {
-			t.Error("the zones are back, and not all keys are found")
+			t.Error("not all slots count as found after both zones have recovered")
 		}
 	})
 }
@@ -94,7 +94,7 @@ func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 		tc.startTerm()
 		time.Sleep(24 * time.Hour)
 		if z, ok := tc.State().PlatformConfig().ZoneByApex(second); !ok || z.UnresolvableSince != 0 {
-			t.Errorf("the zone is there: %t; it is down since %d", ok, z.UnresolvableSince)
+			t.Errorf("zone exists = %t, UnresolvableSince = %d; want true and 0", ok, z.UnresolvableSince)
 		}
 	})
 }
@@ -109,7 +109,7 @@ func TestSolePlatformZoneIsNeverMarkedDown(t *testing.T) {
 			checker.recordCheck(ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "x"}, time.Now())
 		}
 		if changes := checker.zoneStatusChanges(n.State(), time.Now()); len(changes) > 0 {
-			t.Errorf("%+v", changes)
+			t.Errorf("zoneStatusChanges() = %+v, want none", changes)
 		}
 	})
 }

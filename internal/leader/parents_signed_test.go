@@ -86,22 +86,22 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		down     bool
 		wantText string
 	}{
-		"it fits":                        {zone: signedZoneCase{ds: current, matchingDS: current}, status: parentStatusSame},
-		"there is none yet":              {zone: signedZoneCase{matchingDS: current}, status: parentStatusSame, wantText: "enter DS " + currentDS},
-		"none, and public nodes":         {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: parentStatusSame, wantText: "hide the nodes before"},
-		"it fits, public nodes":          {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: parentStatusDiffers, wantText: "hide the nodes with"},
-		"an old one beside it":           {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: parentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
-		"another one alone":              {zone: signedZoneCase{ds: other, matchingDS: current}, status: parentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
-		"two keys, the new one is young": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: parentStatusSame},
-		"two keys, all know both": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame,
+		"matching DS":                          {zone: signedZoneCase{ds: current, matchingDS: current}, status: parentStatusSame},
+		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: parentStatusSame, wantText: "enter DS " + currentDS},
+		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: parentStatusSame, wantText: "hide the nodes before"},
+		"matching DS, public nodes":            {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: parentStatusDiffers, wantText: "hide the nodes with"},
+		"matching and stale DS":                {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: parentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
+		"only stale DS":                        {zone: signedZoneCase{ds: other, matchingDS: current}, status: parentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
+		"rollover, new key not yet propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: parentStatusSame},
+		"rollover, new key propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame,
 			wantText: "enter DS " + otherDS + " in place of the old"},
-		"two keys, and the new DS record": {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame},
-		"the parent has another digest":   {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: parentStatusSame},
-		"the signer does not tell":        {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: parentStatusSame, wantText: "no reply"},
-		"another one, too early":          {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: parentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
-		"a face without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: parentStatusDiffers,
+		"rollover, new DS published":        {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame},
+		"DS with another digest type":       {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: parentStatusSame},
+		"signing secondary does not answer": {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: parentStatusSame, wantText: "no reply"},
+		"stale DS, too early for a new one": {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: parentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
+		"secondary without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: parentStatusDiffers,
 			wantText: "203.0.113.2 answers without signatures"},
-		"old signatures, and the signer is silent": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: parentStatusDiffers,
+		"expiring signatures, signing secondary down": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: parentStatusDiffers,
 			wantText: "the signatures at 203.0.113.2 are old"},
 	} {
 		got := c.zone.compare(t)
@@ -110,10 +110,10 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 			text += d.Message + ": " + d.Remedy
 		}
 		if c.wantText == "" && text != "" {
-			t.Errorf("%s: %s", name, text)
+			t.Errorf("%s: got messages %s, want none", name, text)
 		}
 		if got.Status != c.status || got.DownReason != "" != c.down || !strings.Contains(text, c.wantText) {
-			t.Errorf("%s: %s, down %q: %s", name, got.Status, got.DownReason, text)
+			t.Errorf("%s: status %s, down reason %q, messages %q; want status %s, down = %t, messages containing %q", name, got.Status, got.DownReason, text, c.status, c.down, c.wantText)
 		}
 	}
 }
@@ -125,20 +125,20 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 		zone     signedZoneCase
 		wantText string // empty if the DS record is offered
 	}{
-		"all is done":                        {},
-		"the nodes were hidden an hour ago":  {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
-		"and two days ago":                   {signedZoneCase{fullySignedFor: delegationTTL}, ""},
-		"the parent lists a node":            {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
-		"the parent lists somebody else":     {signedZoneCase{extraNS: "ns.old.example."}, "the parent lists ns.old.example"},
-		"a secondary has an unsigned copy":   {signedZoneCase{signatureDays: noSignatures}, "the secondary face2 gives no valid signature at 203.0.113.2"},
-		"a secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
-		"a secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
-		"a secondary has a copy that is old": {signedZoneCase{signatureDays: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"ready":                            {},
+		"nodes hidden an hour ago":         {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may know answers without signatures until 20"},
+		"nodes hidden two days ago":        {signedZoneCase{fullySignedFor: delegationTTL}, ""},
+		"parent lists a node":              {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the parent lists ns1.p-dns.test, which does not sign"},
+		"parent lists a foreign server":    {signedZoneCase{extraNS: "ns.old.example."}, "the parent lists ns.old.example"},
+		"secondary has an unsigned copy":   {signedZoneCase{signatureDays: noSignatures}, "the secondary face2 gives no valid signature at 203.0.113.2"},
+		"secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "the secondary face2 does not answer at 203.0.113.2: i/o timeout"},
+		"secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
+		"secondary has expired signatures": {signedZoneCase{signatureDays: -2}, "the secondary face2 gives no valid signature at 203.0.113.2"},
 	} {
 		c.zone.matchingDS = []string{currentDS}
 		got := c.zone.compare(t)
 		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDS) != shown || !strings.Contains(got.Detail, c.wantText) {
-			t.Errorf("%s: DS %q: %s", name, got.DS, got.Detail)
+			t.Errorf("%s: DS = %q, Detail = %q; want DS offered = %t and Detail containing %q", name, got.DS, got.Detail, c.wantText == "", c.wantText)
 		}
 	}
 }
@@ -171,7 +171,7 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		var view zone.ParentView
 		l.querySigningSecondary(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
 		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 || !strings.Contains(view.ValidationProblem, c.reason) || c.reason == "" && view.ValidationProblem != "" {
-			t.Errorf("%+v: wanted is %q, lacking %q", c, view.RequestedDS, view.ValidationProblem)
+			t.Errorf("%+v: RequestedDS = %q, ValidationProblem = %q; want the case's want and reason", c, view.RequestedDS, view.ValidationProblem)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 		view := zone.ParentView{MatchingDS: []string{currentDS}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
 			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
 		if got := compareParent(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.resolvable == c.down {
-			t.Errorf("DS %q, signatures end in %s: down %q", c.ds, c.validity, got.DownReason)
+			t.Errorf("DS %q, signatures expiring in %s: DownReason = %q, want down = %t", c.ds, c.validity, got.DownReason, c.down)
 		}
 	}
 }
@@ -212,12 +212,12 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	checker.dueZones(time.Now())
 	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: parentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
-		t.Errorf("nobody signs, and the two days begin: %+v", changes)
+		t.Errorf("parentStatusChanges() without a signing secondary = %+v, want none", changes)
 	}
 	first.SignsZones, first.Secret = true, nil
 	n.apply(first)
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].FullySigned {
-		t.Errorf("backup1 signs, and the two days do not begin: %+v", changes)
+		t.Errorf("parentStatusChanges() with a signing secondary = %+v, want one with FullySigned", changes)
 	}
 }
 
@@ -239,10 +239,10 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 			return dsCachedUntil(n.State(), apex, time.Now())
 		}
 		if until := check(); !until.IsZero() {
-			t.Errorf("there was never one, and it is remembered until %s", until)
+			t.Errorf("dsCachedUntil() without any DS record = %s, want the zero time", until)
 		}
 		if check(currentDS).IsZero() {
-			t.Error("there is one, and nobody remembers it")
+			t.Error("dsCachedUntil() with a DS record is the zero time, want a future time")
 		}
 		time.Sleep(time.Hour)
 		removedAt := time.Now()
@@ -252,11 +252,11 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		}{{0, removedAt.Add(delegationTTL)}, {47 * time.Hour, removedAt.Add(delegationTTL)}, {time.Hour, time.Time{}}} {
 			time.Sleep(c.after)
 			if until := check(); !until.Equal(c.until) {
-				t.Errorf("%s after it went, it is remembered until %s, want %s", time.Since(removedAt), until, c.until)
+				t.Errorf("dsCachedUntil() %s after the removal = %s, want %s", time.Since(removedAt), until, c.until)
 			}
 		}
 		if n.entryCount() != 2 {
-			t.Errorf("%d log entries", n.entryCount())
+			t.Errorf("got %d log entries, want 2", n.entryCount())
 		}
 	})
 }

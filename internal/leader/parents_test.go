@@ -68,27 +68,27 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 		wantDiffs string
 		wantText  string // substring of the messages
 	}{
-		"as it should be": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: parentStatusSame},
+		"correct delegation": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: parentStatusSame},
 		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
 			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
 		"no glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
 			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives no address"},
-		"a name server that is missing": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
+		"missing name server": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
 			status: parentStatusDiffers, wantDiffs: "missing ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
-		"one too many": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
+		"foreign name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
 			status: parentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "remove it"},
-		"one of ours that was removed": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
+		"removed name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
 			status: parentStatusDiffers, wantDiffs: "extra ns3.p-dns.test"},
-		"DS, the worst, comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
+		"DS difference comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
 			status: parentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 servers"},
 		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: parentStatusDiffers, wantDiffs: "undelegated p-dns.test"},
-		"one silent server":                 {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: parentStatusSame, wantText: "i/o timeout"},
-		"all silent":                        {servers: []zone.ParentServer{unreachable}, status: parentStatusUnknown, wantText: "i/o timeout"},
-		"the parent's servers serve it too": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentStatusNone, wantText: "cannot be seen"},
-		"another server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+		"one parent server unreachable":     {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: parentStatusSame, wantText: "i/o timeout"},
+		"all parent servers unreachable":    {servers: []zone.ParentServer{unreachable}, status: parentStatusUnknown, wantText: "i/o timeout"},
+		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentStatusNone, wantText: "cannot be seen"},
+		"foreign server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
 			status: parentStatusDiffers, wantDiffs: "lame ns1.p-dns.test, lame ns2.p-dns.test", wantText: "REFUSED"},
-		"our address is silent, which may be this node's own network": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""), host("192.0.2.54", "", "", "i/o timeout")},
 			status: parentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
 	} {
@@ -99,7 +99,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 				text += d.Message + ": " + d.Remedy
 			}
 			if got.Status != c.status || formatDifferences(got) != c.wantDiffs || !strings.Contains(text, c.wantText) {
-				t.Errorf("%s: %q: %s", got.Status, formatDifferences(got), text)
+				t.Errorf("status %s, differences %q, messages %q; want %s, %q, and messages containing %q", got.Status, formatDifferences(got), text, c.status, c.wantDiffs, c.wantText)
 			}
 		})
 	}
@@ -122,18 +122,18 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 		glueAnswers, configAnswers bool
 		wantRemedy                 string
 	}{
-		"the registrar has an old address":    {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
-		"both answer: a move":                 {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
-		"authd has a typing error":            {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "nothing at the registrar: authd answers at 192.0.2.9, and not at 192.0.2.53, so authd has a wrong address: authd server set ns1 192.0.2.9"},
-		"neither answers":                     {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "nothing at the registrar yet, because authd does not answer at 192.0.2.53"},
-		"a new name server that is not there": {"ns2=192.0.2.54", false, false, "nothing at the registrar yet"},
-		"a new name server":                   {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
+		"outdated glue":               {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
+		"both answer during a move":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
+		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "nothing at the registrar: authd answers at 192.0.2.9, and not at 192.0.2.53, so authd has a wrong address: authd server set ns1 192.0.2.9"},
+		"neither answers":             {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "nothing at the registrar yet, because authd does not answer at 192.0.2.53"},
+		"new name server not running": {"ns2=192.0.2.54", false, false, "nothing at the registrar yet"},
+		"new name server":             {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
 	} {
 		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, c.parent)},
 			Hosts: []zone.ParentHost{hostAt("192.0.2.9", c.glueAnswers), hostAt("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{hostAt("192.0.2.53", c.configAnswers)}}
 		got := compareParent(n.State(), apex, view, time.Now())
 		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.wantRemedy) {
-			t.Errorf("%s: %+v", name, got.Differences)
+			t.Errorf("%s: differences = %+v, want one whose remedy starts with %q", name, got.Differences, c.wantRemedy)
 		}
 	}
 }
@@ -162,7 +162,7 @@ func TestCheckServerAddresses(t *testing.T) {
 	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server answers at 192.0.2.4"} {
 		got := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
-			t.Errorf("%s: %q", address, got)
+			t.Errorf("CheckServerAddresses(%s) = %q, want %q", address, got, want)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 		for delegation, want := range map[string]string{both: c.with, defaultDelegation: c.without} {
 			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
 			if got := formatDifferences(compareParent(n.State(), apex, view, time.Now())); got != want {
-				t.Errorf("after %T, the parent has %s: %q, want %q", c.cmd, delegation, got, want)
+				t.Errorf("after %T, with delegation %s: differences = %q, want %q", c.cmd, delegation, got, want)
 			}
 		}
 	}
@@ -204,11 +204,11 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	checker := l.term.Load().parents
 	now := time.Unix(1_800_000_000, 0)
 	if due := checker.dueZones(now); len(due) != 0 {
-		t.Errorf("a new leader checks at once: %v", due)
+		t.Errorf("dueZones() at the start of a term = %v, want none", due)
 	}
 	now = now.Add(maxParentStartDelay)
 	if due := checker.dueZones(now); !slices.Equal(due, []zone.Name{apex}) {
-		t.Fatalf("due: %v", due)
+		t.Fatalf("dueZones() after maxParentStartDelay = %v, want p-dns.test", due)
 	}
 	type summary struct {
 		Differences int // confirmed differences
@@ -223,36 +223,36 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	}
 	stale := "ns1=192.0.2.9 ns2=192.0.2.54"
 	if s := check(stale, nil); s.Differences != 0 || s.Unknown {
-		t.Errorf("believed at first sight: %+v", s)
+		t.Errorf("after one check with stale glue: %+v, want no confirmed differences", s)
 	}
 	if due := checker.dueZones(now.Add(2 * parentCheckInterval)); len(due) != 1 {
-		t.Error("what was found is not checked again soon")
+		t.Error("zone is not due again after 2*parentCheckInterval")
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 0 || !s.Unknown {
-		t.Errorf("a check that got no answer: %+v", s)
+		t.Errorf("after a failed check: %+v, want no differences and Unknown", s)
 	}
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
-		t.Errorf("found twice: %+v", s)
+		t.Errorf("after two checks with stale glue: %+v, want one confirmed difference", s)
 	}
 	if issues := l.Issues(); len(issues) == 0 || issues[0].Code != "parents" || !strings.Contains(issues[0].Message, "192.0.2.9") {
-		t.Errorf("%+v", issues)
+		t.Errorf("Issues() = %+v, want a parents issue that names 192.0.2.9", issues)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {
-		t.Errorf("silence has mended it: %+v", s)
+		t.Errorf("after another failed check: %+v, want the difference kept and Unknown", s)
 	}
 	if s := check(defaultDelegation, nil); s.Differences != 0 || s.Unknown {
-		t.Errorf("mended: %+v", s)
+		t.Errorf("after fixing the glue: %+v, want no differences", s)
 	}
 	if issues := l.Issues(); len(issues) > 0 {
-		t.Errorf("%+v", issues)
+		t.Errorf("Issues() after fixing the glue = %+v, want none", issues)
 	}
 	if due := checker.dueZones(now.Add(parentCheckInterval / 2)); len(due) != 0 {
-		t.Error("a parent that has it right is asked too often")
+		t.Error("zone is due again after half of parentCheckInterval, want later")
 	}
 
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
 	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusNone || !strings.Contains(c.Detail, "authd dev") {
-		t.Errorf("a cluster to try things with: %+v", c)
+		t.Errorf("CheckParent() in development mode = %+v, want status none", c)
 	}
 }
 
@@ -274,7 +274,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	cancel()
 	for range 20 {
 		if c := l.CheckParent(canceled, apex); c.Status != parentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
-			t.Errorf("for one who went away: %+v", c)
+			t.Errorf("CheckParent() with a canceled context = %+v, want status unknown", c)
 		}
 	}
 	<-started
@@ -282,14 +282,14 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	go func() { result <- l.CheckParent(t.Context(), apex) }()
 	close(release)
 	if c := <-result; c.Status != parentStatusSame {
-		t.Errorf("%+v", c)
+		t.Errorf("CheckParent() = %+v, want status same", c)
 	}
 	// The last call may have arrived after the check had finished.
 	if extra := len(started); extra > 1 {
-		t.Errorf("%d more checks of the parent were begun", extra)
+		t.Errorf("%d extra checks were started, want at most 1", extra)
 	}
 	before := len(started)
 	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusSame || len(started) != before+1 {
-		t.Errorf("what was found is given again later: %+v", c)
+		t.Errorf("later CheckParent() = %+v, want status same from a new check", c)
 	}
 }

@@ -63,7 +63,7 @@ func (r *rotator) runReseal() {
 // pick up keys that changed behind it.
 func (r *rotator) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
 	if _, err := keyring.CheckKEK(st, r.term.KEKs); err != nil {
-		r.term.Logger.Error("sealing a private key anew", "error", err)
+		r.term.Logger.Error("resealing private keys", "error", err)
 		return cursor, false
 	}
 	// The root secret goes into the first batch, so that the next leader can use it to verify the
@@ -97,7 +97,7 @@ func (r *rotator) resealDomainKeys(version uint16, d *state.Domain) (list []stat
 		binding := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
 		sealed, err := r.reseal(version, binding, k.Sealed)
 		if err != nil {
-			r.term.Logger.Error("sealing a private key anew", "domain", d.Name.String(), "error", err)
+			r.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
 			continue
 		}
 		list = append(list, state.ResealedKey{Domain: d.ID, Key: k.ID, OldPrefix: bytes.Clone(k.Sealed[:sealedPrefixLen]), Sealed: sealed})
@@ -114,7 +114,7 @@ func (r *rotator) resealCAKey(st state.State) []state.ResealedKey {
 	}
 	sealed, err := r.reseal(st.KEKVersion(), keyring.CABinding(), a.SealedKey)
 	if err != nil {
-		r.term.Logger.Error("sealing the key of the cluster's CA anew", "error", err)
+		r.term.Logger.Error("resealing cluster CA key", "error", err)
 		return nil
 	}
 	return []state.ResealedKey{{OldPrefix: bytes.Clone(a.SealedKey[:sealedPrefixLen]), Sealed: sealed}}

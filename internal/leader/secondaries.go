@@ -370,7 +370,7 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 		z.aheadSerial, z.nextPollAt = serial, w.term.Now().Add(minSerialPollInterval)
 		return
 	}
-	w.term.Logger.Warn("a secondary has a later serial than the nodes; theirs is raised past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "ours", ours)
+	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "ours", ours)
 	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
@@ -382,8 +382,8 @@ func (w *secondaryWatcher) proposeIf(condition state.Condition, c state.Command)
 	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)
 	switch {
 	case err != nil && w.term.ctx.Err() == nil:
-		w.term.Logger.Warn("a change of a secondary is not committed; the leader tries again", "secondary", w.name, "error", err)
+		w.term.Logger.Warn("change to a secondary was not committed; the leader will retry", "secondary", w.name, "error", err)
 	case err == nil && results[0].Rejection != nil:
-		w.term.Logger.Warn("a change of a secondary was refused", "secondary", w.name, "reason", results[0].Rejection.Message)
+		w.term.Logger.Warn("change to a secondary was rejected", "secondary", w.name, "reason", results[0].Rejection.Message)
 	}
 }

@@ -88,7 +88,7 @@ func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, a
 		}
 	})
 	if s.refusesNotify {
-		return errors.New("it replies with response code 5")
+		return errors.New("NOTIFY failed with REFUSED")
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr, _ *platf
 		return 0, fmt.Errorf("%w at %s: network is unreachable", ErrNoAnswer, addr)
 	}
 	if s.serials[apex] == 0 {
-		return 0, errors.New("it has no such zone")
+		return 0, errors.New("no such zone")
 	}
 	return s.serials[apex], nil
 }
@@ -162,7 +162,7 @@ func (n *fakeNode) mustGetBackup(t testing.TB) platform.Secondary {
 	t.Helper()
 	s, ok := n.State().PlatformConfig().Secondary("backup1")
 	if !ok {
-		t.Fatal("the secondary is gone")
+		t.Fatal("secondary backup1 does not exist")
 	}
 	return *s
 }
@@ -172,10 +172,10 @@ func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
 		s.locked(func() { s.down = true })
 		time.Sleep(10 * time.Minute)
 		if sec := n.mustGetBackup(t); sec.ListedAt != 0 {
-			t.Error("it is in the NS records, and does not answer")
+			t.Error("unreachable secondary is listed in the NS records")
 		}
 		if issues := formatIssues(l.term.Load().secondaries.issues()); issues != "" {
-			t.Errorf("one that is not set up yet is a problem: %s", issues)
+			t.Errorf("issues for a secondary that is not set up yet = %s, want none", issues)
 		}
 		if queried := l.term.Load().secondaries.queriedSecondaries(n.State()); len(queried) != 0 {
 			t.Error("keys wait for a secondary that is not set up yet")
@@ -183,7 +183,7 @@ func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if one := n.mustGetBackup(t); one.ListedAt == 0 {
-			t.Errorf("it answers all zones, and is not in the NS records: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.LocalSecondaryStates())
 		}
 	})
 }
@@ -199,7 +199,7 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		checkListedAddr := func(want string) {
 			t.Helper()
 			if sec := n.mustGetBackup(t); sec.Addresses[0].String() != want || !sec.IsListed() {
-				t.Errorf("resolvers are sent to %s, want %s: %+v", sec.Addresses, want, l.LocalSecondaryStates())
+				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.LocalSecondaryStates())
 			}
 		}
 		time.Sleep(time.Minute)
@@ -209,19 +209,19 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		checkListedAddr("203.0.113.53")
 		monitor := l.term.Load().secondaries
 		if queried := monitor.queriedSecondaries(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
-			t.Errorf("a typing error keeps keys from signing: %+v, %s", queried, formatIssues(monitor.issues()))
+			t.Errorf("after moving to a wrong address: keys wait for %+v, issues = %s; want only the old address and no issues", queried, formatIssues(monitor.issues()))
 		}
 		if states := l.LocalSecondaryStates(); len(states) != 1 || states[0].Problem != "" || states[0].MoveProblem != "no reply" {
-			t.Errorf("%+v", states)
+			t.Errorf("states = %+v, want one with only a MoveProblem", states)
 		}
 		move("203.0.113.54")
 		time.Sleep(2 * maxSerialPollInterval)
 		checkListedAddr("203.0.113.54")
 		if states := l.LocalSecondaryStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].MoveProblem != "" {
-			t.Errorf("after the move: %+v", states)
+			t.Errorf("states after the move = %+v, want one that is up to date", states)
 		}
 		if len(monitor.watchers) != 1 {
-			t.Errorf("the leader follows %d addresses of one secondary", len(monitor.watchers))
+			t.Errorf("got %d watchers after the move, want 1", len(monitor.watchers))
 		}
 	})
 }
@@ -239,9 +239,9 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 	}{
 		{"no IPv6", []netip.Addr{v4, v6}, v6, []netip.Addr{v4}},
 		{"no IPv4", []netip.Addr{v4, v6}, v4, []netip.Addr{v6}},
-		{"another server is silent", []netip.Addr{v4, other}, other, nil},
-		{"one of two servers is silent at IPv4", []netip.Addr{v4, other, v6}, other, nil},
-		{"the only address", []netip.Addr{v4}, v4, nil},
+		{"second server unreachable", []netip.Addr{v4, other}, other, nil},
+		{"one of two IPv4 addresses unreachable", []netip.Addr{v4, other, v6}, other, nil},
+		{"only address unreachable", []netip.Addr{v4}, v4, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
@@ -256,20 +256,20 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				queried := monitor.queriedSecondaries(n.State())
 				if c.wantEffective == nil {
 					if states := l.LocalSecondaryStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
-						t.Errorf("it counts as one that serves: %+v, %+v", queried, states)
+						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
 					}
 					return
 				}
 				if len(queried) != 1 || !slices.Equal(queried[0].Addresses, c.wantEffective) {
-					t.Fatalf("keys wait for %+v, want %v: %+v", queried, c.wantEffective, l.LocalSecondaryStates())
+					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.LocalSecondaryStates())
 				}
 				if states := l.LocalSecondaryStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
-					t.Errorf("the silent address is not named: %+v", states)
+					t.Errorf("states = %+v, want the unreachable address in IgnoredAddresses and no problem", states)
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
 				time.Sleep(2 * maxSerialPollInterval)
 				if queried := monitor.queriedSecondaries(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.LocalSecondaryStates()[0].IgnoredAddresses != "" {
-					t.Errorf("it answers everywhere again, and keys wait for %+v alone", queried)
+					t.Errorf("after all addresses answer again, keys wait for %+v, want all addresses", queried)
 				}
 			})
 		})
@@ -287,15 +287,15 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		sec, monitor := n.mustGetBackup(t), l.term.Load().secondaries
 		if queried := monitor.queriedSecondaries(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
-			t.Errorf("it does not have the zone, and resolvers or keys count on it: %+v", queried)
+			t.Errorf("secondary lacks the new zone; queriedSecondaries() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not have the new platform zone new.test yet") || strings.Contains(issues, "new keys wait") {
-			t.Errorf("the check says %q", issues)
+			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
 		if sec := n.mustGetBackup(t); !n.State().PlatformConfig().IsInNSRRset(&sec, apex) || formatIssues(monitor.issues()) != "" {
-			t.Errorf("it answers the new zone: %+v, %s", sec, formatIssues(monitor.issues()))
+			t.Errorf("after the transfer: secondary = %+v, issues = %s; want it listed in the new zone and no issues", sec, formatIssues(monitor.issues()))
 		}
 	})
 }
@@ -310,12 +310,12 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, putBackupSecondary())
 		time.Sleep(maxSecondaryLag + time.Minute)
 		if sec := n.mustGetBackup(t); sec.ListedAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
-			t.Errorf("it is to be in the NS records of the other zone: %+v, %+v", sec, l.LocalSecondaryStates())
+			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.LocalSecondaryStates())
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
 		if sec := n.mustGetBackup(t); sec.IsZonePending(apex) {
-			t.Errorf("it answers both zones: %+v", l.LocalSecondaryStates())
+			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.LocalSecondaryStates())
 		}
 	})
 }
@@ -331,14 +331,14 @@ func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 		n.apply(signer)
 		time.Sleep(time.Minute)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("it never serves: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.LocalSecondaryStates())
 		}
 		s.locked(func() { s.transfersStuck = true })
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
 		for _, c := range l.LocalSecondaryStates() {
 			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
-				t.Errorf("only the server that signs has to hear what the nodes tell: %+v", c)
+				t.Errorf("state = %+v, want it behind, with a problem only for the signing secondary", c)
 			}
 		}
 	})
@@ -353,12 +353,12 @@ func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
 		if c := l.LocalSecondaryStates()[0]; n.mustGetBackup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
-			t.Errorf("listed at %d: %+v", n.mustGetBackup(t).ListedAt, c)
+			t.Errorf("ListedAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetBackup(t).ListedAt, c)
 		}
 		s.locked(func() { s.signed = true })
 		time.Sleep(2 * maxSerialPollInterval)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("it has signatures, and is not listed: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.LocalSecondaryStates())
 		}
 	})
 }
@@ -372,12 +372,12 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 		n.apply(signer)
 		time.Sleep(10 * time.Minute)
 		if issues := formatIssues(l.term.Load().secondaries.issues()); issues != "" || n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("it answers: %q", issues)
+			t.Errorf("issues while the signing secondary answers = %q, want none and the secondary listed", issues)
 		}
 		s.locked(func() { s.down = true })
 		time.Sleep(maxSecondaryLag + maxSerialPollInterval)
 		if issues := formatIssues(l.term.Load().secondaries.issues()); !strings.Contains(issues, "backup1, which signs p-dns.test, does not answer") {
-			t.Errorf("it is silent: %q", issues)
+			t.Errorf("issues while the signing secondary is down = %q, want one that reports it", issues)
 		}
 	})
 }
@@ -392,11 +392,11 @@ func TestAlwaysLaggingProviderIsStillListed(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		if c := l.LocalSecondaryStates()[0]; n.mustGetBackup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
-			t.Errorf("%+v", c)
+			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)
 		if c := l.LocalSecondaryStates()[0]; c.BehindSince != 0 || c.Problem != "" {
-			t.Errorf("it has everything: %+v", c)
+			t.Errorf("state after the changes stopped = %+v, want it up to date without a problem", c)
 		}
 	})
 }
@@ -409,7 +409,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		onlyState := func() SecondaryState {
 			states := l.LocalSecondaryStates()
 			if len(states) != 1 {
-				t.Fatalf("%+v", states)
+				t.Fatalf("states = %+v, want exactly one", states)
 			}
 			return states[0]
 		}
@@ -417,12 +417,12 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		s.takeCounts()
 		time.Sleep(time.Hour)
 		if notifies, queries := s.takeCounts(); notifies != 0 || queries > 130 {
-			t.Errorf("in an hour without changes it was told %d times, and asked %d times", notifies, queries)
+			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 130", notifies, queries)
 		}
 		change("a.p-dns.test.")
 		time.Sleep(5 * time.Second)
 		if c := onlyState(); c.BehindSince != 0 || c.Serial != c.PrimarySerial || c.Problem != "" {
-			t.Errorf("5 s after a change: %+v", c)
+			t.Errorf("state 5s after a change = %+v, want it up to date", c)
 		}
 
 		s.locked(func() { s.transfersStuck = true })
@@ -431,18 +431,18 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		c := onlyState()
 		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.HasChange(n.State().Time(), c.PrimarySerial) {
-			t.Errorf("it has had no change since %d: %+v", changedAt.Unix(), c)
+			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
 		if issues := formatIssues(l.term.Load().secondaries.issues()); !strings.Contains(issues, "secondary_behind: backup1 lacks changes in p-dns.test") {
-			t.Errorf("the check says %q", issues)
+			t.Errorf("issues = %q, want secondary_behind for backup1", issues)
 		}
 		if notifies, _ := s.takeCounts(); notifies < 10 || notifies > 40 {
-			t.Errorf("it was told %d times in ten minutes", notifies)
+			t.Errorf("got %d NOTIFYs in ten minutes, want 10 to 40", notifies)
 		}
 		s.locked(func() { s.transfersStuck = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if c := onlyState(); c.BehindSince != 0 {
-			t.Errorf("it is back: %+v", c)
+			t.Errorf("state after recovery = %+v, want BehindSince 0", c)
 		}
 	})
 }
@@ -455,11 +455,11 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 		s.locked(func() { s.serials[apex] = p.Serial + 1_000_000 })
 		time.Sleep(2 * maxSerialPollInterval)
 		if current, _ := n.State().PlatformConfig().ZoneByApex(apex); current.Serial != p.Serial+1_000_001 {
-			t.Errorf("the serial was %d, the secondary had a million more, and now it is %d", p.Serial, current.Serial)
+			t.Errorf("serial went from %d to %d, want it one past the secondary's, which was a million ahead", p.Serial, current.Serial)
 		}
 		time.Sleep(2 * maxSerialPollInterval)
 		if c := l.LocalSecondaryStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
-			t.Errorf("%+v", c)
+			t.Errorf("state = %+v, want it up to date with the raised serial", c)
 		}
 	})
 }
@@ -478,21 +478,21 @@ func TestRemovedSecondaryCountsUntilCachesExpire(t *testing.T) {
 		n.apply(platform.RemoveSecondary{Name: "backup1"})
 		time.Sleep(delegationTTL + time.Hour)
 		if n.mustGetBackup(t).DeletingSince == 0 || len(l.term.Load().secondaries.queriedSecondaries(n.State())) != 1 {
-			t.Error("keys do not wait for it, and the parent still lists it")
+			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
 		if c := l.LocalSecondaryStates()[0]; !strings.Contains(c.ReferredBy, "test lists it") {
-			t.Errorf("it does not say why it stays: %+v", c)
+			t.Errorf("state = %+v, want ReferredBy to name the parent zone", c)
 		}
 		s.locked(func() { s.delegation = defaultDelegation })
 		time.Sleep(delegationTTL - time.Minute)
 		n.mustGetBackup(t)
 		time.Sleep(5 * time.Minute)
 		if _, exists := n.State().PlatformConfig().Secondary("backup1"); exists {
-			t.Errorf("nobody has named it for %s, and it is there: %+v", delegationTTL, l.LocalSecondaryStates())
+			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", delegationTTL, l.LocalSecondaryStates())
 		}
 		time.Sleep(time.Minute)
 		if states := l.LocalSecondaryStates(); len(states) != 0 {
-			t.Errorf("the leader follows one that is gone: %+v", states)
+			t.Errorf("states after the removal = %+v, want none", states)
 		}
 	})
 }
@@ -502,23 +502,23 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 		time.Sleep(time.Minute)
 		monitor := l.term.Load().secondaries
 		if len(monitor.queriedSecondaries(n.State())) != 1 {
-			t.Fatal("keys do not wait for a secondary that serves")
+			t.Fatal("keys do not wait for a listed secondary")
 		}
 		s.locked(func() { s.down = true })
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 		time.Sleep(time.Hour)
 		if sec := n.mustGetBackup(t); sec.IsListed() || len(monitor.queriedSecondaries(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
-			t.Errorf("it is off: %+v, %s", sec, formatIssues(monitor.issues()))
+			t.Errorf("marked down: secondary = %+v, issues = %s; want it unlisted and ignored, with no issues", sec, formatIssues(monitor.issues()))
 		}
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if c := l.LocalSecondaryStates()[0]; c.BehindSince != 0 {
-			t.Errorf("it runs again, and nobody told it of the changes: %+v", c)
+			t.Errorf("state of a running secondary that is marked down = %+v, want it kept up to date", c)
 		}
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(false)})
 		if sec := n.mustGetBackup(t); !sec.IsListed() || len(monitor.queriedSecondaries(n.State())) != 1 {
-			t.Errorf("it is back, and does not count: %+v", sec)
+			t.Errorf("marked up again: secondary = %+v, want it listed and waited for", sec)
 		}
 	})
 }
@@ -565,26 +565,26 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 		return checker.checkKeys(t.Context(), taskBatch{tasks: []state.DueTask{{Domain: d.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}}})
 	}
 	if passed := checkKey(zone.ModeDelegated); len(passed[""]) != 1 {
-		t.Errorf("secondaries have no key of a delegated domain, and it waits: %v", checker.listWaits(state.ID{}))
+		t.Errorf("key of a delegated domain waits for %v, want no wait for a secondary that does not serve such zones", checker.listWaits(state.ID{}))
 	}
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("a key passed that the secondary does not answer: %v", passed)
+		t.Errorf("checkKeys() = %v, want none while the secondary lacks the record", passed)
 	}
 	if waits := checker.listWaits(ids[zone.ModeCNAME]); len(waits) != 1 || waits[0].Node != "secondary backup1" || !strings.Contains(waits[0].Reason, "NXDOMAIN") {
-		t.Errorf("it waits for %+v", waits)
+		t.Errorf("listWaits() = %+v, want one for NXDOMAIN from secondary backup1", waits)
 	}
 	clock += state.EmergencySecondaryTimeout
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("a planned key does not wait longer than ten minutes: %v", passed)
+		t.Errorf("checkKeys() for a planned key after ten minutes = %v, want none", passed)
 	}
 	clock -= state.EmergencySecondaryTimeout
 	n.apply(state.RotateKeys{Domain: ids[zone.ModeCNAME], To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("an emergency does not wait at all: %v", passed)
+		t.Errorf("checkKeys() at the start of an emergency = %v, want none", passed)
 	}
 	clock += state.EmergencySecondaryTimeout
 	if passed := checkKey(zone.ModeCNAME); len(passed["secondary backup1"]) != 1 {
-		t.Errorf("after ten minutes an emergency still waits: %v", passed)
+		t.Errorf("checkKeys() ten minutes into an emergency = %v, want the key, skipping secondary backup1", passed)
 	}
 	for i, name := range []string{"face1", "face2"} {
 		sec := putBackupSecondary().(platform.PutSecondary)
@@ -594,16 +594,16 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 	}
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HiddenNodes: true}}})
 	if passed := checkKey(zone.ModeCNAME); !n.State().PlatformConfig().NodesHidden() || len(passed["secondary backup1"]) != 1 {
-		t.Errorf("the nodes are hidden: %t, and two of three secondaries are not enough for an emergency: %v", n.State().PlatformConfig().NodesHidden(), passed)
+		t.Errorf("nodes hidden = %t, checkKeys() = %v; want true and the key, which two of three secondaries serve", n.State().PlatformConfig().NodesHidden(), passed)
 	}
 	othersServe = false
 	if passed := checkKey(zone.ModeCNAME); len(passed) != 0 {
-		t.Errorf("a key passed that nobody answers whom receivers ask: %v", passed)
+		t.Errorf("checkKeys() = %v, want none while no public name server has the record", passed)
 	}
 	othersServe = true
 	n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 	if passed := checkKey(zone.ModeCNAME); len(passed[""]) != 1 {
-		t.Errorf("a key waits for a secondary that is off: %v", passed)
+		t.Errorf("checkKeys() = %v, want the key, because the lagging secondary is marked down", passed)
 	}
 }
 

@@ -17,7 +17,7 @@ func (r *rotator) ensureRootSecret(st state.State) bool {
 	}
 	c, err := r.term.Keyring.NewRootSecret(r.term.Random)
 	if err != nil {
-		r.term.Logger.Error("making the platform's root secret", "error", err)
+		r.term.Logger.Error("generating root secret", "error", err)
 		return false
 	}
 	results := r.proposeCommands([]state.Command{c})
@@ -32,7 +32,7 @@ func (r *rotator) resealSecrets(st state.State) (list []state.ResealedKey) {
 		}
 		sealed, err := r.reseal(st.KEKVersion(), keyring.SecretBinding(s.Name), s.Sealed)
 		if err != nil {
-			r.term.Logger.Error("sealing a secret of the platform anew", "name", s.Name, "error", err)
+			r.term.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
 			continue
 		}
 		list = append(list, state.ResealedKey{Secret: s.Name, OldPrefix: bytes.Clone(s.Sealed[:sealedPrefixLen]), Sealed: sealed})

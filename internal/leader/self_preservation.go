@@ -121,7 +121,7 @@ func (p *selfPreservation) evaluate(st state.State, now int64) {
 	p.isWidespread = len(failing)-largest >= limit
 	if p.activeUntil == 0 || p.activeUntil+preserveHoldSeconds < now {
 		p.activeFrom = now - preserveWindowSeconds
-		p.logger.Warn("records of many customers seem to be gone; that counts in six hours, or once an operator confirms it", "domains", len(p.failing))
+		p.logger.Warn("records of many customers appear to be missing; their domains keep their state for six hours or until an operator confirms the loss", "domains", len(p.failing))
 	}
 	p.activeUntil = now
 }

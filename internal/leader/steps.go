@@ -322,7 +322,7 @@ func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(s
 		}
 		c, err := newCommand(t)
 		if err != nil {
-			r.term.Logger.Warn("rotation step cannot be prepared", "id", t.Domain, "step", t.Step.Kind, "error", err)
+			r.term.Logger.Warn("cannot prepare rotation step", "id", t.Domain, "step", t.Step.Kind, "error", err)
 			r.retryLater(t)
 			continue
 		}
@@ -333,7 +333,7 @@ func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(s
 	}
 	for i, result := range r.proposeCommands(commands) {
 		if result.Rejection != nil {
-			r.term.Logger.Info("rotation step refused", "id", proposed[i].Domain, "step", proposed[i].Step.Kind, "reason", result.Rejection.Message)
+			r.term.Logger.Info("rotation step rejected", "id", proposed[i].Domain, "step", proposed[i].Step.Kind, "reason", result.Rejection.Message)
 			if shouldRetry(proposed[i], result.Rejection) {
 				retry = append(retry, proposed[i])
 			} else {
@@ -437,7 +437,7 @@ func (r *rotator) confirmKeys(passed map[string][]state.DueTask) {
 			})
 			continue
 		}
-		r.term.Logger.Error("an emergency continues, although not all secondaries answer the new keys: until they do, some receivers cannot verify mail", "without", skipped, "keys", len(tasks))
+		r.term.Logger.Error("emergency rotation continues although some secondaries do not serve the new keys; until they do, some receivers cannot verify mail", "without", skipped, "keys", len(tasks))
 		commands := make([]state.Command, len(tasks))
 		for i, t := range tasks {
 			commands[i] = state.StepKey{Domain: t.Domain, Step: t.Step}

@@ -122,7 +122,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 	for reason, policy := range defaultWaitPolicies() {
 		c, ok := cases[reason]
 		if ok != (policy.timeout != 0) {
-			t.Errorf("the wait for %s: its deadline is %s, and it has a case: %t", reason, policy.timeout, ok)
+			t.Errorf("wait for %s: timeout = %s, has a test case = %t; want a case exactly for the waits with a timeout", reason, policy.timeout, ok)
 		}
 		if !ok {
 			continue
@@ -135,10 +135,10 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 					time.Sleep(c.deadline - time.Since(start))
 					issues := sim.leader.Issues()
 					if isWaiting() != (timeout == 0) {
-						t.Errorf("after %s, it waits: %t. The list has %+v", c.deadline, isWaiting(), issues)
+						t.Errorf("after %s: still waiting = %t, want %t; issues: %+v", c.deadline, isWaiting(), timeout == 0, issues)
 					}
 					if reported := strings.Contains(issueCodes(issues), "waits "+string(reason)); timeout == 0 && reported == policy.hasOwnIssue {
-						t.Errorf("the list has %+v", issues)
+						t.Errorf("issues = %+v, want a generic issue for this wait = %t", issues, !policy.hasOwnIssue)
 					}
 				})
 			})
@@ -149,12 +149,12 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 func TestFailingStepRaisesIssue(t *testing.T) {
 	withSimulation(t, 1, func(sim *simulation) { sim.keyGenFails = true }, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 		if issues := sim.leader.Issues(); len(issues) != 1 || issues[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
-			t.Errorf("the list has %+v", issues)
+			t.Errorf("Issues() = %+v, want one about the failing step of send.c1.test", issues)
 		}
 		sim.clearFaults()
 		time.Sleep(hour)
 		if issues := sim.leader.Issues(); len(issues) != 0 {
-			t.Errorf("there are keys again, and the list has %+v", issues)
+			t.Errorf("Issues() after the key generator recovered = %+v, want none", issues)
 		}
 	})
 }
@@ -167,12 +167,12 @@ func TestHealthyRotationRaisesNoIssue(t *testing.T) {
 		for id := range byte(2) {
 			for sim.startPlannedRotation(id+1, 100); sim.isRotating(id + 1); time.Sleep(hour) {
 				if issues := sim.leader.Issues(); len(issues) != 0 || time.Since(start) > 30*day {
-					t.Fatalf("after %s, the list has %+v", time.Since(start), issues)
+					t.Fatalf("after %s: Issues() = %+v, want none and both rotations done within 30 days", time.Since(start), issues)
 				}
 			}
 		}
 		if time.Since(start) < day {
-			t.Errorf("the rotations took only %s", time.Since(start))
+			t.Errorf("both rotations took %s, want at least a day", time.Since(start))
 		}
 	})
 }
@@ -185,17 +185,17 @@ func TestHelpersVerifyDomainsWhenLeaderCannot(t *testing.T) {
 			d := sim.addConfiguredDomains(1)[0]
 			time.Sleep(hour)
 			if got, issues := sim.stateOf(d), issueCodes(sim.leader.Issues()); got != "verified" || strings.Contains(issues, "no_dns") != isolated {
-				t.Errorf("blind %t: after an hour, it is %s, and the list has %q", isolated, got, issues)
+				t.Errorf("isolated = %t: after an hour, state = %s and issues = %q; want verified, and no_dns exactly if isolated", isolated, got, issues)
 			}
 			sim.setRecords(d, noRecords)
 			time.Sleep(5 * day)
 			if got := sim.stateOf(d); got != "lost" {
-				t.Errorf("blind %t: five days without records, and it is %s", isolated, got)
+				t.Errorf("isolated = %t: state after five days without records = %s, want lost", isolated, got)
 			}
 			sim.setRecords(d, allRecords)
 			time.Sleep(day)
 			if got := sim.stateOf(d); got != "verified" {
-				t.Errorf("blind %t: the records are back for a day, and it is %s", isolated, got)
+				t.Errorf("isolated = %t: state a day after the records returned = %s, want verified", isolated, got)
 			}
 		})
 	}
@@ -212,7 +212,7 @@ func TestOneNodeCannotReverifyLostDomain(t *testing.T) {
 		sim.setRecords(d, allRecords)
 		time.Sleep(3 * day)
 		if got := sim.stateOf(d); got != "lost" {
-			t.Errorf("one node of three sees its records, and it is %s", got)
+			t.Errorf("state when one of three nodes sees the records = %s, want lost", got)
 		}
 	})
 }
@@ -229,7 +229,7 @@ func TestFinalCheckBeforeExpiryUsesAllNodes(t *testing.T) {
 			sim.setRecords(d, allRecords)
 			time.Sleep(hour)
 			if got := sim.stateOf(d); got != "verified" {
-				t.Errorf("node-%d sees the records, and the domain is %s", seeingNode+1, got)
+				t.Errorf("only node-%d sees the records: state = %s, want verified", seeingNode+1, got)
 			}
 		})
 	}
@@ -246,7 +246,7 @@ func TestStagedRotationSkipsLostAndPendingDomains(t *testing.T) {
 		time.Sleep(2 * day)
 		st := sim.State()
 		if r, _ := st.Rotations().Get(state.ID{0: 1}); sim.isRotating(1) || r.Switched != 2 || st.StateCount(state.DomainLost) != 4 || st.StateCount(state.DomainPending) != 4 {
-			t.Errorf("%d are lost, %d are pending: %+v", st.StateCount(state.DomainLost), st.StateCount(state.DomainPending), r)
+			t.Errorf("%d lost and %d pending domains, rotation = %+v; want 4, 4, and the rotation done with 2 switched", st.StateCount(state.DomainLost), st.StateCount(state.DomainPending), r)
 		}
 	})
 }
@@ -267,7 +267,7 @@ func TestOneLyingResolverDegradesNoDomain(t *testing.T) {
 			for range 10 * 24 {
 				time.Sleep(hour)
 				if n := sim.State().StateCount(state.DomainVerified); n != numSimDomains {
-					t.Fatalf("node-%d lies, and %d of %d domains are verified", liar+1, n, numSimDomains)
+					t.Fatalf("node-%d has a lying resolver: %d of %d domains are verified, want all", liar+1, n, numSimDomains)
 				}
 			}
 		})
@@ -282,11 +282,11 @@ func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
 		sim.mustApply(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)
 		if got := issueCodes(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
-			t.Errorf("the secondary refuses the zone, and the list has %q", got)
+			t.Errorf("issues while the secondary rejects the zone = %q, want secondary_behind", got)
 		}
 		time.Sleep(17 * day)
 		if got := issueCodes(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
-			t.Errorf("the zone is gone, and the list has %q", got)
+			t.Errorf("issues after the zone was deleted = %q, want no secondary_behind", got)
 		}
 	})
 }

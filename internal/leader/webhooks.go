@@ -159,10 +159,10 @@ func (w *webhookDispatcher) finishDelivery(c completion) {
 	}
 	e.applyResult(&c.delivery, c.result, w.term.Now(), w.term.Node.ClockTrusted())
 	if c.delivery.skipped {
-		w.term.Logger.Warn("a receiver refused an event for five days, and takes others: the event is skipped", "webhook", e.hook.ID, "event", c.delivery.Event.Seq, "answer", c.result.describe())
+		w.term.Logger.Warn("skipping an event that the receiver has rejected for five days while accepting others", "webhook", e.hook.ID, "event", c.delivery.Event.Seq, "answer", c.result.describe())
 	}
 	if e.disableReason != "" {
-		w.term.Logger.Warn("a webhook is disabled", "webhook", e.hook.ID, "reason", e.disableReason)
+		w.term.Logger.Warn("disabling webhook", "webhook", e.hook.ID, "reason", e.disableReason)
 	}
 	w.startDeliveries(e, w.term.Node.State())
 }
@@ -214,7 +214,7 @@ func (w *webhookDispatcher) commitCheckpoint(commands []state.Command) {
 		_, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "webhooks"}, batch...)
 		cancel()
 		if err != nil && w.term.ctx.Err() == nil {
-			w.term.Logger.Info("the places of webhooks are not committed: a next leader would repeat deliveries", "error", err)
+			w.term.Logger.Info("webhook cursors were not committed; a new leader would repeat deliveries", "error", err)
 		}
 	}
 }

@@ -192,7 +192,7 @@ func (e *webhookEndpoint) dueDeliveries(st state.State, now time.Time) (list []D
 		}
 		event, ok := st.AuditLog().Event(q.events[0])
 		if !ok {
-			panic(fmt.Sprintf("event %d of domain %s is forgotten, and was not a moment ago", q.events[0], id))
+			panic(fmt.Sprintf("queued event %d of domain %s is missing from the audit log", q.events[0], id))
 		}
 		q.inFlight, q.hasNewEvent, e.hasNewEvent = true, false, false
 		e.inFlight++

@@ -55,11 +55,11 @@ func TestWebhookBacklogIsReadInBatches(t *testing.T) {
 	last, _ := f.node.State().AuditLog().Head()
 	list, wakeAt := f.dueDeliveries(f.node.State(), f.now)
 	if len(list) != 1 || f.readSeq == last || !wakeAt.Equal(f.now) {
-		t.Fatalf("%d deliveries, %d of %d events read, goes on at %s", len(list), f.readSeq, last, wakeAt)
+		t.Fatalf("got %d deliveries, read up to event %d of %d, wakeAt = %s; want 1 delivery, a partial read and an immediate wakeup", len(list), f.readSeq, last, wakeAt)
 	}
 	f.respond(list[0], 204)
 	if list = f.takeDue(); len(list) != 1 || list[0].Event.Seq != last {
-		t.Errorf("then it gets %+v", list)
+		t.Errorf("next deliveries = %+v, want only the last event", list)
 	}
 }
 
@@ -70,16 +70,16 @@ func TestOneDomainsEventsAreDeliveredInOrder(t *testing.T) {
 	for range 3 {
 		list := f.takeDue()
 		if len(list) != 1 || len(f.takeDue()) != 0 {
-			t.Fatalf("%d deliveries at once", len(list))
+			t.Fatalf("got %d deliveries at once, want exactly 1 in flight", len(list))
 		}
 		got = append(got, list[0].Event.Seq)
 		f.respond(list[0], 204)
 	}
 	if got[0]+1 != got[1] || got[1]+1 != got[2] || len(f.takeDue()) != 0 {
-		t.Errorf("sent %v", got)
+		t.Errorf("delivered events %v, want three consecutive ones and no more", got)
 	}
 	if cursor, ok := f.cursorToCommit(); !ok || cursor.After != got[2] {
-		t.Errorf("to note: %+v %t", cursor, ok)
+		t.Errorf("cursorToCommit() = %+v, %t; want the last delivered event, true", cursor, ok)
 	}
 }
 
@@ -90,24 +90,24 @@ func TestDeliveryIsRetriedForFiveDays(t *testing.T) {
 	for i := 0; f.disableReason == ""; i++ {
 		list := f.takeDue()
 		if len(list) != 1 {
-			t.Fatalf("%d deliveries", len(list))
+			t.Fatalf("got %d deliveries, want 1", len(list))
 		}
 		if first == "" {
 			first = list[0].ID
 		}
 		if list[0].ID != first || strings.Contains(first, ".") {
-			t.Errorf("an attempt has the id %s, the first %s", list[0].ID, first)
+			t.Errorf("delivery ID = %s, want %s as in the first attempt, without a dot", list[0].ID, first)
 		}
 		f.respond(list[0], 500)
 		delay := retryDelays[min(i, len(retryDelays)-1)]
 		f.now = f.now.Add(delay - time.Second)
 		if len(f.takeDue()) != 0 {
-			t.Errorf("sent again before %s", delay)
+			t.Errorf("delivery was retried before its delay of %s", delay)
 		}
 		f.now = f.now.Add(time.Second)
 	}
 	if elapsed := f.now.Sub(start); !strings.Contains(f.disableReason, "five days: HTTP status 500") || len(f.takeDue()) != 0 || elapsed < deliveryGiveUpTimeout || elapsed > deliveryGiveUpTimeout+3*time.Hour {
-		t.Errorf("after %s: %q", elapsed, f.disableReason)
+		t.Errorf("gave up after %s with reason %q, want five days and the last HTTP status", elapsed, f.disableReason)
 	}
 }
 
@@ -122,13 +122,13 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 		early, _ := f.dueDeliveries(f.node.State(), f.now)
 		for _, d := range early {
 			if d.domain == first.domain {
-				t.Errorf("asked for %s, and got the event again before %s", retryAfter, want)
+				t.Errorf("Retry-After %s: the event was retried before %s", retryAfter, want)
 			}
 		}
 		f.now = f.now.Add(time.Second)
 		late := f.takeDue()
 		if len(late) != 1 || late[0].domain != first.domain {
-			t.Errorf("asked for %s: %d deliveries after %s", retryAfter, len(late), want)
+			t.Errorf("Retry-After %s: got %d deliveries after %s, want only the retried event", retryAfter, len(late), want)
 		}
 	}
 	f := newEndpointFixture(t, "none")
@@ -136,10 +136,10 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 	d := f.takeDue()[0]
 	f.applyResult(&d, DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
 	if len(f.takeDue()) != 0 {
-		t.Error("the receiver asked for time, and got none")
+		t.Error("deliveries started immediately after Retry-After, want a pause")
 	}
 	if f.now = f.now.Add(maxEndpointRetryAfter); len(f.takeDue()) == 0 {
-		t.Error("the reply to one event stops all others for an hour")
+		t.Error("no deliveries after maxEndpointRetryAfter, want other domains to resume")
 	}
 }
 
@@ -151,13 +151,13 @@ func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
 	for range 10_000 {
 		list := f.takeDue()
 		if len(list) != 1 {
-			t.Fatalf("%d deliveries", len(list))
+			t.Fatalf("got %d deliveries, want 1", len(list))
 		}
 		f.applyResult(&list[0], DeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, f.now, true)
 		f.now = f.now.Add(time.Minute)
 	}
 	if f.disableReason != "" || f.failingSince != 0 || f.numFailingDomains != 0 {
-		t.Errorf("it counts as a failure: %q, since %d, %d domains", f.disableReason, f.failingSince, f.numFailingDomains)
+		t.Errorf("disableReason = %q, failingSince = %d, numFailingDomains = %d; want all zero", f.disableReason, f.failingSince, f.numFailingDomains)
 	}
 }
 
@@ -178,18 +178,18 @@ func TestNewEventTriggersEarlyRetry(t *testing.T) {
 		}
 		f.now = f.now.Add(minRetryInterval)
 		if n := len(f.takeDue()); n != 0 {
-			t.Fatalf("%d waiting: %d sent without a reason", numQueued, n)
+			t.Fatalf("%d queued: got %d deliveries without a new event, want 0", numQueued, n)
 		}
 		f.emitEvents(1)
 		list := f.takeDue()
 		if len(list) != 1 {
-			t.Fatalf("%d waiting: a new event comes, and %d are sent", numQueued, len(list))
+			t.Fatalf("%d queued: got %d deliveries after a new event, want 1", numQueued, len(list))
 		}
 		f.respond(list[0], 200)
 		for got := 0; got < numQueued; {
 			list := f.takeDue()
 			if len(list) == 0 {
-				t.Fatalf("%d waiting: it got %d when it was back", numQueued, got)
+				t.Fatalf("%d queued: only %d were delivered after the receiver recovered, want all", numQueued, got)
 			}
 			for _, d := range list {
 				f.respond(d, 200)
@@ -217,14 +217,14 @@ func TestEarlyRetriesAreRateLimited(t *testing.T) {
 		}
 	}
 	if limit := 600 / int(minRetryInterval/time.Second); sent > limit+1 || sent < limit/2 {
-		t.Errorf("%d attempts in ten minutes", sent)
+		t.Errorf("got %d attempts in ten minutes, want %d to %d", sent, limit/2, limit+1)
 	}
 	f.now = f.now.Add(minRetryInterval)
 	for _, d := range f.takeDue() {
 		f.respond(d, 502)
 	}
 	if _, wakeAt := f.dueDeliveries(f.node.State(), f.now); wakeAt.Sub(f.now) > retryDelays[4] {
-		t.Errorf("after ten minutes, it waits for %s", wakeAt.Sub(f.now))
+		t.Errorf("backoff after ten minutes = %s, want at most 30m", wakeAt.Sub(f.now))
 	}
 }
 
@@ -253,10 +253,10 @@ func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
 		}
 	}
 	if f.disableReason != "" || !skipped || f.oldestQueuedSeq() == rejectedSeq {
-		t.Errorf("disabled %q, skipped %v", f.disableReason, skipped)
+		t.Errorf("disableReason = %q, skipped = %v; want the webhook enabled and the event skipped", f.disableReason, skipped)
 	}
 	if tries > 200 {
-		t.Errorf("an event that is always refused was sent %d times", tries)
+		t.Errorf("the rejected event was sent %d times, want at most 200", tries)
 	}
 }
 
@@ -265,7 +265,7 @@ func TestStatusGoneDisablesWebhook(t *testing.T) {
 	f.emitEvents(2)
 	f.respond(f.takeDue()[0], 410)
 	if f.disableReason == "" || len(f.takeDue()) != 0 {
-		t.Errorf("after 410: %q", f.disableReason)
+		t.Errorf("after status 410: disableReason = %q, want a reason and no more deliveries", f.disableReason)
 	}
 }
 
@@ -292,7 +292,7 @@ func TestRejectedEventBlocksOnlyItsDomain(t *testing.T) {
 		f.respond(d, status)
 	}
 	if got := len(f.takeDue()); got != maxEndpointInFlight {
-		t.Errorf("%d deliveries beside the domain that waits, want %d", got, maxEndpointInFlight)
+		t.Errorf("got %d deliveries besides the blocked domain, want %d", got, maxEndpointInFlight)
 	}
 
 	f = newEndpointFixture(t, "none")
@@ -301,20 +301,20 @@ func TestRejectedEventBlocksOnlyItsDomain(t *testing.T) {
 		f.respond(d, 502)
 	}
 	if !f.isDown() || len(f.takeDue()) != 0 {
-		t.Fatal("it is not down")
+		t.Fatal("want the receiver to count as down, with no deliveries due, after it rejected all events")
 	}
 	for _, delay := range retryDelays[:3] {
 		f.now = f.now.Add(delay)
 		list := f.takeDue()
 		if len(list) != 1 {
-			t.Fatalf("%d deliveries to a receiver that is down", len(list))
+			t.Fatalf("got %d deliveries to a receiver that is down, want 1", len(list))
 		}
 		f.respond(list[0], 502)
 	}
 	f.now = f.now.Add(retryDelays[3])
 	f.respond(f.takeDue()[0], 200)
 	if got := len(f.takeDue()); got != maxEndpointInFlight {
-		t.Errorf("%d deliveries when it is back, want %d", got, maxEndpointInFlight)
+		t.Errorf("got %d deliveries after recovery, want %d", got, maxEndpointInFlight)
 	}
 }
 
@@ -324,19 +324,19 @@ func TestRestoreNoticePrecedesEvents(t *testing.T) {
 	f.emitEvents(1)
 	d := f.takeDue()[0]
 	if d.Event != nil || d.From != 0 || d.To != f.hook.After || len(f.takeDue()) != 0 {
-		t.Fatalf("after a restore it gets %+v", d)
+		t.Fatalf("first delivery after a restore = %+v, want only a restore notice", d)
 	}
 	f.respond(d, 500)
 	if len(f.takeDue()) != 0 {
-		t.Error("an event came before the receiver knew")
+		t.Error("a delivery started right after the restore notice failed, want none")
 	}
 	f.now = f.now.Add(retryDelays[0])
 	f.respond(f.takeDue()[0], 200)
 	if cursor, ok := f.cursorToCommit(); !ok || !cursor.RestoreAnnounced {
-		t.Errorf("to note: %+v %t", cursor, ok)
+		t.Errorf("cursorToCommit() = %+v, %t; want RestoreAnnounced, true", cursor, ok)
 	}
 	if list := f.takeDue(); len(list) != 1 || list[0].Event == nil {
-		t.Errorf("then it gets %+v", list)
+		t.Errorf("deliveries after the notice = %+v, want one event", list)
 	}
 }
 
@@ -365,14 +365,14 @@ func TestSlowReceiversUseBoundedSockets(t *testing.T) {
 	const receivers = 1000
 	for i := range receivers {
 		if send(fmt.Sprint("t", i)) == 0 {
-			t.Fatalf("receiver %d gets nothing", i)
+			t.Fatalf("receiver %d got no delivery, want at least 1", i)
 		}
 	}
 	if limit := inFlightThrottleLimit + receivers; tm.webhooks.inFlight > limit {
-		t.Errorf("%d events are on their way, want %d at most", tm.webhooks.inFlight, limit)
+		t.Errorf("%d deliveries are in flight, want at most %d", tm.webhooks.inFlight, limit)
 	}
 	if got := send(""); got != maxEndpointInFlight {
-		t.Errorf("the platform's receiver gets %d at once, want %d", got, maxEndpointInFlight)
+		t.Errorf("the platform's receiver got %d concurrent deliveries, want %d", got, maxEndpointInFlight)
 	}
 }
 
@@ -388,6 +388,6 @@ func TestDisableReasonIsSanitized(t *testing.T) {
 		}
 	}
 	if rejection := apply.CheckDisplayText("disable", f.disableReason); rejection != nil || !strings.Contains(f.disableReason, "x509: certificate  is valid") {
-		t.Errorf("%v: %q", rejection, f.disableReason)
+		t.Errorf("CheckDisplayText() = %v for reason %q, want nil and the sanitized error", rejection, f.disableReason)
 	}
 }

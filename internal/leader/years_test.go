@@ -56,11 +56,11 @@ func runSimulation(t *testing.T, seed uint64, duration time.Duration) {
 	for d := range sim.State().Domains(state.ID{}) {
 		// Without faults, all domains are verified and there are no issues.
 		if d.State != state.DomainVerified {
-			t.Fatalf("to begin with, %s is %s: %+v", d.Name.Host(), d.State, d.Observed)
+			t.Fatalf("before any fault, %s is %s, want verified; observations: %+v", d.Name.Host(), d.State, d.Observed)
 		}
 	}
 	if issues := sim.leader.Issues(); len(issues) > 0 {
-		t.Fatalf("to begin with, the list has %+v", issues)
+		t.Fatalf("Issues() before any fault = %+v, want none", issues)
 	}
 	for episode := 1; time.Since(start) < duration; episode++ {
 		sim.runFaultyPeriod(episode)
@@ -98,7 +98,7 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 			current[a.kind+a.subject] = since
 			if time.Since(since) > a.maxUnreported && !reported[a.subject] && !sim.wasReported(a, since) {
 				reported[a.subject] = true
-				sim.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
+				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
 			}
 		}
 		firstSeen = current
@@ -125,13 +125,13 @@ func (sim *simulation) injectRandomEvent() {
 		count("records deleted")
 		sim.setRecords(d, noRecords)
 	case 2:
-		count("records half there")
+		count("some records deleted")
 		sim.setRecords(d, func(i int) bool { return sim.rng.IntN(2) == 0 })
 	case 3, 4:
 		count("records added")
 		sim.setRecords(d, allRecords)
 	case 5:
-		count("zone dies or comes back")
+		count("zone outage toggled")
 		sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = !sim.deadZones[registrableOf(d.Name)] })
 	case 6:
 		count("domain added")
@@ -140,29 +140,29 @@ func (sim *simulation) injectRandomEvent() {
 			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setRecords(d, allRecords) })
 		}
 	case 7:
-		count("domain leaves")
+		count("domain deleted")
 		sim.apply("api", state.DeleteDomain{ID: d.ID})
 	case 8:
-		count("tenant suspended or not")
+		count("tenant suspension toggled")
 		t, _ := sim.State().Accounts().Tenant(tenant)
 		suspended := !t.Suspended
 		sim.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &suspended})
 	case 9, 10:
-		count("node silent or not")
+		count("node outage toggled")
 		sim.changeVisibility(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
 	case 11, 12:
-		count("node sees no DNS or does")
+		count("node isolation toggled")
 		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.nodeIsolated[i] = !sim.nodeIsolated[i] })
 	case 13:
-		count("resolver lies or not")
+		count("lying resolver toggled")
 		sim.changeVisibility(func() { i := sim.rng.IntN(3); sim.resolverLies[i] = !sim.resolverLies[i] })
 	case 14:
-		count("another leader")
+		count("leader change")
 		sim.endTerm()
 		time.Sleep(20 * time.Second)
 		sim.startTerm()
 	case 15:
-		count("secondary down or up")
+		count("secondary outage toggled")
 		sim.locked(func() { sim.secondaryDown = !sim.secondaryDown })
 	case 16:
 		count("secondary rejects a zone")
@@ -178,10 +178,10 @@ func (sim *simulation) injectRandomEvent() {
 		count("drill")
 		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
 	case 20:
-		count("emergency of many")
+		count("bulk emergency rotation")
 		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, StoreCompromised: sim.rng.IntN(3) == 0, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: total}})
 	case 21:
-		count("emergency of one")
+		count("single emergency rotation")
 		sim.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	case 22:
 		count("backup saved")
@@ -195,10 +195,10 @@ func (sim *simulation) injectRandomEvent() {
 		count("records moved to a wrong name")
 		sim.pointRecordsAtWrongTarget(d)
 	case 25:
-		count("secondary lags or not")
+		count("secondary lag changed")
 		sim.locked(func() { sim.transferDelay = []time.Duration{0, 2 * time.Minute, hour}[sim.rng.IntN(3)] })
 	case 26:
-		count("key generator fails or not")
+		count("key generator failure toggled")
 		sim.locked(func() { sim.keyGenFails = !sim.keyGenFails && sim.rng.IntN(2) == 0 })
 	case 27:
 		if sim.rng.IntN(4) == 0 {
@@ -294,9 +294,9 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 		works := found > 0 && !dead
 		switch {
 		case d.State == state.DomainVerified && !works:
-			kind := "a domain counts as verified, and its records are gone"
+			kind := "domain is verified although its records are missing"
 			if dead {
-				kind = fmt.Sprintf("a domain counts as verified, and its zone is dead (own servers %t)", hasOwnServers(registrableOf(d.Name)))
+				kind = fmt.Sprintf("domain is verified although its zone is dead (own servers %t)", hasOwnServers(registrableOf(d.Name)))
 			}
 			maxUnreported := 4 * day // the daily check may fall in a period when the leader is isolated
 			if dead {
@@ -304,16 +304,16 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 			}
 			list = append(list, anomaly{kind, d.Name.Host(), d, maxUnreported, ""})
 		case (d.State == state.DomainDegraded || d.State == state.DomainLost) && works:
-			list = append(list, anomaly{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour, ""})
+			list = append(list, anomaly{"domain is " + d.State.String() + " although its records exist", d.Name.Host(), d, day + 2*hour, ""})
 		}
 	}
 	st := sim.State()
 	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
 		d, _ := st.Domain(task.Domain)
-		late := anomaly{kind: "a step is late: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreported: 90 * time.Minute}
+		late := anomaly{kind: "step is overdue: " + task.Step.Kind.String(), subject: d.Name.Host(), maxUnreported: 90 * time.Minute}
 		switch {
 		case task.Expire:
-			late.kind = "a domain ends late"
+			late.kind = "domain expiry is overdue"
 		case task.Step.Kind == keys.StepRevoke:
 			// It stays due until mail servers and receivers stop using the key.
 			continue
@@ -328,7 +328,7 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 	for r := range st.Rotations().All() {
 		if r.State == state.RotationRunning && !r.Emergency && !sim.canProgress(st, r) {
 			// The API reports stalled emergencies.
-			list = append(list, anomaly{kind: "a rotation waits, and none of its domains has a step to come", subject: r.ID.String(), maxUnreported: hour})
+			list = append(list, anomaly{kind: "rotation is waiting although none of its domains has a step scheduled", subject: r.ID.String(), maxUnreported: hour})
 		}
 	}
 	return list
@@ -422,23 +422,23 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 			if dead && hasOwnServers(registrableOf(d.Name)) {
 				detail = " (its own name servers are dead)"
 			} else if dead {
-				detail = " (dead at a host that answers for others)"
+				detail = " (dead at a provider that answers for other zones)"
 			}
-			add(fmt.Sprintf("a domain is %s and should be %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, seen %+v, silent %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.UnreachableSince)
+			add(fmt.Sprintf("domain is %s, want %s%s", d.State, want, detail), "%s (mode %v), %d of %d records, dead %t, observed %+v, unreachable since %d", d.Name.Host(), d.Mode, found, total, dead, d.Observed, d.UnreachableSince)
 		}
 		if d.State == state.DomainVerified && found == total && !dead {
 			ring := d.Ring()
 			if _, ok := ring.ActiveKey(keys.RSA2048); !ok {
-				add("a domain with all records has no key that signs", "%s %+v", d.Name.Host(), ring)
+				add("domain with all records has no active key", "%s %+v", d.Name.Host(), ring)
 			} else if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
 				slots := ""
 				for _, k := range ring.Keys {
 					slots += fmt.Sprintf(" %d:%s", k.ID, k.Stage)
 				}
-				add("a domain with all records has no next key", "%s mode %v%s", d.Name.Host(), d.Mode, slots)
+				add("domain with all records has no standby key", "%s mode %v%s", d.Name.Host(), d.Mode, slots)
 			}
 			if len(ring.PendingSwitch) > 0 {
-				add("a switch is still wished for", "%s %+v", d.Name.Host(), ring.PendingSwitch)
+				add("key switch is still pending", "%s %+v", d.Name.Host(), ring.PendingSwitch)
 			}
 		}
 	}
@@ -446,36 +446,36 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 		if r.HasEnded() {
 			continue
 		}
-		add(fmt.Sprintf("a rotation is %s", r.State), "%+v", r)
+		add(fmt.Sprintf("rotation is still %s", r.State), "%+v", r)
 	}
 	late := map[string]int{}
 	for _, task := range st.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
 		d, _ := st.Domain(task.Domain)
-		step := "end"
+		step := "expiry"
 		if !task.Expire {
 			step = task.Step.Kind.String()
 		}
-		late[fmt.Sprintf("a step is overdue: %s, at a domain that is %s", step, d.State)]++
+		late[fmt.Sprintf("step %s is overdue for a domain that is %s", step, d.State)]++
 	}
 	for k, n := range late {
 		add(k, "%d", n)
 	}
 	for _, wait := range sim.leader.PropagationWaits() {
-		add("a key waits for "+wait.Node, "since %s: %s", time.Unix(wait.Since, 0).UTC(), wait.Reason)
+		add("key still waits for "+wait.Node, "since %s: %s", time.Unix(wait.Since, 0).UTC(), wait.Reason)
 	}
 	for _, issue := range sim.leader.Issues() {
-		add("the list has "+issue.Code, "%s", issue.Message)
+		add("unexpected issue "+issue.Code, "%s", issue.Message)
 	}
 	for _, s := range sim.leader.LocalSecondaryStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
-			add("a secondary is behind", "%+v", s)
+			add("secondary is behind", "%+v", s)
 		}
 	}
 	sim.locked(func() {
 		for apex, serial := range sim.servedByNodes(st).serials {
 			if data := sim.secondaryZones[apex]; (data == nil || data.serials[apex] != serial) && now-st.Time() > 60 {
 				// Allow a minute for the transfer of the last change.
-				add("the secondary does not have what the nodes have", "%s", apex.Host())
+				add("secondary's serial differs from the nodes'", "%s", apex.Host())
 			}
 		}
 	})
@@ -483,11 +483,11 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	checker.mu.Lock()
 	defer checker.mu.Unlock()
 	if checker.numBlockedSwitches > 0 || checker.counts.preserved > 0 {
-		add("the leader waits for DNS checks", "%d awaited, %d preserved", checker.numBlockedSwitches, checker.counts.preserved)
+		add("DNS checks are still outstanding", "%d blocked switches, %d preserved", checker.numBlockedSwitches, checker.counts.preserved)
 	}
 	for id, e := range checker.entries {
 		if d, ok := st.Domain(id); ok && e.failure != nil {
-			add("bad news waits for a second check, at a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.failure.since, 0).UTC())
+			add("failure is still unconfirmed for a domain that is "+d.State.String(), "%s since %s", d.Name.Host(), time.Unix(e.failure.since, 0).UTC())
 		}
 	}
 	return list

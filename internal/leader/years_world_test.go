@@ -213,7 +213,7 @@ func (sim *simulation) checkExpiry(after state.State, id state.ID) {
 	}
 	sim.countEvent("pending domain ended")
 	if found, total, deadZones := sim.actualRecords(d); found == total && !deadZones && sim.numNodesSeeingDNS() > 0 {
-		sim.t.Errorf("%s: %s ended, and all of its records were there", nowString(), d.Name.Host())
+		sim.t.Errorf("%s: %s expired although all its records exist", nowString(), d.Name.Host())
 	}
 }
 
@@ -232,7 +232,7 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if data := sim.secondaryCopyOf(name); data != nil && data.keyRecords[name] != k.Payload && !oldRing.PendingSwitch[k.Algorithm].IsEmergency() {
-		sim.t.Errorf("%s: %s signs with key %d, and the secondary does not have it", nowString(), d.Name.Host(), k.ID)
+		sim.t.Errorf("%s: %s signs with key %d, which the secondary does not serve", nowString(), d.Name.Host(), k.ID)
 	}
 	var removedAt time.Time
 	for _, r := range d.CustomerRecords() {
@@ -261,7 +261,7 @@ func (sim *simulation) checkKeySwitch(old, d *state.Domain, cmd state.Command) {
 		// Receivers cannot find the stolen key either.
 	case !removedAt.IsZero() && (sim.deadZones[registrableOf(d.Name)] || sim.nodeIsolated != [3]bool{} || sim.resolverLies != [3]bool{} || time.Since(laterTime(removedAt, sim.lastBlindSpot)) < detectionDelay):
 	default:
-		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
+		sim.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, whose record was removed at %s", nowString(), cmd, d.Name.Host(), d.Mode, d.State, k.ID, removedAt.UTC())
 	}
 }
 
@@ -296,7 +296,7 @@ func (sim *simulation) Propose(ctx context.Context, actor cluster.Actor, command
 	noQuorum := sim.nodeDown[1] && sim.nodeDown[2]
 	sim.envMu.Unlock()
 	if noQuorum {
-		return nil, 0, errors.New("no majority")
+		return nil, 0, errors.New("no quorum")
 	}
 	return sim.apply(actor.ID, commands...), sim.State().Index(), nil
 }
@@ -360,7 +360,7 @@ func (sim *simulation) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id 
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if sim.keyGenFails {
-		return nil, errors.New("the key generator fails")
+		return nil, errors.New("key generator failed")
 	}
 	place, err := d.Ring().NextPlacement(algorithms[0], time.Now().Unix())
 	if err != nil {
@@ -430,7 +430,7 @@ func (sim *simulation) querySerial(_ context.Context, _ netip.Addr, _ *platform.
 		return 0, errors.New("no reply")
 	}
 	if sim.secondaryZones[apex] == nil {
-		return 0, errors.New("it has no such zone")
+		return 0, errors.New("no such zone")
 	}
 	return sim.secondaryZones[apex].serials[apex], nil
 }
@@ -496,7 +496,7 @@ func (sim *simulation) addDomain() *state.Domain {
 	name := parseName(sim.t, fmt.Sprintf("send.c%d.test.", sim.numDomainsCreated))
 	r := sim.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", sim.rng.IntN(3)), Pool: "default", RegisteredDomain: registrableOf(name), PaidDomain: registrableOf(name)})
 	if r[0].Rejection != nil {
-		sim.t.Fatalf("a new domain is refused: %v", r[0].Rejection)
+		sim.t.Fatalf("AddDomain was rejected: %v", r[0].Rejection)
 	}
 	d, _ := sim.State().Domain(id)
 	return d
