@@ -16,23 +16,23 @@ import (
 // emergencyWait is how long a stolen key stays valid while the vendor lacks its successor. After an
 // emergency for 10,000 domains, a vendor that allows one call per second needs six hours to confirm
 // all new keys.
-const emergencyWait = "12h"
+const emergencyRevocationDelay = "12h"
 
 var vendors = map[string]struct {
 	// configure sets the SPF record and bounce hosts for an account in a region.
-	configure func(p *api.PoolSpec, region string) error
-	ownKeys   bool
+	configure  func(p *api.PoolSpec, region string) error
+	hasOwnKeys bool
 }{
-	"ses":      {configure: sesPool},
-	"mailgun":  {configure: mailgunPool},
-	"postmark": {configure: postmarkPool, ownKeys: true},
+	"ses":      {configure: configureSESPool},
+	"mailgun":  {configure: configureMailgunPool},
+	"postmark": {configure: configurePostmarkPool, hasOwnKeys: true},
 }
 
 // Names returns the names of the supported vendors in sorted order.
 func Names() []string { return slices.Sorted(maps.Keys(vendors)) }
 
 // HasOwnKeys reports whether a vendor signs with its own keys, which authd only publishes.
-func HasOwnKeys(name string) bool { return vendors[name].ownKeys }
+func HasOwnKeys(name string) bool { return vendors[name].hasOwnKeys }
 
 // ConfigurePool changes p to send through the named vendor, with an account in region.
 // To the nodes, the result is an ordinary set of pool settings.
@@ -45,25 +45,25 @@ func ConfigurePool(p *api.PoolSpec, name, region string) error {
 	if err := vendor.configure(p, region); err != nil {
 		return fmt.Errorf("--region: %w", err)
 	}
-	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyTimeout = "~all", []string{"rsa2048"}, emergencyWait
+	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyTimeout = "~all", []string{"rsa2048"}, emergencyRevocationDelay
 	return nil
 }
 
 // awsRegion is the form of a region's name, such as eu-central-1 or us-gov-west-1.
-var awsRegion = regexp.MustCompile(`^[a-z]{2}(-[a-z]+)+-[0-9]$`)
+var awsRegionPattern = regexp.MustCompile(`^[a-z]{2}(-[a-z]+)+-[0-9]$`)
 
-const sesBounces, sesHosts = "feedback-smtp.", ".amazonses.com."
+const sesBouncePrefix, sesBounceSuffix = "feedback-smtp.", ".amazonses.com."
 
-func sesPool(p *api.PoolSpec, region string) error {
-	if !awsRegion.MatchString(region) {
+func configureSESPool(p *api.PoolSpec, region string) error {
+	if !awsRegionPattern.MatchString(region) {
 		return fmt.Errorf("%q: want the region of your SES account, such as eu-central-1", region)
 	}
 	p.RequiresExactFrom, p.SPF = true, []string{"include:amazonses.com"}
-	p.MX = []api.MX{{Preference: 10, Host: sesBounces + region + sesHosts}}
+	p.MX = []api.MX{{Preference: 10, Host: sesBouncePrefix + region + sesBounceSuffix}}
 	return nil
 }
 
-func mailgunPool(p *api.PoolSpec, region string) error {
+func configureMailgunPool(p *api.PoolSpec, region string) error {
 	suffix, ok := map[string]string{"us": ".mailgun.org.", "eu": ".eu.mailgun.org."}[region]
 	if !ok {
 		return fmt.Errorf("%q: want us or eu, where your domains at Mailgun are", region)
@@ -74,7 +74,7 @@ func mailgunPool(p *api.PoolSpec, region string) error {
 }
 
 // postmarkPool sets nothing: Postmark uses bounce hosts of its own, and its SPF records are there.
-func postmarkPool(p *api.PoolSpec, region string) error {
+func configurePostmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
 		return errors.New("no regions exist at Postmark: leave it out")
 	}

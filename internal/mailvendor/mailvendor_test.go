@@ -7,12 +7,12 @@ import (
 	"authd/api"
 )
 
-func TestPoolsNeedAVendorAndARegionThatExist(t *testing.T) {
-	for at, want := range map[[2]string]string{
+func TestConfigurePoolRejectsUnknownVendorOrRegion(t *testing.T) {
+	for args, want := range map[[2]string]string{
 		{"ses", "eu"}: "--region", {"ses", ""}: "--region", {"mailgun", "eu-central-1"}: "--region", {"postmark", "eu"}: "no regions", {"other", "eu"}: "want mailgun, postmark, ses or none",
 	} {
-		if err := ConfigurePool(new(api.PoolSpec), at[0], at[1]); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v: %v, want %s", at, err, want)
+		if err := ConfigurePool(new(api.PoolSpec), args[0], args[1]); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v: %v, want %s", args, err, want)
 		}
 	}
 }
