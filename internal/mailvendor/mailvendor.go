@@ -13,9 +13,9 @@ import (
 	"authd/api"
 )
 
-// emergencyWait is how long a stolen key stays valid while the vendor lacks its successor. After an
-// emergency for 10,000 domains, a vendor that allows one call per second needs six hours to confirm
-// all new keys.
+// emergencyRevocationDelay is how long a stolen key stays valid while the vendor lacks its
+// successor. After an emergency rotation of 10,000 domains, a vendor that allows one call per
+// second needs six hours to confirm all new keys.
 const emergencyRevocationDelay = "12h"
 
 var vendors = map[string]struct {
@@ -49,7 +49,7 @@ func ConfigurePool(p *api.PoolSpec, name, region string) error {
 	return nil
 }
 
-// awsRegion is the form of a region's name, such as eu-central-1 or us-gov-west-1.
+// awsRegionPattern matches the name of an AWS region, such as eu-central-1 or us-gov-west-1.
 var awsRegionPattern = regexp.MustCompile(`^[a-z]{2}(-[a-z]+)+-[0-9]$`)
 
 const sesBouncePrefix, sesBounceSuffix = "feedback-smtp.", ".amazonses.com."
@@ -73,7 +73,8 @@ func configureMailgunPool(p *api.PoolSpec, region string) error {
 	return nil
 }
 
-// postmarkPool sets nothing: Postmark uses bounce hosts of its own, and its SPF records are there.
+// configurePostmarkPool clears the SPF and MX settings, because Postmark uses its own bounce hosts
+// and publishes the SPF records there.
 func configurePostmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
 		return errors.New("no regions exist at Postmark: leave it out")
