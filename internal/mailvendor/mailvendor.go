@@ -66,7 +66,7 @@ func configureSESPool(p *api.PoolSpec, region string) error {
 func configureMailgunPool(p *api.PoolSpec, region string) error {
 	suffix, ok := map[string]string{"us": ".mailgun.org.", "eu": ".eu.mailgun.org."}[region]
 	if !ok {
-		return fmt.Errorf("%q: want us or eu, where your domains at Mailgun are", region)
+		return fmt.Errorf("%q: want us or eu, the region of your Mailgun domains", region)
 	}
 	p.SPF = []string{"include:mailgun.org"}
 	p.MX = []api.MX{{Preference: 10, Host: "mxa" + suffix}, {Preference: 10, Host: "mxb" + suffix}}
@@ -77,7 +77,7 @@ func configureMailgunPool(p *api.PoolSpec, region string) error {
 // and publishes the SPF records there.
 func configurePostmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
-		return errors.New("no regions exist at Postmark: leave it out")
+		return errors.New("there are no regions at Postmark: omit the flag")
 	}
 	p.SPF, p.MX, p.RequiresExactFrom = nil, nil, true
 	return nil

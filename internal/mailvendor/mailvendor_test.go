@@ -12,7 +12,7 @@ func TestConfigurePoolRejectsUnknownVendorOrRegion(t *testing.T) {
 		{"ses", "eu"}: "--region", {"ses", ""}: "--region", {"mailgun", "eu-central-1"}: "--region", {"postmark", "eu"}: "no regions", {"other", "eu"}: "want mailgun, postmark, ses or none",
 	} {
 		if err := ConfigurePool(new(api.PoolSpec), args[0], args[1]); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v: %v, want %s", args, err, want)
+			t.Errorf("ConfigurePool(%q, %q) = %v, want an error containing %q", args[0], args[1], err, want)
 		}
 	}
 }
