@@ -16,25 +16,25 @@ import (
 )
 
 // certify gets a certificate by ACME (RFC 8555). All nodes have the same account at the CA, because its key follows from the root secret.
-func (s *process) certify(ctx context.Context, r leader.CertificateRequest) (reply leader.CertificateResult, err error) {
-	seed, err := s.node.Keyring.DerivedKey("ACME account")
+func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateRequest) (result leader.CertificateResult, err error) {
+	seed, err := p.node.Keyring.DerivedKey("ACME account")
 	if err != nil {
-		return reply, err
+		return result, err
 	}
-	account, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed[:])
+	accountKey, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed[:])
 	if err != nil {
-		return reply, fmt.Errorf("making the key of the account at the CA: %w", err)
+		return result, fmt.Errorf("making the key of the account at the CA: %w", err)
 	}
-	client := &acme.Client{Key: account, DirectoryURL: r.CA, UserAgent: "authd/" + buildinfo.String()}
-	reply.Chain, reply.Key, err = order(ctx, client, r)
-	if refused, ok := errors.AsType[*acme.Error](err); ok {
-		reply.RetryAfter, _ = acme.RateLimit(refused)
+	client := &acme.Client{Key: accountKey, DirectoryURL: r.CA, UserAgent: "authd/" + buildinfo.String()}
+	result.Chain, result.Key, err = orderCertificate(ctx, client, r)
+	if acmeErr, ok := errors.AsType[*acme.Error](err); ok {
+		result.RetryAfter, _ = acme.RateLimit(acmeErr)
 	}
-	return reply, err
+	return result, err
 }
 
 // order asks the CA for a certificate with a new key.
-func order(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (chain [][]byte, key []byte, err error) {
+func orderCertificate(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (chain [][]byte, key []byte, err error) {
 	if _, err := ca.Register(ctx, &acme.Account{}, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, nil, fmt.Errorf("opening an account at the CA: %w", err)
 	}
@@ -46,7 +46,7 @@ func order(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (c
 	if err != nil {
 		return nil, nil, fmt.Errorf("ordering a certificate: %w", err)
 	}
-	if err := prove(ctx, ca, order, r); err != nil {
+	if err := completeChallenges(ctx, ca, order, r); err != nil {
 		return nil, nil, err
 	}
 	if order, err = ca.WaitOrder(ctx, order.URI); err != nil {
@@ -56,11 +56,11 @@ func order(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (c
 	if err != nil {
 		return nil, nil, err
 	}
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: hosts}, private)
+	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: hosts}, private)
 	if err != nil {
 		return nil, nil, err
 	}
-	if chain, _, err = ca.CreateCertFromOrder(ctx, order, request, true); err != nil {
+	if chain, _, err = ca.CreateCertFromOrder(ctx, order, csr, true); err != nil {
 		return nil, nil, fmt.Errorf("getting the certificate from the CA: %w", err)
 	}
 	key, err = x509.MarshalPKCS8PrivateKey(private)
@@ -68,29 +68,29 @@ func order(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (c
 }
 
 // prove shows the CA that the names of an order are ours. It may remember that of some, from the last time.
-func prove(ctx context.Context, ca *acme.Client, order *acme.Order, r leader.CertificateRequest) error {
-	open, texts := map[string]*acme.Challenge{}, map[string]string{}
+func completeChallenges(ctx context.Context, ca *acme.Client, order *acme.Order, r leader.CertificateRequest) error {
+	pending, txtRecords := map[string]*acme.Challenge{}, map[string]string{}
 	for _, url := range order.AuthzURLs {
-		name, err := ca.GetAuthorization(ctx, url)
+		authz, err := ca.GetAuthorization(ctx, url)
 		if err != nil {
 			return fmt.Errorf("asking the CA what it wants to see: %w", err)
 		}
-		for _, c := range name.Challenges {
-			if name.Status != acme.StatusValid && c.Type == "dns-01" {
-				open[url] = c
-				if texts[name.Identifier.Value], err = ca.DNS01ChallengeRecord(c.Token); err != nil {
+		for _, c := range authz.Challenges {
+			if authz.Status != acme.StatusValid && c.Type == "dns-01" {
+				pending[url] = c
+				if txtRecords[authz.Identifier.Value], err = ca.DNS01ChallengeRecord(c.Token); err != nil {
 					return err
 				}
 			}
 		}
 	}
-	if len(open) == 0 {
+	if len(pending) == 0 {
 		return nil
 	}
-	if err := r.PublishChallenges(ctx, texts); err != nil {
+	if err := r.PublishChallenges(ctx, txtRecords); err != nil {
 		return err
 	}
-	for url, c := range open {
+	for url, c := range pending {
 		if _, err := ca.Accept(ctx, c); err != nil {
 			return fmt.Errorf("asking the CA to look: %w", err)
 		}

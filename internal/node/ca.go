@@ -29,8 +29,8 @@ type CA struct {
 // authorityLife: a CA outlives the cluster. Nodes renew their own certificates,
 // which last for cluster.CertificateLife.
 const (
-	authorityLife = 20 * 365 * 24 * time.Hour
-	clockSlack    = time.Hour // nodes' clocks may be behind the one that signed
+	caLifetime   = 20 * 365 * 24 * time.Hour
+	maxClockSkew = time.Hour // nodes' clocks may be behind the one that signed
 )
 
 // OpenAuthority reads DIR/ca.pem and DIR/ca.key, or makes them.
@@ -38,7 +38,7 @@ func OpenCA(dir, clusterName string) (*CA, error) {
 	certPath, keyPath := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
 	if errors.Is(err, os.ErrNotExist) {
-		if err := newAuthority(certPath, keyPath, clusterName); err != nil {
+		if err := createCA(certPath, keyPath, clusterName); err != nil {
 			return nil, fmt.Errorf("making a CA: %w", err)
 		}
 		pair, err = tls.LoadX509KeyPair(certPath, keyPath)
@@ -57,7 +57,7 @@ func OpenCA(dir, clusterName string) (*CA, error) {
 	return &CA{cert: pair.Leaf, key: key, pem: text}, nil
 }
 
-func newAuthority(certPath, keyPath, name string) error {
+func createCA(certPath, keyPath, name string) error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
@@ -65,8 +65,8 @@ func newAuthority(certPath, keyPath, name string) error {
 	now := time.Now()
 	template := &x509.Certificate{ // x509 chooses a random serial number
 		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             now.Add(-clockSlack),
-		NotAfter:              now.Add(authorityLife),
+		NotBefore:             now.Add(-maxClockSkew),
+		NotAfter:              now.Add(caLifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
@@ -76,13 +76,13 @@ func newAuthority(certPath, keyPath, name string) error {
 	if err != nil {
 		return err
 	}
-	return writePair(certPath, keyPath, der, key)
+	return writeKeyPair(certPath, keyPath, der, key)
 }
 
 // Issue writes a node's certificate and key unless both are there. Its name is
 // the node's id, so that peers know whom they talk to; hosts are the addresses
 // under which its API is reached.
-func (a *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) error {
+func (ca *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) error {
 	if _, err := tls.LoadX509KeyPair(certPath, keyPath); err == nil {
 		return nil
 	} else if !errors.Is(err, os.ErrNotExist) {
@@ -92,11 +92,11 @@ func (a *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) 
 	if err != nil {
 		return fmt.Errorf("certificate of %s: %w", id, err)
 	}
-	der, err := cluster.IssueCertificate(a.cert, a.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLifetime))
+	der, err := cluster.IssueCertificate(ca.cert, ca.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLifetime))
 	if err != nil {
 		return err // it says whose
 	}
-	if err := writePair(certPath, keyPath, der, key); err != nil {
+	if err := writeKeyPair(certPath, keyPath, der, key); err != nil {
 		return fmt.Errorf("certificate of %s: %w", id, err)
 	}
 	return nil
@@ -104,7 +104,7 @@ func (a *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) 
 
 // writePair writes the key before the certificate: a pair whose certificate is
 // there is whole.
-func writePair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) error {
+func writeKeyPair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) error {
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return err
@@ -118,44 +118,44 @@ func writePair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) erro
 	if err := CreateSecretFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})); err != nil {
 		return err
 	}
-	return newFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
+	return createFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
 }
 
 // sealedBlock is the CA's key as nodes get it: sealed under the key-encryption key.
-const sealedBlock = "AUTHD SEALED KEY"
+const sealedKeyPEMType = "AUTHD SEALED KEY"
 
 // Seal writes the CA for the nodes that found the cluster, unless it is there: they
 // put it into the cluster's state, so that any node can issue certificates.
-func (a *CA) WriteSealed(path string, keks keys.KEKStore) error {
+func (ca *CA) WriteSealed(path string, keks keys.KEKStore) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
 	versions := keks.Versions()
-	sealed, err := cluster.SealCA(keks, versions[len(versions)-1], a.cert, a.key)
+	sealed, err := cluster.SealCA(keks, versions[len(versions)-1], ca.cert, ca.key)
 	if err != nil {
 		return err
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: sealed.Certificate})
-	text = append(text, pem.EncodeToMemory(&pem.Block{Type: sealedBlock, Bytes: sealed.SealedKey})...)
+	text = append(text, pem.EncodeToMemory(&pem.Block{Type: sealedKeyPEMType, Bytes: sealed.SealedKey})...)
 	return CreateSecretFile(path, text)
 }
 
 // readAuthority reads what seal wrote.
-func readAuthority(path string) (a nodes.CA, err error) {
+func readSealedCA(path string) (sealed nodes.CA, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return a, fmt.Errorf("reading bootstrap.authority_file: %w", err)
+		return sealed, fmt.Errorf("reading bootstrap.authority_file: %w", err)
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch block.Type {
 		case "CERTIFICATE":
-			a.Certificate = block.Bytes
-		case sealedBlock:
-			a.SealedKey = block.Bytes
+			sealed.Certificate = block.Bytes
+		case sealedKeyPEMType:
+			sealed.SealedKey = block.Bytes
 		}
 	}
-	if len(a.Certificate) == 0 || len(a.SealedKey) == 0 {
-		return a, fmt.Errorf("reading bootstrap.authority_file: %s holds no certificate with its sealed key: take it from the directory of authd start --files", path)
+	if len(sealed.Certificate) == 0 || len(sealed.SealedKey) == 0 {
+		return sealed, fmt.Errorf("reading bootstrap.authority_file: %s holds no certificate with its sealed key: take it from the directory of authd start --files", path)
 	}
-	return a, nil
+	return sealed, nil
 }

@@ -12,29 +12,29 @@ import (
 )
 
 // certified makes a node's link TLS with a CA in its own directory.
-func certified(t *testing.T, dir, id string) *tls.Config {
+func newPeerTLSConfig(t *testing.T, dir, id string) *tls.Config {
 	t.Helper()
 	ca, err := OpenCA(dir, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := linkConfig{
+	c := peerConfig{
 		CAFile: filepath.Join(dir, "ca.pem"), CertFile: filepath.Join(dir, id+".pem"), KeyFile: filepath.Join(dir, id+".key"),
 	}
 	if err := ca.IssueNodeCertificate(c.CertFile, c.KeyFile, id, []string{"127.0.0.1", "node.example"}); err != nil {
 		t.Fatal(err)
 	}
-	who, err := cluster.OpenIdentity(cluster.IdentityConfig{
+	identity, err := cluster.OpenIdentity(cluster.IdentityConfig{
 		ID: id, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, RenewedFile: filepath.Join(dir, id+".renewed"), Now: time.Now,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return who.TLSConfig()
+	return identity.TLSConfig()
 }
 
 // shake makes a handshake and returns what either side made of it.
-func shake(t *testing.T, server, client *tls.Config, name string) (serverErr, clientErr error) {
+func handshake(t *testing.T, server, client *tls.Config, name string) (serverErr, clientErr error) {
 	t.Helper()
 	a, b := net.Pipe()
 	defer a.Close()
@@ -57,39 +57,39 @@ func shake(t *testing.T, server, client *tls.Config, name string) (serverErr, cl
 	return <-done, clientErr
 }
 
-func TestNodesOfOneCATrustEachOtherByName(t *testing.T) {
+func TestPeersVerifyEachOtherByNodeID(t *testing.T) {
 	dir := t.TempDir()
-	one, two := certified(t, dir, "node-1"), certified(t, dir, "node-2")
-	if s, c := shake(t, one, two, "node-1"); s != nil || c != nil {
+	node1, node2 := newPeerTLSConfig(t, dir, "node-1"), newPeerTLSConfig(t, dir, "node-2")
+	if s, c := handshake(t, node1, node2, "node-1"); s != nil || c != nil {
 		t.Errorf("node-2 to node-1: server %v, client %v", s, c)
 	}
-	if _, c := shake(t, one, two, "node-3"); c == nil {
+	if _, c := handshake(t, node1, node2, "node-3"); c == nil {
 		t.Error("node-1 passed for node-3")
 	}
 }
 
-func TestANodeOfAnotherCAIsRefused(t *testing.T) {
-	ours, theirs := certified(t, t.TempDir(), "node-1"), certified(t, t.TempDir(), "node-1")
-	if s, c := shake(t, ours, theirs, "node-1"); s == nil && c == nil {
+func TestPeerFromAnotherCAIsRejected(t *testing.T) {
+	ours, theirs := newPeerTLSConfig(t, t.TempDir(), "node-1"), newPeerTLSConfig(t, t.TempDir(), "node-1")
+	if s, c := handshake(t, ours, theirs, "node-1"); s == nil && c == nil {
 		t.Error("a certificate of another CA was taken")
 	}
-	stranger := theirs.Clone()
-	stranger.RootCAs = ours.RootCAs // it trusts us; we must not trust it
-	if s, _ := shake(t, ours, stranger, "node-1"); s == nil {
+	foreign := theirs.Clone()
+	foreign.RootCAs = ours.RootCAs // it trusts us; we must not trust it
+	if s, _ := handshake(t, ours, foreign, "node-1"); s == nil {
 		t.Error("a client with a certificate of another CA was taken")
 	}
-	stranger.GetClientCertificate = nil
-	if s, _ := shake(t, ours, stranger, "node-1"); s == nil {
+	foreign.GetClientCertificate = nil
+	if s, _ := handshake(t, ours, foreign, "node-1"); s == nil {
 		t.Error("a client without a certificate was taken")
 	}
 }
 
-func TestAnInterruptedIssueIsCompleted(t *testing.T) {
+func TestOpenCARecoversFromInterruptedWrite(t *testing.T) {
 	dir := t.TempDir()
 	if err := CreateSecretFile(filepath.Join(dir, "ca.key"), []byte("half")); err != nil {
 		t.Fatal(err)
 	}
-	certified(t, dir, "node-1")
+	newPeerTLSConfig(t, dir, "node-1")
 	info, err := os.Stat(filepath.Join(dir, "node-1.key"))
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the key's mode is %v (%v)", info.Mode(), err)

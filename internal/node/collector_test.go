@@ -2,11 +2,11 @@ package node
 
 import "testing"
 
-func TestGrowthLeavesRoomOfAFixedSize(t *testing.T) {
+func TestGCPercentKeepsFixedHeadroom(t *testing.T) {
 	for live, want := range map[uint64]int{
-		0: mostGrowth, 20 << 20: mostGrowth, 64 << 20: 200, heapRoom: 100, 2 * heapRoom: 50, 4 * heapRoom: 25, 3 << 30: leastGrowth, 64 << 30: leastGrowth,
+		0: maxGCPercent, 20 << 20: maxGCPercent, 64 << 20: 200, heapHeadroom: 100, 2 * heapHeadroom: 50, 4 * heapHeadroom: 25, 3 << 30: minGCPercent, 64 << 30: minGCPercent,
 	} {
-		if got := growth(heapRoom, live); got != want {
+		if got := gcPercentFor(heapHeadroom, live); got != want {
 			t.Errorf("%d MiB live: %d %%, want %d", live>>20, got, want)
 		}
 	}

@@ -26,7 +26,7 @@ type nodeConfig struct {
 	API       apiConfig       `toml:"api"`
 	Pages     pagesConfig     `toml:"pages"`
 	Reports   reportsConfig   `toml:"reports"`
-	Peer      linkConfig      `toml:"link"`
+	Peer      peerConfig      `toml:"link"`
 	Keys      keysConfig      `toml:"keys"`
 	Verify    verifyConfig    `toml:"verify"`
 	Webhooks  webhooksConfig  `toml:"webhooks"`
@@ -36,7 +36,7 @@ type nodeConfig struct {
 }
 
 type dnsConfig struct {
-	Listen         addresses       `toml:"listen"`
+	Listen         configAddrs     `toml:"listen"`
 	Workers        int             `toml:"workers"`
 	NSID           string          `toml:"nsid"`
 	CatchUpTimeout duration        `toml:"catch_up"`
@@ -55,13 +55,13 @@ type rateLimitConfig struct {
 }
 
 type apiConfig struct {
-	Listen   addresses `toml:"listen"`
-	CertFile string    `toml:"cert_file"`
-	KeyFile  string    `toml:"key_file"`
+	Listen   configAddrs `toml:"listen"`
+	CertFile string      `toml:"cert_file"`
+	KeyFile  string      `toml:"key_file"`
 }
 
 type pagesConfig struct {
-	Listen          addresses      `toml:"listen"`
+	Listen          configAddrs    `toml:"listen"`
 	CertFile        string         `toml:"cert_file"`
 	KeyFile         string         `toml:"key_file"`
 	Proxies         []netip.Prefix `toml:"proxies"`
@@ -80,11 +80,11 @@ type loginConfig struct {
 }
 
 type reportsConfig struct {
-	Listen  addresses `toml:"listen"`
-	SaveDir string    `toml:"save"`
+	Listen  configAddrs `toml:"listen"`
+	SaveDir string      `toml:"save"`
 }
 
-type linkConfig struct {
+type peerConfig struct {
 	Listen    string `toml:"listen"`
 	Advertise string `toml:"advertise"`
 	CAFile    string `toml:"ca_file"`
@@ -99,7 +99,7 @@ type keysConfig struct {
 }
 
 type verifyConfig struct {
-	Resolvers  addresses      `toml:"resolvers"`
+	Resolvers  configAddrs    `toml:"resolvers"`
 	Timeout    duration       `toml:"timeout"`
 	ServerPort uint16         `toml:"server_port"`
 	Allow      []netip.Prefix `toml:"allow"`
@@ -143,26 +143,26 @@ func LoadConfig(path string) (*nodeConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := readConfig(path, text, path)
+	c, err := decodeConfig(path, text, path)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkSecrets(); err != nil {
+	if err := c.checkFilePermissions(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
 }
 
 // readConfig reads and checks the text of a file. It looks at no other file. Paths are relative to that of node.
-func readConfig(path string, text []byte, node string) (*nodeConfig, error) {
+func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, error) {
 	c, err := parseConfig(path, text)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.resolve(filepath.Dir(node)); err != nil {
+	if err := c.resolvePaths(filepath.Dir(configPath)); err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
-	if err := c.check(); err != nil {
+	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
@@ -174,22 +174,22 @@ func parseConfig(path string, text []byte) (*nodeConfig, error) {
 	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
-	c.addPorts()
+	c.setDefaultPorts()
 	return c, nil
 }
 
 // credentialKEK is the name of the systemd credential that holds the
 // key-encryption keys where keys.kek_file is left out (LoadCredential=kek:…).
-const credentialKEK = "kek"
+const kekCredentialName = "kek"
 
 // resolve makes paths absolute, against the directory of the file.
-func (c *nodeConfig) resolve(dir string) error {
+func (c *nodeConfig) resolvePaths(dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return err
 	}
 	if credentials := os.Getenv("CREDENTIALS_DIRECTORY"); c.Keys.KEKFile == "" && len(c.Keys.KEKCommand) == 0 && credentials != "" {
-		c.Keys.KEKFile = filepath.Join(credentials, credentialKEK)
+		c.Keys.KEKFile = filepath.Join(credentials, kekCredentialName)
 	}
 	for _, p := range []*string{
 		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.TranslationsDir, &c.Pages.Login.ClientSecretFile,

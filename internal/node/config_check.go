@@ -17,10 +17,10 @@ import (
 )
 
 // check refuses what cannot work, by key.
-func (c *nodeConfig) check() error {
+func (c *nodeConfig) validate() error {
 	for _, required := range []struct {
 		key   string
-		given bool
+		isSet bool
 	}{
 		{"id", c.ID != ""},
 		{"data_dir", c.DataDir != ""},
@@ -32,7 +32,7 @@ func (c *nodeConfig) check() error {
 		{"link.key_file", c.Peer.KeyFile != ""},
 		{"keys.kek_file", c.Keys.KEKFile != "" || len(c.Keys.KEKCommand) > 0},
 	} {
-		if !required.given {
+		if !required.isSet {
 			return fmt.Errorf("%s: missing", required.key)
 		}
 	}
@@ -52,7 +52,7 @@ func (c *nodeConfig) check() error {
 		section, cert, key string
 		listen             []netip.AddrPort
 	}{
-		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.ports()}, {"pages", c.Pages.CertFile, c.Pages.KeyFile, c.Pages.Listen.ports()},
+		{"api", c.API.CertFile, c.API.KeyFile, c.API.Listen.addrPorts()}, {"pages", c.Pages.CertFile, c.Pages.KeyFile, c.Pages.Listen.addrPorts()},
 	} {
 		if err := checkTLS(s.section, s.cert, s.key, s.listen); err != nil {
 			return err
@@ -75,14 +75,14 @@ func (c *nodeConfig) check() error {
 	if err := c.checkBootstrap(); err != nil {
 		return err
 	}
-	_, err := c.Log.logger(io.Discard)
+	_, err := c.Log.newLogger(io.Discard)
 	return err
 }
 
 // Who keeps less of the audit than this meant something else: two files of it always stay.
 const (
-	minKeep  = duration(24 * time.Hour)
-	minAudit = byteSize(256 << 20)
+	minAuditRetention = duration(24 * time.Hour)
+	minAuditSize      = byteSize(256 << 20)
 )
 
 func (c *nodeConfig) checkNumbers() error {
@@ -95,9 +95,9 @@ func (c *nodeConfig) checkNumbers() error {
 		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.Verify.Timeout < 0:
 		return fmt.Errorf("verify.timeout: %s is negative", time.Duration(c.Verify.Timeout))
-	case c.Audit.Retention != 0 && c.Audit.Retention < minKeep:
+	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
 		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
-	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAudit:
+	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
 		return fmt.Errorf("audit.max_size: %d bytes are less than 256MiB; \"\" keeps all", c.Audit.MaxSize)
 	}
 	limit := zone.RateLimit(c.DNS.RateLimit)
@@ -108,7 +108,7 @@ func (c *nodeConfig) checkNumbers() error {
 }
 
 // allowed are networks that are asked although their addresses are not public.
-func (c *nodeConfig) allowed() []netip.Prefix {
+func (c *nodeConfig) allowedNetworks() []netip.Prefix {
 	if c.Bootstrap.VerificationOff {
 		return slices.Concat(c.Verify.Allow, devNetworks)
 	}
@@ -116,17 +116,17 @@ func (c *nodeConfig) allowed() []netip.Prefix {
 }
 
 // signed is the name of a signed zone; empty: none was given.
-func (c *verifyConfig) signed() zone.Name {
+func (c *verifyConfig) signedZone() zone.Name {
 	name, _ := zone.ParseName(c.SignedZone) // check has refused a bad one
 	return name
 }
 
 // peerAddress is where nodes ask each other whether they answer with a new key; first is what listen came to.
-func (c *dnsConfig) peerAddress(first netip.AddrPort) netip.AddrPort {
+func (c *dnsConfig) peerAddress(firstListener netip.AddrPort) netip.AddrPort {
 	if a, err := netip.ParseAddrPort(c.PeerAddress); err == nil {
 		return a
 	}
-	return first
+	return firstListener
 }
 
 // checkTLS insists on TLS wherever a token could be read off the wire.
@@ -147,7 +147,7 @@ func checkTLS(section, cert, key string, listen []netip.AddrPort) error {
 
 func (c *nodeConfig) checkBootstrap() error {
 	b := &c.Bootstrap
-	self := len(b.Members) == 0
+	includesSelf := len(b.Members) == 0
 	seen := map[string]bool{}
 	for i, m := range b.Members {
 		key := fmt.Sprintf("bootstrap.members[%d]", i)
@@ -161,13 +161,13 @@ func (c *nodeConfig) checkBootstrap() error {
 			return fmt.Errorf("%s.id: %q is there twice", key, m.ID)
 		}
 		seen[m.ID] = true
-		self = self || m.ID == c.ID
+		includesSelf = includesSelf || m.ID == c.ID
 	}
-	if !self {
+	if !includesSelf {
 		return fmt.Errorf("bootstrap.members: this node, %q, is not among them", c.ID)
 	}
 	if b.AdminTokenHash != "" {
-		if sum, err := hex.DecodeString(b.AdminTokenHash); err != nil || len(sum) != 32 {
+		if hash, err := hex.DecodeString(b.AdminTokenHash); err != nil || len(hash) != 32 {
 			return errors.New("bootstrap.admin_token_hash: not the 64 hex digits of a SHA-256")
 		}
 	}
@@ -198,19 +198,19 @@ func (c *nodeConfig) publicListener() (addr netip.AddrPort, ok bool) {
 
 // checkSecrets refuses secret files that others may read, and what others may replace:
 // whoever writes the CA's file decides who is a member.
-func (c *nodeConfig) checkSecrets() error {
+func (c *nodeConfig) checkFilePermissions() error {
 	for _, f := range []struct{ key, path string }{{"link.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
 		// What is not there is told, or made, by who opens it.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: everybody on this machine can write to %s: chmod o-w %s", f.key, f.path, f.path)
 		}
 	}
-	return checkSecret("link.key_file", c.Peer.KeyFile)
+	return checkSecretFile("link.key_file", c.Peer.KeyFile)
 }
 
 // checkSecret refuses a secret file that is not there, or that others may read. keys.OpenKEKFile does it for
 // keys.kek_file.
-func checkSecret(key, path string) error {
+func checkSecretFile(key, path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return fmt.Errorf("%s: %w", key, err)
@@ -223,9 +223,9 @@ func checkSecret(key, path string) error {
 
 // checkNodeID bounds ids to what certificates, file names and logs all bear.
 func checkNodeID(key, id string) error {
-	const maxID = 63
-	if id == "" || len(id) > maxID {
-		return fmt.Errorf("%s: %q must have 1 to %d characters", key, id, maxID)
+	const maxIDLen = 63
+	if id == "" || len(id) > maxIDLen {
+		return fmt.Errorf("%s: %q must have 1 to %d characters", key, id, maxIDLen)
 	}
 	for i := range len(id) {
 		b := id[i]

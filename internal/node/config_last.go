@@ -14,33 +14,33 @@ import (
 // configuration of its last start. The node keeps a copy of that in its data directory.
 
 // lastConfig, in the data directory, is the text of the file with which the node last started. Paths in it are relative to that file.
-const lastConfig = "authd.toml"
+const lastConfigFile = "authd.toml"
 
 // startConfig is the configuration with which a node starts.
 type startConfig struct {
 	*nodeConfig
-	path   string // the file that text was read from
-	text   []byte // as the file had it
-	broken error  // why it is that of the last start; nil: it is that of the file
+	path    string // the file that text was read from
+	text    []byte // as the file had it
+	loadErr error  // why it is that of the last start; nil: it is that of the file
 }
 
 // openConfig reads the file of a node that starts.
-func openConfig(path string) (startConfig, error) {
+func loadStartConfig(path string) (startConfig, error) {
 	text, err := tomlfile.Read(path)
 	if err == nil {
 		var c *nodeConfig
-		if c, err = readConfig(path, text, path); err == nil {
+		if c, err = decodeConfig(path, text, path); err == nil {
 			return startConfig{nodeConfig: c, path: path, text: text}, nil
 		}
 	}
-	for _, dir := range dataDirs(path, text) {
-		last := filepath.Join(dir, lastConfig)
-		text, missing := os.ReadFile(last)
-		if missing != nil {
+	for _, dir := range candidateDataDirs(path, text) {
+		last := filepath.Join(dir, lastConfigFile)
+		text, readErr := os.ReadFile(last)
+		if readErr != nil {
 			continue
 		}
-		if c, worse := readConfig(last, text, path); worse == nil && c.DataDir == dir && cluster.HasData(dir) {
-			return startConfig{nodeConfig: c, path: last, text: text, broken: err}, nil
+		if c, decodeErr := decodeConfig(last, text, path); decodeErr == nil && c.DataDir == dir && cluster.HasData(dir) {
+			return startConfig{nodeConfig: c, path: last, text: text, loadErr: err}, nil
 		}
 	}
 	return startConfig{}, err
@@ -50,7 +50,7 @@ var dataDirLine = regexp.MustCompile(`(?m)^\s*data_dir\s*=\s*["']([^"'\n]+)["']`
 
 // dataDirs are where the data may be of a node whose file cannot be read: the line in the file, and the directories that systemd
 // made for the service (systemd.exec(5)).
-func dataDirs(path string, text []byte) (dirs []string) {
+func candidateDataDirs(path string, text []byte) (dirs []string) {
 	if m := dataDirLine.FindSubmatch(text); m != nil {
 		dir := string(m[1])
 		if !filepath.IsAbs(dir) {
@@ -62,15 +62,15 @@ func dataDirs(path string, text []byte) (dirs []string) {
 }
 
 // keep writes the copy for the next start, if the file has changed.
-func (c *startConfig) keep() error {
-	path := filepath.Join(c.DataDir, lastConfig)
-	if had, err := os.ReadFile(path); err == nil && string(had) == string(c.text) {
+func (c *startConfig) saveAsLastGood() error {
+	path := filepath.Join(c.DataDir, lastConfigFile)
+	if old, err := os.ReadFile(path); err == nil && string(old) == string(c.text) {
 		return nil
 	}
-	next := path + ".new"
-	err := os.WriteFile(next, c.text, 0o600)
+	tmp := path + ".new"
+	err := os.WriteFile(tmp, c.text, 0o600)
 	if err == nil {
-		err = os.Rename(next, path)
+		err = os.Rename(tmp, path)
 	}
 	if err != nil {
 		return fmt.Errorf("copying the configuration for the next start: %w", err)

@@ -18,7 +18,7 @@ import (
 
 // goodConfig writes a directory with a good configuration, changed by edits
 // (old, new, …), and returns the path of its file.
-func goodConfig(t *testing.T, edits ...string) string {
+func writeTestConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
 	ca, err := OpenCA(dir, "test")
@@ -52,7 +52,7 @@ func goodConfig(t *testing.T, edits ...string) string {
 }
 
 func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
-	file := goodConfig(t)
+	file := writeTestConfig(t)
 	c, err := LoadConfig(file)
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +69,7 @@ func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
 	}
 }
 
-func TestConfigRefusals(t *testing.T) {
+func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 	for name, c := range map[string]struct {
 		edits []string
 		want  string // FILE stands for the file's path
@@ -122,7 +122,7 @@ func TestConfigRefusals(t *testing.T) {
 		"audit of a file":       {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			file := goodConfig(t, c.edits...)
+			file := writeTestConfig(t, c.edits...)
 			_, err := LoadConfig(file)
 			if err == nil {
 				t.Fatal("the file was taken")
@@ -134,35 +134,35 @@ func TestConfigRefusals(t *testing.T) {
 	}
 }
 
-func TestConfigNamesASignedZone(t *testing.T) {
+func TestConfigSignedZone(t *testing.T) {
 	for text, want := range map[string]string{"": "", ".": ".", "Signed.test": "signed.test."} {
-		c, err := LoadConfig(goodConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
+		c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := c.Verify.signed().String(); got != want {
+		if got := c.Verify.signedZone().String(); got != want {
 			t.Errorf("%q is %q, want %q", text, got, want)
 		}
 	}
 }
 
-func TestConfigSaysHowLongTheAuditIsKept(t *testing.T) {
-	c, err := LoadConfig(goodConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
+func TestConfigAuditRetention(t *testing.T) {
+	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
 	if err != nil || time.Duration(c.Audit.Retention) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
 		t.Errorf("%+v, %v", c, err)
 	}
-	if c, err = LoadConfig(goodConfig(t)); err != nil || c.Audit != (auditConfig{}) {
+	if c, err = LoadConfig(writeTestConfig(t)); err != nil || c.Audit != (auditConfig{}) {
 		t.Errorf("something is removed though nobody asked: %+v, %v", c, err)
 	}
 }
 
 func TestConfigMayBeginWithAByteOrderMark(t *testing.T) {
-	if _, err := LoadConfig(goodConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
+	if _, err := LoadConfig(writeTestConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestAnAddressWithoutAPortGetsTheUsualOne(t *testing.T) {
+func TestConfigAddressesGetDefaultPorts(t *testing.T) {
 	c, err := parseConfig("node.toml", []byte(`
 [dns]
 listen = ["192.0.2.1", "2001:db8::1", "[2001:db8::2]", "192.0.2.1:5301", "192.0.2.1:0"]
@@ -192,9 +192,9 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	}
 }
 
-func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
+func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	for _, name := range []string{"kek", "key.pem"} {
-		file := goodConfig(t)
+		file := writeTestConfig(t)
 		secret := filepath.Join(filepath.Dir(file), name)
 		if err := os.Chmod(secret, 0o604); err != nil {
 			t.Fatal(err)
@@ -208,25 +208,25 @@ func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
 
 // Customers' mail needs the DNS answers of a node, and these need no secret but that of the node link. A process that
 // takes over from another one is refused all the same: the old one has what the new one lacks.
-func TestANodeStartsWithoutSecretsThatItsAnswersDoNotNeed(t *testing.T) {
-	c, err := LoadConfig(goodConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
+func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
+	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &process{config: startConfig{nodeConfig: c}, now: time.Now}
-	keks, err := s.read()
-	if err != nil || len(s.lacks) != 3 || !strings.Contains(s.lacks[0].Error(), "keys.kek_file") || !strings.Contains(s.lacks[1].Error(), "api.cert_file") ||
-		!strings.Contains(s.lacks[2].Error(), "pages.login.client_secret_file") {
-		t.Fatalf("lacks %v, %v", s.lacks, err)
+	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
+	keks, err := p.readFiles()
+	if err != nil || len(p.fileErrs) != 3 || !strings.Contains(p.fileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.fileErrs[1].Error(), "api.cert_file") ||
+		!strings.Contains(p.fileErrs[2].Error(), "pages.login.client_secret_file") {
+		t.Fatalf("lacks %v, %v", p.fileErrs, err)
 	}
-	if held := keks.Versions(); len(held) != 0 {
-		t.Errorf("it holds %v", held)
+	if versions := keks.Versions(); len(versions) != 0 {
+		t.Errorf("it holds %v", versions)
 	}
 	if err := keys.CreateKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
-	if held := keks.Versions(); len(held) != 1 {
-		t.Errorf("the file is there, and it holds %v", held)
+	if versions := keks.Versions(); len(versions) != 1 {
+		t.Errorf("the file is there, and it holds %v", versions)
 	}
 	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepare(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
 		t.Errorf("taking over: %v", err)
@@ -234,13 +234,13 @@ func TestANodeStartsWithoutSecretsThatItsAnswersDoNotNeed(t *testing.T) {
 }
 
 // The next release may have other codes than the platform's own sentences.
-func TestANodeStartsWithSentencesOfAnotherRelease(t *testing.T) {
-	file := goodConfig(t, "[link]", "[pages]\nwords = \"words\"\n\n[link]")
-	words := filepath.Join(filepath.Dir(file), "words")
-	if err := os.Mkdir(words, 0o700); err != nil {
+func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
+	file := writeTestConfig(t, "[link]", "[pages]\nwords = \"words\"\n\n[link]")
+	dir := filepath.Join(filepath.Dir(file), "words")
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(words, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
@@ -250,16 +250,16 @@ func TestANodeStartsWithSentencesOfAnotherRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &process{config: startConfig{nodeConfig: c}, now: time.Now}
-	if _, err := s.read(); err != nil || strings.Contains(fmt.Sprint(s.lacks), "words") {
-		t.Errorf("it does not start, or does not take over: %v, %v", err, s.lacks)
+	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
+	if _, err := p.readFiles(); err != nil || strings.Contains(fmt.Sprint(p.fileErrs), "words") {
+		t.Errorf("it does not start, or does not take over: %v, %v", err, p.fileErrs)
 	}
 }
 
 // Whoever writes the CA's file lets nodes in; whoever writes the data directory replaces the state.
-func TestConfigRefusesWhatEverybodyMayReplace(t *testing.T) {
+func TestConfigRejectsWorldWritablePaths(t *testing.T) {
 	for name, key := range map[string]string{"ca.pem": "link.ca_file", "data": "data_dir"} {
-		file := goodConfig(t)
+		file := writeTestConfig(t)
 		path := filepath.Join(filepath.Dir(file), name)
 		if name == "data" {
 			if err := os.Mkdir(path, 0o700); err != nil {
@@ -288,17 +288,17 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUp {
-		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUp)
+	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUpTimeout {
+		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	}
-	var walk func(kind reflect.Type, table string) // "" or "dns."
-	walk = func(kind reflect.Type, table string) {
-		for i := range kind.NumField() {
-			f := kind.Field(i)
+	var walk func(typ reflect.Type, table string) // "" or "dns."
+	walk = func(typ reflect.Type, table string) {
+		for i := range typ.NumField() {
+			f := typ.Field(i)
 			key := f.Tag.Get("toml")
 			switch {
 			case key == "":
-				t.Errorf("field %s of %s has no key", f.Name, kind.Name())
+				t.Errorf("field %s of %s has no key", f.Name, typ.Name())
 			case f.Type.Kind() == reflect.Struct && f.Type != reflect.TypeFor[netip.AddrPort]():
 				if !strings.Contains(string(text), "\n["+table+key+"]\n") {
 					t.Errorf("%s has no table [%s%s]", example, table, key)
@@ -312,7 +312,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	walk(reflect.TypeFor[nodeConfig](), "")
 }
 
-func TestNobodyIsExemptWhereTheListIsEmpty(t *testing.T) {
+func TestEmptyExemptListOverridesLoopbackDefault(t *testing.T) {
 	for text, want := range map[string]bool{"": true, "[dns.rate_limit]\nexempt = []\n": false} {
 		c, err := parseConfig("node.toml", []byte(text))
 		if err != nil {

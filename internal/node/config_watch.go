@@ -29,134 +29,134 @@ import (
 // program would be started.
 
 const (
-	configPoll     = 5 * time.Second  // how often the node reads its file
-	configRecheck  = 10 * time.Minute // how often it checks an unchanged file, and all that the file names
-	configRepaired = 10 * time.Second // the same after it found a mistake
-	configTime     = time.Minute      // how long a check may take
-	maxFound       = 1000             // bytes of what a check says
+	configPollInterval       = 5 * time.Second  // how often the node reads its file
+	configRecheckInterval    = 10 * time.Minute // how often it checks an unchanged file, and all that the file names
+	badConfigRecheckInterval = 10 * time.Second // the same after it found a mistake
+	configCheckTimeout       = time.Minute      // how long a check may take
+	maxCheckOutputLen        = 1000             // bytes of what a check says
 )
 
 // shortfalls are the parts of the configuration that have no effect on the node that runs. DNS answers do not need them. The check
 // "configuration" shows them.
-type shortfalls struct {
-	mu   sync.Mutex // guards list
-	list map[string]string
-	show func(string) // the node's check; nil: there is no node yet
+type configProblems struct {
+	mu          sync.Mutex // guards list
+	byComponent map[string]string
+	publish     func(string) // the node's check; nil: there is no node yet
 }
 
 // note says why a part has no effect; nil: it has.
-func (f *shortfalls) note(part string, why error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.list == nil {
-		f.list = map[string]string{}
+func (cp *configProblems) set(component string, err error) {
+	cp.mu.Lock()
+	defer cp.mu.Unlock()
+	if cp.byComponent == nil {
+		cp.byComponent = map[string]string{}
 	}
-	delete(f.list, part)
-	if why != nil {
-		f.list[part] = why.Error()
+	delete(cp.byComponent, component)
+	if err != nil {
+		cp.byComponent[component] = err.Error()
 	}
-	f.update()
+	cp.publishLocked()
 }
 
-func (f *shortfalls) has(part string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.list[part] != ""
+func (cp *configProblems) has(component string) bool {
+	cp.mu.Lock()
+	defer cp.mu.Unlock()
+	return cp.byComponent[component] != ""
 }
 
 // to shows all to a node.
-func (f *shortfalls) to(show func(string)) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.show = show
-	f.update()
+func (cp *configProblems) setPublisher(publish func(string)) {
+	cp.mu.Lock()
+	defer cp.mu.Unlock()
+	cp.publish = publish
+	cp.publishLocked()
 }
 
-func (f *shortfalls) update() {
-	if f.show == nil {
+func (cp *configProblems) publishLocked() {
+	if cp.publish == nil {
 		return
 	}
-	var all []string
-	for _, part := range slices.Sorted(maps.Keys(f.list)) {
-		all = append(all, f.list[part])
+	var messages []string
+	for _, component := range slices.Sorted(maps.Keys(cp.byComponent)) {
+		messages = append(messages, cp.byComponent[component])
 	}
-	f.show(strings.Join(all, "; "))
+	cp.publish(strings.Join(messages, "; "))
 }
 
 // shortfall notes why a part of the configuration has no effect, and logs it.
-func (s *process) shortfall(part string, why error) {
-	if why != nil {
-		s.logger.Error("this node answers DNS, and cannot do all else that it should", "error", why)
+func (p *process) reportProblem(component string, err error) {
+	if err != nil {
+		p.logger.Error("this node answers DNS, and cannot do all else that it should", "error", err)
 	}
-	s.shortfalls.note(part, why)
+	p.problems.set(component, err)
 }
 
 // watchConfig checks the file until ctx is done.
-func (s *process) watchConfig(ctx context.Context) {
-	tick := time.NewTicker(configPoll)
+func (p *process) watchConfig(ctx context.Context) {
+	tick := time.NewTicker(configPollInterval)
 	defer tick.Stop()
-	seen, checked := s.config.text, time.Now()
+	lastText, checkedAt := p.config.text, time.Now()
 	for {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
-		s.shortfalls.note("resolvers", s.resolversMissing())
-		pause := configRecheck
-		if s.shortfalls.has("file") {
-			pause = configRepaired
+		p.problems.set("resolvers", p.checkResolvers())
+		interval := configRecheckInterval
+		if p.problems.has("file") {
+			interval = badConfigRecheckInterval
 		}
-		text, _ := tomlfile.Read(s.next.config) // the check says why it cannot be read
-		if bytes.Equal(text, seen) && time.Since(checked) < pause {
+		text, _ := tomlfile.Read(p.handover.configPath) // the check says why it cannot be read
+		if bytes.Equal(text, lastText) && time.Since(checkedAt) < interval {
 			continue
 		}
-		seen, checked = text, time.Now()
-		if err := s.checkConfig(ctx); err == nil && s.older() {
-			s.shortfalls.note("file", fmt.Errorf("this node runs with an older configuration: %s has changed since it started: reload the node (systemctl reload authd-dns)", s.next.config))
+		lastText, checkedAt = text, time.Now()
+		if err := p.runConfigCheck(ctx); err == nil && p.isConfigOutdated() {
+			p.problems.set("file", fmt.Errorf("this node runs with an older configuration: %s has changed since it started: reload the node (systemctl reload authd-dns)", p.handover.configPath))
 		}
 	}
 }
 
 // older says whether the file says something else than this process does.
-func (s *process) older() bool {
-	if s.incomplete {
+func (p *process) isConfigOutdated() bool {
+	if p.needsReload {
 		return true
 	}
-	now, err := LoadConfig(s.next.config)
-	return err != nil || !reflect.DeepEqual(now, s.config.nodeConfig) // err: it is for the newer program
+	current, err := LoadConfig(p.handover.configPath)
+	return err != nil || !reflect.DeepEqual(current, p.config.nodeConfig) // err: it is for the newer program
 }
 
 // checkConfig has the installed program check the file as it would for a reload.
-func (s *process) checkConfig(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, configTime)
+func (p *process) runConfigCheck(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, configCheckTimeout)
 	defer cancel()
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	c := exec.CommandContext(ctx, program, "serve", "--check", "--config", s.next.config)
-	c.Env = append(os.Environ(), envMainPID+"="+strconv.Itoa(os.Getpid()))
-	found, err := c.CombinedOutput()
+	cmd := exec.CommandContext(ctx, program, "serve", "--check", "--config", p.handover.configPath)
+	cmd.Env = append(os.Environ(), envMainPID+"="+strconv.Itoa(os.Getpid()))
+	output, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if err != nil {
-		text := strings.TrimPrefix(strings.TrimSpace(string(found)), "authd: ")
-		text = cmp.Or(strings.ToValidUTF8(text[:min(len(text), maxFound)], ""), err.Error())
-		err = mistaken(errors.New(text))
+		text := strings.TrimPrefix(strings.TrimSpace(string(output)), "authd: ")
+		text = cmp.Or(strings.ToValidUTF8(text[:min(len(text), maxCheckOutputLen)], ""), err.Error())
+		err = invalidConfigError(errors.New(text))
 	}
-	s.shortfalls.note("file", err)
+	p.problems.set("file", err)
 	return err
 }
 
-func mistaken(why error) error {
-	return fmt.Errorf("this node runs with an older configuration, because this one has a mistake: %w: fix it, and reload the node", why)
+func invalidConfigError(err error) error {
+	return fmt.Errorf("this node runs with an older configuration, because this one has a mistake: %w: fix it, and reload the node", err)
 }
 
 // resolversMissing says why this node finds no servers of customers' zones.
-func (s *process) resolversMissing() error {
-	if _, err := s.prober.Resolvers(); err != nil {
+func (p *process) checkResolvers() error {
+	if _, err := p.prober.Resolvers(); err != nil {
 		return fmt.Errorf("verify.resolvers: %w: without resolvers, this node cannot check customers' DNS", err)
 	}
 	return nil
@@ -166,91 +166,91 @@ func (s *process) resolversMissing() error {
 const envMainPID = "MAINPID"
 
 // check is "authd serve --check".
-func (c *ServeCmd) check(a *cmdenv.Env) error {
+func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
 	}
-	now, err := clock()
+	now, err := newClock()
 	if err != nil {
 		return err
 	}
-	s := &process{config: startConfig{nodeConfig: config}, now: now}
-	_, err = s.read()
-	lacks := append(s.lacks, err)
+	p := &process{config: startConfig{nodeConfig: config}, now: now}
+	_, err = p.readFiles()
+	errs := append(p.fileErrs, err)
 	if err == nil && os.Getenv(envMainPID) == "" {
-		lacks = append(lacks, s.resolversMissing()) // the node that runs says that by itself
+		errs = append(errs, p.checkResolvers()) // the node that runs says that by itself
 	}
 	if command := config.Keys.KEKCommand; len(command) > 0 {
 		// The command does not run here: the caller may be root, and lacks the service's environment.
 		if _, err := exec.LookPath(command[0]); err != nil {
-			lacks = append(lacks, fmt.Errorf("keys.kek_command: %w", err))
+			errs = append(errs, fmt.Errorf("keys.kek_command: %w", err))
 		}
 	}
-	_, words := s.words()
-	if err := errors.Join(append(lacks, words, config.checkReload(c.Config))...); err != nil {
+	_, catalogErr := p.loadCatalog()
+	if err := errors.Join(append(errs, catalogErr, config.checkReload(c.Config))...); err != nil {
 		return fmt.Errorf("%s: %w", c.Config, err)
 	}
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(a.Stdout, "%s: good\n", c.Config)
+	_, err = fmt.Fprintf(env.Stdout, "%s: good\n", c.Config)
 	return err
 }
 
 // checkReload says why a running node cannot go on with this configuration, although it is good.
 func (c *nodeConfig) checkReload(path string) error {
-	main, err := strconv.Atoi(os.Getenv(envMainPID))
+	mainPID, err := strconv.Atoi(os.Getenv(envMainPID))
 	if err != nil {
 		return nil //nolint:nilerr // this is no reload
 	}
-	if holder, err := ReadPIDFile(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
+	if holder, err := ReadPIDFile(filepath.Join(c.DataDir, lockFile)); err != nil || holder != mainPID {
 		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
 	}
-	last := filepath.Join(c.DataDir, lastConfig)
+	last := filepath.Join(c.DataDir, lastConfigFile)
 	text, err := os.ReadFile(last)
 	if err != nil {
 		return nil //nolint:nilerr // the disk was full when the node started
 	}
-	runs, err := readConfig(last, text, path)
+	running, err := decodeConfig(last, text, path)
 	if err != nil {
 		return nil //nolint:nilerr // another release wrote it
 	}
 	var errs []error
-	had := runs.listens()
-	for _, l := range c.listens() {
-		if !slices.Contains(had, l) {
-			errs = append(errs, l.free(had))
+	bound := running.listenSettings()
+	for _, l := range c.listenSettings() {
+		if !slices.Contains(bound, l) {
+			errs = append(errs, l.checkAvailable(bound))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // listening is an address on which a key of the configuration has the node listen.
-type listening struct{ key, address string }
+type listenSetting struct{ key, address string }
 
-func (c *nodeConfig) listens() []listening {
-	list := []listening{{"link.listen", c.Peer.Listen}}
+func (c *nodeConfig) listenSettings() []listenSetting {
+	list := []listenSetting{{"link.listen", c.Peer.Listen}}
 	for _, l := range []struct {
 		key       string
-		addresses addresses
+		addresses configAddrs
 	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"pages.listen", c.Pages.Listen}, {"reports.listen", c.Reports.Listen}} {
 		for _, a := range l.addresses {
-			list = append(list, listening{l.key, a.String()})
+			list = append(list, listenSetting{l.key, a.String()})
 		}
 	}
 	return list
 }
 
 // free says why nobody can listen there. Ports that the running node has are its own.
-func (l listening) free(had []listening) error {
+func (l listenSetting) checkAvailable(bound []listenSetting) error {
 	socket, err := net.Listen("tcp", l.address)
 	if err == nil {
 		return socket.Close()
 	}
 	_, port, _ := net.SplitHostPort(l.address)
-	own := slices.ContainsFunc(had, func(h listening) bool { return strings.HasSuffix(h.address, ":"+port) })
-	if own && errors.Is(err, syscall.EADDRINUSE) {
+	isOwnPort := slices.ContainsFunc(bound, func(b listenSetting) bool { return strings.HasSuffix(b.address, ":"+port) })
+	if isOwnPort && errors.Is(err, syscall.EADDRINUSE) {
 		return nil
 	}
 	return fmt.Errorf("%s: %w", l.key, err)

@@ -18,7 +18,7 @@ import (
 // any more. It also collects ended processes whose parents are gone, as every process 1 must.
 
 // contain runs the node of a data directory in child processes, until the node ends.
-func contain(a *cmdenv.Env, dataDir string) error {
+func runAsInit(env *cmdenv.Env, dataDir string) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, unix.SIGHUP)
 	defer signal.Stop(hangup)
@@ -27,14 +27,14 @@ func contain(a *cmdenv.Env, dataDir string) error {
 		return err
 	}
 	IsDataDirLocked(dataDir) // so that the lock names no process of an earlier container
-	first := exec.Command(program, os.Args[1:]...)
-	first.Stdout, first.Stderr = cmdenv.RawWriter(a.Stdout), cmdenv.RawWriter(a.Stderr)
-	if err := first.Start(); err != nil {
+	child := exec.Command(program, os.Args[1:]...)
+	child.Stdout, child.Stderr = cmdenv.RawWriter(env.Stdout), cmdenv.RawWriter(env.Stderr)
+	if err := child.Start(); err != nil {
 		return fmt.Errorf("starting the node: %w", err)
 	}
-	ended := make(chan ending)
-	go collect(ended)
-	stop, firstRuns := a.Ctx.Done(), true
+	exits := make(chan processExit)
+	go reapChildren(exits)
+	stop, childRunning := env.Ctx.Done(), true
 	for {
 		select {
 		case <-stop:
@@ -45,16 +45,16 @@ func contain(a *cmdenv.Env, dataDir string) error {
 			}
 		case <-hangup:
 			// A process that serves writes itself into the lock.
-			node, err := ReadPIDFile(filepath.Join(dataDir, lockFile))
-			if err != nil || node == os.Getpid() {
-				node = first.Process.Pid
+			pid, err := ReadPIDFile(filepath.Join(dataDir, lockFile))
+			if err != nil || pid == os.Getpid() {
+				pid = child.Process.Pid
 			}
-			if err := unix.Kill(node, unix.SIGHUP); err != nil && !errors.Is(err, unix.ESRCH) {
+			if err := unix.Kill(pid, unix.SIGHUP); err != nil && !errors.Is(err, unix.ESRCH) {
 				return fmt.Errorf("passing on a signal: %w", err)
 			}
-		case e := <-ended:
-			firstRuns = firstRuns && e.pid != first.Process.Pid
-			if firstRuns || IsDataDirLocked(dataDir) {
+		case e := <-exits:
+			childRunning = childRunning && e.pid != child.Process.Pid
+			if childRunning || IsDataDirLocked(dataDir) {
 				continue
 			}
 			if e.status != 0 {
@@ -67,20 +67,20 @@ func contain(a *cmdenv.Env, dataDir string) error {
 
 // InUse says whether a process runs the node of a data directory. If not, the lock names this process.
 func IsDataDirLocked(dataDir string) bool {
-	lock, err := lockData(dataDir)
+	lock, err := lockDataDir(dataDir)
 	if err == nil {
 		lock.Close()
 	}
-	return errors.Is(err, errInUse)
+	return errors.Is(err, errDataDirLocked)
 }
 
 // ending is how a process ended.
-type ending struct {
+type processExit struct {
 	pid    int
 	status unix.WaitStatus
 }
 
-func (e ending) String() string {
+func (e processExit) String() string {
 	if e.status.Signaled() {
 		return e.status.Signal().String()
 	}
@@ -88,12 +88,12 @@ func (e ending) String() string {
 }
 
 // collect takes the end of every child, also of those that came to us when their parents ended.
-func collect(ended chan<- ending) {
+func reapChildren(exits chan<- processExit) {
 	for {
-		var e ending
+		var e processExit
 		var err error
 		if e.pid, err = unix.Wait4(-1, &e.status, 0, nil); err == nil {
-			ended <- e
+			exits <- e
 		} else if !errors.Is(err, unix.EINTR) {
 			return // no child is left
 		}

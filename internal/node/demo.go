@@ -21,11 +21,11 @@ var devNetworks = []netip.Prefix{
 }
 
 // demoStub tells a node where Example DNS answers.
-func demoStub(at netip.AddrPort) dnsprobe.Stub {
-	if !at.IsValid() {
+func demoStub(addr netip.AddrPort) dnsprobe.Stub {
+	if !addr.IsValid() {
 		return dnsprobe.Stub{}
 	}
-	below, _ := zone.ParseName(DemoParentZone)
+	parent, _ := zone.ParseName(DemoParentZone)
 	server, _ := zone.ParseName(DemoNameServer)
-	return dnsprobe.Stub{Parent: below, Server: server, Address: at}
+	return dnsprobe.Stub{Parent: parent, Server: server, Address: addr}
 }

@@ -35,11 +35,11 @@ type ClusterFiles struct {
 
 	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
 
-	rootOnly bool // there is no admin token: root needs none
+	noAdminToken bool // there is no admin token: root needs none
 }
 
 // foundingDoc is DIR/cluster.toml: what was decided once for the cluster.
-type foundingDoc struct {
+type clusterManifest struct {
 	ClusterID      string         `toml:"cluster_id"`
 	AdminTokenHash string         `toml:"admin_token_hash"`
 	Brand          string         `toml:"brand"`
@@ -47,18 +47,18 @@ type foundingDoc struct {
 }
 
 // Run writes the files, and says what to do with them.
-func (c *ClusterFiles) Run(a *cmdenv.Env) error {
-	made, fresh, err := c.write(a.Ctx)
+func (c *ClusterFiles) Run(env *cmdenv.Env) error {
+	written, isNew, err := c.writeAll(env.Ctx)
 	if err != nil {
 		return err
 	}
-	for _, id := range c.ids() {
-		fmt.Fprintf(a.Stdout, "%s: %s/%s %s\n", id, c.Dir, id, map[bool]string{false: "unchanged", true: "prepared"}[made[id]])
+	for _, id := range c.nodeIDs() {
+		fmt.Fprintf(env.Stdout, "%s: %s/%s %s\n", id, c.Dir, id, map[bool]string{false: "unchanged", true: "prepared"}[written[id]])
 	}
-	if !fresh {
+	if !isNew {
 		return nil
 	}
-	_, err = fmt.Fprintf(a.Stdout, "\nfirst admin token: %s/admin.token\n"+
+	_, err = fmt.Fprintf(env.Stdout, "\nfirst admin token: %s/admin.token\n"+
 		"copy each node's directory to its machine as /etc/authd-dns, owned by the user that authd runs as\n(chown -R authd-dns: /etc/authd-dns), start authd there, then:\n"+
 		"  authd status --addr https://HOST:%d --ca %s/ca.pem --token-file %s/admin.token\n"+
 		"docs/cluster.md says what comes next\n",
@@ -67,8 +67,8 @@ func (c *ClusterFiles) Run(a *cmdenv.Env) error {
 }
 
 // write writes the files that are missing. made are the nodes that got some. fresh: the cluster is new.
-func (c *ClusterFiles) write(ctx context.Context) (made map[string]bool, fresh bool, err error) {
-	if err := c.check(); err != nil {
+func (c *ClusterFiles) writeAll(ctx context.Context) (written map[string]bool, isNew bool, err error) {
+	if err := c.checkFlags(); err != nil {
 		return nil, false, err
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
@@ -78,24 +78,24 @@ func (c *ClusterFiles) write(ctx context.Context) (made map[string]bool, fresh b
 	if err != nil {
 		return nil, false, err
 	}
-	founding, fresh, err := c.found()
+	manifest, isNew, err := c.loadOrCreateManifest()
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	ca, err := OpenCA(c.Dir, "authd cluster "+founding.ClusterID)
+	ca, err := OpenCA(c.Dir, "authd cluster "+manifest.ClusterID)
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	if err := ca.WriteSealed(filepath.Join(c.Dir, "authority.pem"), keks); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	made = map[string]bool{}
-	for _, id := range c.ids() {
-		if made[id], err = c.node(ca, founding, id); err != nil {
+	written = map[string]bool{}
+	for _, id := range c.nodeIDs() {
+		if written[id], err = c.writeNodeDir(ca, manifest, id); err != nil {
 			return nil, false, fmt.Errorf("preparing %s: %w", id, err)
 		}
 	}
-	return made, fresh, nil
+	return written, isNew, nil
 }
 
 // openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has no
@@ -105,24 +105,24 @@ func (c *ClusterFiles) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 		return runKEKCommandFlag(ctx, c.KEKCommand)
 	}
 	path := filepath.Join(c.Dir, "kek")
-	if !exists(path) && exists(filepath.Join(c.Dir, "cluster.toml")) {
+	if !fileExists(path) && fileExists(filepath.Join(c.Dir, "cluster.toml")) {
 		return nil, fmt.Errorf("%s is missing: put the cluster's key-encryption key there, or give --kek-command", path)
 	}
 	return EnsureKEKFile(path)
 }
 
-func (c *ClusterFiles) check() error {
+func (c *ClusterFiles) checkFlags() error {
 	if len(c.Node) == 0 {
 		return cmdenv.Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
 	}
-	for _, id := range c.ids() {
+	for _, id := range c.nodeIDs() {
 		if err := checkNodeID("--node", id); err != nil {
 			return cmdenv.UsageError{Err: err}
 		}
 		if err := checkHostPort("--node", c.Node[id]); err != nil {
 			return cmdenv.UsageError{Err: err}
 		}
-		if _, err := c.api(id); err != nil {
+		if _, err := c.apiAddr(id); err != nil {
 			return err
 		}
 	}
@@ -136,9 +136,9 @@ func (c *ClusterFiles) check() error {
 
 // api is where a node's API listens: at one address that was named. A machine may have
 // others, which strangers reach.
-func (c *ClusterFiles) api(id string) (netip.AddrPort, error) {
-	if given, ok := c.API[id]; ok {
-		return apiAddress(given, c.APIPort)
+func (c *ClusterFiles) apiAddr(id string) (netip.AddrPort, error) {
+	if flag, ok := c.API[id]; ok {
+		return parseAPIFlag(flag, c.APIPort)
 	}
 	host, _, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
@@ -152,7 +152,7 @@ func (c *ClusterFiles) api(id string) (netip.AddrPort, error) {
 }
 
 // apiAddress reads what --api says.
-func apiAddress(text string, port uint16) (netip.AddrPort, error) {
+func parseAPIFlag(text string, port uint16) (netip.AddrPort, error) {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
 		return netip.AddrPort{}, cmdenv.Usagef("--api: %q is not an IP address; the port is that of --api-port", text)
@@ -160,55 +160,55 @@ func apiAddress(text string, port uint16) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip, port), nil
 }
 
-func (c *ClusterFiles) ids() []string {
+func (c *ClusterFiles) nodeIDs() []string {
 	return slices.Sorted(maps.Keys(c.Node))
 }
 
 // found reads DIR/cluster.toml or decides it: the nodes given are the founding
 // members. It is written last of what nodes share, so that it is whole when it
 // is there.
-func (c *ClusterFiles) found() (founding foundingDoc, fresh bool, err error) {
+func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew bool, err error) {
 	file := filepath.Join(c.Dir, "cluster.toml")
 	text, err := os.ReadFile(file)
 	if err == nil {
-		if err := toml.Unmarshal(text, &founding); err != nil {
-			return founding, false, fmt.Errorf("%s: %w", file, err)
+		if err := toml.Unmarshal(text, &manifest); err != nil {
+			return manifest, false, fmt.Errorf("%s: %w", file, err)
 		}
-		return founding, false, c.agrees(founding)
+		return manifest, false, c.checkManifest(manifest)
 	}
 	if !errors.Is(err, os.ErrNotExist) {
-		return founding, false, err
+		return manifest, false, err
 	}
 	token, err := EnsureAdminToken(c.Dir)
 	if err != nil {
-		return founding, false, err
+		return manifest, false, err
 	}
 	hash := TokenHash(token)
-	if c.rootOnly {
+	if c.noAdminToken {
 		hash = ""
 	}
-	if err := c.backups(); err != nil {
-		return founding, false, err
+	if err := c.writeBackupFiles(); err != nil {
+		return manifest, false, err
 	}
-	founding = foundingDoc{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.Brand}
-	for _, id := range c.ids() {
-		founding.Members = append(founding.Members, MemberConfig{ID: id, Address: c.Node[id]})
+	manifest = clusterManifest{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.Brand}
+	for _, id := range c.nodeIDs() {
+		manifest.Members = append(manifest.Members, MemberConfig{ID: id, Address: c.Node[id]})
 	}
-	if text, err = toml.Marshal(founding); err != nil {
-		return founding, false, err
+	if text, err = toml.Marshal(manifest); err != nil {
+		return manifest, false, err
 	}
-	return founding, true, newFile(file, text, 0o600)
+	return manifest, true, createFile(file, text, 0o600)
 }
 
 // backups makes the key that opens the backups, and what authd-dns-backup.service needs to save them.
-func (c *ClusterFiles) backups() error {
-	recipient, err := recipientIn(filepath.Join(c.Dir, "backup.key"))
+func (c *ClusterFiles) writeBackupFiles() error {
+	recipient, err := ensureBackupRecipient(filepath.Join(c.Dir, "backup.key"))
 	if err != nil {
 		return fmt.Errorf("making the key for backups: %w", err)
 	}
 	var nodes []string
-	for _, id := range c.ids() {
-		api, err := c.api(id)
+	for _, id := range c.nodeIDs() {
+		api, err := c.apiAddr(id)
 		if err != nil {
 			return err
 		}
@@ -218,12 +218,12 @@ func (c *ClusterFiles) backups() error {
 		}
 		nodes = append(nodes, "https://"+net.JoinHostPort(host, fmt.Sprint(c.APIPort)))
 	}
-	_, err = completeFile(filepath.Join(c.Dir, "backup.env"), fmt.Appendf(nil, backupSettings, strings.Join(nodes, ","), recipient), 0o600)
+	_, err = ensureFile(filepath.Join(c.Dir, "backup.env"), fmt.Appendf(nil, backupEnvTemplate, strings.Join(nodes, ","), recipient), 0o600)
 	return err
 }
 
 // backupSettings is what authd-dns-backup.service reads. rclone takes its own settings from the environment too.
-const backupSettings = `AUTHD_ADDR=%s
+const backupEnvTemplate = `AUTHD_ADDR=%s
 AUTHD_RECIPIENT=%s
 # To copy each backup to the bucket authd-backups of an S3-compatible store, write the store's address and your access key
 # after the last three names, and remove the # before the next line. The access key needs no right to delete: let the
@@ -239,10 +239,10 @@ RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
 `
 
 // agrees refuses other addresses for nodes that founded the cluster.
-func (c *ClusterFiles) agrees(founding foundingDoc) error {
-	for _, m := range founding.Members {
-		if given, ok := c.Node[m.ID]; ok && given != m.Address {
-			return fmt.Errorf("%s was prepared as %s, not %s: choose another directory for another cluster", m.ID, m.Address, given)
+func (c *ClusterFiles) checkManifest(manifest clusterManifest) error {
+	for _, m := range manifest.Members {
+		if flag, ok := c.Node[m.ID]; ok && flag != m.Address {
+			return fmt.Errorf("%s was prepared as %s, not %s: choose another directory for another cluster", m.ID, m.Address, flag)
 		}
 	}
 	return nil
@@ -251,7 +251,7 @@ func (c *ClusterFiles) agrees(founding foundingDoc) error {
 // EnsureKEKFile opens a file of key-encryption keys, and first creates it with a new key if it does
 // not exist.
 func EnsureKEKFile(path string) (keys.KEKStore, error) {
-	if !exists(path) {
+	if !fileExists(path) {
 		if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
 			return nil, fmt.Errorf("making the key-encryption key: %w", err)
 		}
@@ -285,7 +285,7 @@ func NewClusterID() string {
 }
 
 // node writes one node's directory, and says whether anything was missing.
-func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, error) {
+func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
 		return false, err
@@ -294,7 +294,7 @@ func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, erro
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return false, err
 	}
-	api, err := c.api(id)
+	api, err := c.apiAddr(id)
 	if err != nil {
 		return false, err
 	}
@@ -312,10 +312,10 @@ func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, erro
 		}
 	}
 	file := ConfigFile{
-		Comment: "Node " + id + " of cluster " + founding.ClusterID + ".",
+		Comment: "Node " + id + " of cluster " + manifest.ClusterID + ".",
 		ID:      id, DataDir: c.DataDir,
 		DNS: c.DNS,
-		API: []string{api.String()}, Pages: pagesBeside(api),
+		API: []string{api.String()}, Pages: pagesListenAddrs(api),
 		APICert: "cert.pem", APIKey: "key.pem",
 		PeerBind: "0.0.0.0:" + port, Advertise: c.Node[id],
 		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem",
@@ -324,18 +324,18 @@ func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, erro
 	if strings.Contains(host, ":") {
 		file.PeerBind = "[::]:" + port
 	}
-	for _, m := range founding.Members {
+	for _, m := range manifest.Members {
 		if m.ID == id {
-			file.Members = founding.Members
-			file.ClusterID, file.AdminTokenHash = founding.ClusterID, founding.AdminTokenHash
-			file.AuthorityFile, file.Brand = "authority.pem", founding.Brand
+			file.Members = manifest.Members
+			file.ClusterID, file.AdminTokenHash = manifest.ClusterID, manifest.AdminTokenHash
+			file.AuthorityFile, file.Brand = "authority.pem", manifest.Brand
 		}
 	}
 	authority, err := os.ReadFile(filepath.Join(c.Dir, "authority.pem"))
 	if err != nil {
 		return false, err
 	}
-	made := false
+	changed := false
 	for _, f := range []struct {
 		name    string
 		content []byte
@@ -347,30 +347,30 @@ func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, erro
 		if f.name == "kek" && c.KEKCommand != "" {
 			continue
 		}
-		wrote, err := completeFile(filepath.Join(dir, f.name), f.content, f.mode)
+		wrote, err := ensureFile(filepath.Join(dir, f.name), f.content, f.mode)
 		if err != nil {
 			return false, err
 		}
-		made = made || wrote
+		changed = changed || wrote
 	}
-	return made, nil
+	return changed, nil
 }
 
 // completeFile writes a file that is not there yet. One that is there and says
 // something else is refused.
-func completeFile(path string, content []byte, mode os.FileMode) (bool, error) {
-	err := newFile(path, content, mode)
+func ensureFile(path string, content []byte, mode os.FileMode) (bool, error) {
+	err := createFile(path, content, mode)
 	if err == nil {
 		return true, nil
 	}
 	if !errors.Is(err, os.ErrExist) {
 		return false, err
 	}
-	there, err := os.ReadFile(path)
+	existing, err := os.ReadFile(path)
 	if err != nil {
 		return false, err
 	}
-	if !bytes.Equal(there, content) {
+	if !bytes.Equal(existing, content) {
 		return false, fmt.Errorf("%s exists and differs from what would be written: move it away, or choose another directory", path)
 	}
 	return false, nil

@@ -17,18 +17,18 @@ import (
 
 // Where the packages keep a node, and where its unit is.
 const (
-	configDir  = "/etc/authd-dns"
-	configFile = configDir + "/authd.toml"
-	dataDir    = "/var/lib/authd-dns"
+	defaultConfigDir  = "/etc/authd-dns"
+	defaultConfigPath = defaultConfigDir + "/authd.toml"
+	defaultDataDir    = "/var/lib/authd-dns"
 
 	// Socket is where the API of the node on this machine is. It needs no token.
-	LocalAPISocket = "unix:" + dataDir + "/api.sock"
+	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
 	// RecoveryFile has all keys that a cluster cannot do without.
 	RecoveryFile = "/root/authd-recovery.key"
 	// MilterAddress is where a node signs the mail of the mail server on its machine.
 	MilterAddress = "127.0.0.1:8891"
 
-	firstID = "node-1"
+	firstNodeID = "node-1"
 )
 
 // First makes this machine the first node of a cluster. Each step can be repeated, if one was interrupted.
@@ -41,31 +41,31 @@ type Installer struct {
 	// Public is the address at which resolvers and other nodes reach this machine. Behind NAT, it is not Own.
 	PublicAddr netip.Addr
 
-	dns []string
+	dnsListen []string
 }
 
 // IsNode says whether this machine has a node's configuration.
 func IsInstalled() bool {
-	_, err := os.Stat(configFile)
+	_, err := os.Stat(defaultConfigPath)
 	return err == nil
 }
 
 // PublicAddress is the address at which others reach the node on this machine.
 func PublicAddress() (netip.Addr, error) {
-	c, err := LoadConfig(configFile)
+	c, err := LoadConfig(defaultConfigPath)
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	at, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
+	addr, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%s: link.advertise has no IP address: %w", configFile, err)
+		return netip.Addr{}, fmt.Errorf("%s: link.advertise has no IP address: %w", defaultConfigPath, err)
 	}
-	return at.Addr(), nil
+	return addr.Addr(), nil
 }
 
 // KEKFile has the key-encryption keys of the node on this machine; empty: there is no node, or it has keys.kek_command.
 func InstalledKEKFile() string {
-	c, err := LoadConfig(configFile)
+	c, err := LoadConfig(defaultConfigPath)
 	if err != nil {
 		return ""
 	}
@@ -85,68 +85,68 @@ func CheckCanInstall() error {
 
 // NewFirst finds the machine's addresses, and checks that nobody else answers DNS there. given is its public address; empty: that of its
 // network interface.
-func NewInstaller(given, brand string) (*Installer, error) {
-	own, err := ownAddress()
+func NewInstaller(publicAddr, brand string) (*Installer, error) {
+	local, err := primaryAddress()
 	if err != nil {
 		return nil, err
 	}
-	f := &Installer{LocalAddr: own, PublicAddr: own, Brand: brand}
+	inst := &Installer{LocalAddr: local, PublicAddr: local, Brand: brand}
 	switch {
-	case given != "":
-		if f.PublicAddr, err = netip.ParseAddr(given); err != nil {
-			return nil, cmdenv.Usagef("--address: %q is not an IP address", given)
+	case publicAddr != "":
+		if inst.PublicAddr, err = netip.ParseAddr(publicAddr); err != nil {
+			return nil, cmdenv.Usagef("--address: %q is not an IP address", publicAddr)
 		}
-		if isOwn(f.PublicAddr) {
-			f.LocalAddr = f.PublicAddr
+		if isLocalAddress(inst.PublicAddr) {
+			inst.LocalAddr = inst.PublicAddr
 		}
-	case own.IsPrivate():
-		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --address", own)
+	case local.IsPrivate():
+		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --address", local)
 	}
-	f.dns, err = freeDNS(f.LocalAddr)
-	return f, err
+	inst.dnsListen, err = availableDNSAddrs(inst.LocalAddr)
+	return inst, err
 }
 
 // ownAddress is the address from which this machine reaches the Internet, or else its first one.
-func ownAddress() (netip.Addr, error) {
+func primaryAddress() (netip.Addr, error) {
 	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} { // a.root-servers.net. UDP only looks for the way
 		c, err := net.Dial("udp", root)
 		if err != nil {
 			continue
 		}
-		own := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
-		if err := c.Close(); err != nil || own.IsLoopback() {
+		local := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
+		if err := c.Close(); err != nil || local.IsLoopback() {
 			continue
 		}
-		return own.Unmap(), nil
+		return local.Unmap(), nil
 	}
-	all, err := interfaceAddresses()
-	if err == nil && len(all) == 0 {
+	addrs, err := interfaceAddresses()
+	if err == nil && len(addrs) == 0 {
 		err = errors.New("this machine has no network address: connect it first")
 	}
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	return all[0], nil
+	return addrs[0], nil
 }
 
 // interfaceAddresses are the machine's addresses that others can reach.
-func interfaceAddresses() (all []netip.Addr, err error) {
+func interfaceAddresses() (addrs []netip.Addr, err error) {
 	list, err := net.InterfaceAddrs()
 	if err != nil {
 		return nil, fmt.Errorf("looking for this machine's address: %w", err)
 	}
 	for _, a := range list {
 		if prefix, err := netip.ParsePrefix(a.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
-			all = append(all, prefix.Addr())
+			addrs = append(addrs, prefix.Addr())
 		}
 	}
-	return all, nil
+	return addrs, nil
 }
 
-func isOwn(a netip.Addr) bool {
-	all, _ := interfaceAddresses() // an error: it is not known, and then Own stays
-	for _, own := range all {
-		if own == a {
+func isLocalAddress(a netip.Addr) bool {
+	addrs, _ := interfaceAddresses() // an error: it is not known, and then Own stays
+	for _, local := range addrs {
+		if local == a {
 			return true
 		}
 	}
@@ -155,45 +155,45 @@ func isOwn(a netip.Addr) bool {
 
 // Prepare writes the node's files and the recovery file. If there is a recovery file already, the cluster gets its keys, so that
 // old backups can be restored.
-func (f *Installer) Install(ctx context.Context) error {
-	if err := os.MkdirAll(configDir, 0o700); err != nil {
+func (inst *Installer) Install(ctx context.Context) error {
+	if err := os.MkdirAll(defaultConfigDir, 0o700); err != nil {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
-	made := filepath.Join(configDir, "new") // an interrupted attempt leaves it
+	stagingDir := filepath.Join(defaultConfigDir, "new") // an interrupted attempt leaves it
 	files := ClusterFiles{
-		Dir: made, Brand: f.Brand, DataDir: dataDir, DNS: f.dns, APIPort: apiPort, rootOnly: true, KEKCommand: f.KEKCommand,
-		Node: map[string]string{firstID: netip.AddrPortFrom(f.PublicAddr, linkPort).String()}, API: map[string]string{firstID: f.LocalAddr.String()},
+		Dir: stagingDir, Brand: inst.Brand, DataDir: defaultDataDir, DNS: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
+		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, API: map[string]string{firstNodeID: inst.LocalAddr.String()},
 	}
-	withKEK := f.KEKCommand == ""
-	err := unpackRecovery(RecoveryFile, made, withKEK)
+	withKEK := inst.KEKCommand == ""
+	err := extractRecoveryFile(RecoveryFile, stagingDir, withKEK)
 	if err == nil {
-		_, _, err = files.write(ctx)
-	}
-	if err == nil {
-		err = packRecovery(made, RecoveryFile, withKEK)
+		_, _, err = files.writeAll(ctx)
 	}
 	if err == nil {
-		err = f.install(made)
+		err = writeRecoveryFile(stagingDir, RecoveryFile, withKEK)
+	}
+	if err == nil {
+		err = inst.moveIntoPlace(stagingDir)
 	}
 	if err != nil {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
-	return os.RemoveAll(made)
+	return os.RemoveAll(stagingDir)
 }
 
 // install moves the node's files to their place. Its configuration comes last: whoever finds it finds all others.
-func (f *Installer) install(made string) error {
+func (inst *Installer) moveIntoPlace(stagingDir string) error {
 	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
-		if name == "kek" && f.KEKCommand != "" {
+		if name == "kek" && inst.KEKCommand != "" {
 			continue
 		}
-		from, to := filepath.Join(made, firstID, name), filepath.Join(configDir, filepath.Base(name))
+		from, to := filepath.Join(stagingDir, firstNodeID, name), filepath.Join(defaultConfigDir, filepath.Base(name))
 		err := os.Rename(from, to)
 		if errors.Is(err, fs.ErrNotExist) {
 			_, err = os.Stat(to) // an earlier attempt moved it
 		}
 		if err == nil {
-			err = giveLike(to, configDir)
+			err = copyOwner(to, defaultConfigDir)
 		}
 		if err != nil {
 			return err

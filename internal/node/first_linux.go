@@ -9,24 +9,24 @@ import (
 )
 
 // freeDNS finds the addresses at which a node can answer DNS. Other programs may keep port 53 on loopback: systemd-resolved does.
-func freeDNS(own netip.Addr) ([]string, error) {
-	ctx, all := context.Background(), []string{"0.0.0.0:53", "[::]:53"}
-	if isFree(ctx, netip.MustParseAddrPort(all[0])) && isFree(ctx, netip.MustParseAddrPort(all[1])) {
-		return all, nil
+func availableDNSAddrs(local netip.Addr) ([]string, error) {
+	ctx, wildcards := context.Background(), []string{"0.0.0.0:53", "[::]:53"}
+	if canListen(ctx, netip.MustParseAddrPort(wildcards[0])) && canListen(ctx, netip.MustParseAddrPort(wildcards[1])) {
+		return wildcards, nil
 	}
-	at := netip.AddrPortFrom(own, dnsPort)
-	if !isFree(ctx, at) {
-		return nil, fmt.Errorf("port 53 of %s is taken by %s: stop that program, or let it listen on 127.0.0.1 alone. Then type the same again", own, programAt(dnsPort))
+	addr := netip.AddrPortFrom(local, dnsPort)
+	if !canListen(ctx, addr) {
+		return nil, fmt.Errorf("port 53 of %s is taken by %s: stop that program, or let it listen on 127.0.0.1 alone. Then type the same again", local, describeUDPListener(dnsPort))
 	}
-	return []string{at.String()}, nil
+	return []string{addr.String()}, nil
 }
 
 // programAt names a program that listens on a port for UDP, as all DNS servers do.
-func programAt(port uint64) string {
-	const other = "another program"
+func describeUDPListener(port uint64) string {
+	const unknown = "another program"
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
-		return other
+		return unknown
 	}
 	sockets := map[string]bool{}
 	for _, read := range []func() (procfs.NetUDP, error){proc.NetUDP, proc.NetUDP6} {
@@ -44,5 +44,5 @@ func programAt(port uint64) string {
 			}
 		}
 	}
-	return other
+	return unknown
 }

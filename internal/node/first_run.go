@@ -18,10 +18,10 @@ import (
 
 // Units of the package authd-dns.
 const (
-	nodeUnit   = "authd-dns.service"
-	milterUnit = "authd-dns-milter.service"
-	backupUnit = "authd-dns-backup.timer"
-	backupNow  = "authd-dns-backup.service"
+	nodeUnit          = "authd-dns.service"
+	milterUnit        = "authd-dns-milter.service"
+	backupTimerUnit   = "authd-dns-backup.timer"
+	backupServiceUnit = "authd-dns-backup.service"
 )
 
 // HasServices says whether systemd runs this machine, and has the units of the package.
@@ -36,39 +36,39 @@ func HasSystemdUnits() bool {
 
 // Running is the node on this machine, and the agent that signs its mail.
 type LocalNode struct {
-	stop   context.CancelFunc       // nil: they are services, which go on without this command
-	milter chan *syscall.Credential // starts the milter in the foreground, as that user
-	ended  chan struct{}
-	why    error
+	stop        context.CancelFunc       // nil: they are services, which go on without this command
+	startMilter chan *syscall.Credential // starts the milter in the foreground, as that user
+	done        chan struct{}
+	err         error
 }
 
 // Start starts the node, unless it runs. Without services, it ends with this command. The milter
 // needs a token from the node, so the caller starts it later with [Running.StartMilter].
-func StartLocalNode(a *cmdenv.Env) (*LocalNode, error) {
+func StartLocalNode(env *cmdenv.Env) (*LocalNode, error) {
 	if HasSystemdUnits() {
-		return &LocalNode{}, enable(a.Ctx, nodeUnit)
+		return &LocalNode{}, enableUnit(env.Ctx, nodeUnit)
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("starting this node: %w", err)
 	}
-	ctx, stop := context.WithCancel(a.Ctx)
-	r := &LocalNode{stop: stop, milter: make(chan *syscall.Credential, 1), ended: make(chan struct{})}
-	var milter sync.WaitGroup
-	milter.Go(func() {
+	ctx, stop := context.WithCancel(env.Ctx)
+	n := &LocalNode{stop: stop, startMilter: make(chan *syscall.Credential, 1), done: make(chan struct{})}
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		select {
 		case <-ctx.Done():
-		case as := <-r.milter:
-			superviseMilter(ctx, a.Stderr, func() error { return runMilter(ctx, program, as, a.Stderr) })
+		case cred := <-n.startMilter:
+			superviseMilter(ctx, env.Stderr, func() error { return runMilter(ctx, program, cred, env.Stderr) })
 		}
 	})
 	go func() {
-		r.why = runNode(ctx, program, a.Stderr)
+		n.err = runNode(ctx, program, env.Stderr)
 		stop()
-		milter.Wait()
-		close(r.ended)
+		wg.Wait()
+		close(n.done)
 	}()
-	return r, nil
+	return n, nil
 }
 
 // successorPollInterval is how often runNode checks that the node's successor still runs.
@@ -76,15 +76,15 @@ const successorPollInterval = time.Second
 
 // runNode runs the node until it ends or ctx is done.
 func runNode(ctx context.Context, program string, log io.Writer) error {
-	c := exec.CommandContext(ctx, program, "serve", "--config", configFile)
-	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-	c.Stdout, c.Stderr = cmdenv.RawWriter(log), cmdenv.RawWriter(log)
-	if err := c.Run(); err != nil && ctx.Err() == nil {
-		return fmt.Errorf("authd %s ended: %w", strings.Join(c.Args[1:], " "), err)
+	cmd := exec.CommandContext(ctx, program, "serve", "--config", defaultConfigPath)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	cmd.Stdout, cmd.Stderr = cmdenv.RawWriter(log), cmdenv.RawWriter(log)
+	if err := cmd.Run(); err != nil && ctx.Err() == nil {
+		return fmt.Errorf("authd %s ended: %w", strings.Join(cmd.Args[1:], " "), err)
 	}
 	// After a reload, the node goes on in a successor, which has the lock on the data directory.
-	dir := dataDir
-	if config, err := LoadConfig(configFile); err == nil {
+	dir := defaultDataDir
+	if config, err := LoadConfig(defaultConfigPath); err == nil {
 		dir = config.DataDir
 	}
 	for ctx.Err() == nil && IsDataDirLocked(dir) {
@@ -97,29 +97,29 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 }
 
 // Foreground says whether the node ends with this command.
-func (r *LocalNode) InForeground() bool { return r.stop != nil }
+func (n *LocalNode) InForeground() bool { return n.stop != nil }
 
 // Ended is closed when a node in the foreground has ended.
-func (r *LocalNode) Done() <-chan struct{} { return r.ended }
+func (n *LocalNode) Done() <-chan struct{} { return n.done }
 
 // Stop stops a node in the foreground. A service goes on.
-func (r *LocalNode) Stop() {
-	if r.stop != nil {
-		r.stop()
+func (n *LocalNode) Stop() {
+	if n.stop != nil {
+		n.stop()
 	}
 }
 
 // Wait waits until a node in the foreground has ended, and says why it did.
-func (r *LocalNode) Wait() error {
-	if r.stop == nil {
+func (n *LocalNode) Wait() error {
+	if n.stop == nil {
 		return nil
 	}
-	<-r.ended
-	return r.why
+	<-n.done
+	return n.err
 }
 
 // enable starts a unit now and after each boot.
-func enable(ctx context.Context, unit string) error {
+func enableUnit(ctx context.Context, unit string) error {
 	if out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", unit).CombinedOutput(); err != nil {
 		return fmt.Errorf("starting %s: %w\n%s\nThe log says why: journalctl -u %s", unit, err, out, strings.TrimSuffix(unit, ".service"))
 	}
@@ -127,22 +127,22 @@ func enable(ctx context.Context, unit string) error {
 }
 
 // BackupDir is where the nightly backups are.
-const BackupDir = dataDir + "-backup"
+const BackupDir = defaultDataDir + "-backup"
 
 // BackUp starts the nightly backups on this machine, and saves the first one now. token makes an access token for them.
-func EnableBackups(ctx context.Context, token func() (string, error)) error {
-	err := cmdenv.SaveSecret(filepath.Join(configDir, "backup.token"), token)
+func EnableBackups(ctx context.Context, newToken func() (string, error)) error {
+	err := cmdenv.SaveSecret(filepath.Join(defaultConfigDir, "backup.token"), newToken)
 	if errors.Is(err, os.ErrExist) {
-		return enable(ctx, backupUnit)
+		return enableUnit(ctx, backupTimerUnit)
 	}
 	if err != nil {
 		return err
 	}
-	if err := enable(ctx, backupUnit); err != nil {
+	if err := enableUnit(ctx, backupTimerUnit); err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(ctx, "systemctl", "start", backupNow).CombinedOutput(); err != nil {
-		return fmt.Errorf("saving the first backup: %w\n%s\nThe log says why: journalctl -u %s", err, out, strings.TrimSuffix(backupNow, ".service"))
+	if out, err := exec.CommandContext(ctx, "systemctl", "start", backupServiceUnit).CombinedOutput(); err != nil {
+		return fmt.Errorf("saving the first backup: %w\n%s\nThe log says why: journalctl -u %s", err, out, strings.TrimSuffix(backupServiceUnit, ".service"))
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ import (
 // found makes the cluster's first state: its id and the first admin token, both from the
 // configuration. Only the leader does it, and only while the cluster has no id. An id can be set
 // only once, so two leaders cannot both do it.
-func (s *process) found(ctx context.Context) {
-	b := s.config.Bootstrap
+func (p *process) bootstrap(ctx context.Context) {
+	b := p.config.Bootstrap
 	if b.ClusterID == "" {
 		return
 	}
@@ -35,39 +35,39 @@ func (s *process) found(ctx context.Context) {
 	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion, Release: buildinfo.Release()}}
 	commands := []state.Command{state.SetSettings{Settings: settings}}
 	if b.AdminTokenHash != "" {
-		access := accounts.AccessToken{
+		token := accounts.AccessToken{
 			ID: b.AdminTokenHash[:16], Scope: accounts.ScopeAdmin,
 			Note: "first admin token",
 		}
 		if !b.VerificationOff { // a cluster of authd dev goes on after months
-			access.ExpiresAt = s.now().Add(tokens.DefaultAdminTTL).Unix()
+			token.ExpiresAt = p.now().Add(tokens.DefaultAdminTTL).Unix()
 		}
-		sum, err := hex.DecodeString(b.AdminTokenHash)
+		hash, err := hex.DecodeString(b.AdminTokenHash)
 		if err != nil {
-			s.logger.Error("founding the cluster", "error", err)
+			p.logger.Error("founding the cluster", "error", err)
 			return
 		}
-		copy(access.Hash[:], sum)
-		commands = append(commands, accounts.AddAccessToken{Token: access})
+		copy(token.Hash[:], hash)
+		commands = append(commands, accounts.AddAccessToken{Token: token})
 	}
 	if b.AuthorityFile != "" {
-		a, err := readAuthority(b.AuthorityFile)
+		ca, err := readSealedCA(b.AuthorityFile)
 		if err != nil {
-			s.logger.Error("founding the cluster: certificates will not be renewed", "error", err)
+			p.logger.Error("founding the cluster: certificates will not be renewed", "error", err)
 		} else {
-			commands = append(commands, nodes.SetCA{CA: a})
+			commands = append(commands, nodes.SetCA{CA: ca})
 		}
 	}
-	tick := time.NewTicker(foundPoll)
+	tick := time.NewTicker(bootstrapPollInterval)
 	defer tick.Stop()
-	for !s.node.State().Bootstrapped() {
-		if s.node.Leader() == s.config.ID {
-			if s.kekCommand != nil {
+	for !p.node.State().Bootstrapped() {
+		if p.node.Leader() == p.config.ID {
+			if p.kekCommand != nil {
 				// The root secret needs the key. A cluster that is not founded has no names to serve.
-				s.kekCommand.awaitFirstRun(ctx)
+				p.kekCommand.awaitFirstRun(ctx)
 			}
-			s.foundOnce(ctx, version)
-			s.foundOnce(ctx, append(s.rootSecret(), commands...)...)
+			p.proposeBootstrap(ctx, version)
+			p.proposeBootstrap(ctx, append(p.rootSecretCommands(), commands...)...)
 		}
 		select {
 		case <-ctx.Done():
@@ -76,16 +76,16 @@ func (s *process) found(ctx context.Context) {
 		}
 	}
 	if !b.VerificationOff {
-		_ = noteFounded(s.next.config) // a service may not
+		_ = writeBootstrapMarker(p.handover.configPath) // a service may not
 	}
 }
 
 // rootSecret is the command that makes the root secret. It comes before the first token, so that nobody can save a backup that the
 // cluster cannot seal.
-func (s *process) rootSecret() []state.Command {
-	c, err := s.foundingMaker().NewRootSecret(rand.Reader)
+func (p *process) rootSecretCommands() []state.Command {
+	c, err := p.bootstrapKeyring().NewRootSecret(rand.Reader)
 	if err != nil {
-		s.logger.Error("founding the cluster: backups have no seal yet", "error", err)
+		p.logger.Error("founding the cluster: backups have no seal yet", "error", err)
 		return nil
 	}
 	return []state.Command{c}
@@ -93,39 +93,39 @@ func (s *process) rootSecret() []state.Command {
 
 // A foundingMaker is a [keyring.Maker] that also checks the key-encryption key before the cluster
 // is founded, when the CA's key is only in bootstrap.authority_file.
-type foundingMaker struct {
+type bootstrapKeyring struct {
 	*keyring.Keyring
-	machine       func() state.State
+	currentState  func() state.State
 	keks          keys.KEKStore
 	authorityFile string
 }
 
-func (s *process) foundingMaker() foundingMaker {
-	return foundingMaker{s.node.Keyring, s.node.State, s.keks, s.config.Bootstrap.AuthorityFile}
+func (p *process) bootstrapKeyring() bootstrapKeyring {
+	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Bootstrap.AuthorityFile}
 }
 
 // NewRootSecret returns an error if the node cannot open the CA's key. The leader tries again later.
-func (f foundingMaker) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
-	if !f.machine().Bootstrapped() {
+func (k bootstrapKeyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
+	if !k.currentState().Bootstrapped() {
 		// If the file is not set or cannot be read, the cluster is founded without a CA.
-		if a, err := readAuthority(f.authorityFile); err == nil {
-			if _, err := keyring.CheckKEKOpensCA(a, f.keks); err != nil {
+		if ca, err := readSealedCA(k.authorityFile); err == nil {
+			if _, err := keyring.CheckKEKOpensCA(ca, k.keks); err != nil {
 				return nodes.PutSecret{}, err
 			}
 		}
 	}
-	return f.Keyring.NewRootSecret(random)
+	return k.Keyring.NewRootSecret(random)
 }
 
-func (s *process) foundOnce(ctx context.Context, commands ...state.Command) {
-	results, _, err := s.node.Propose(ctx, cluster.Actor{ID: "bootstrap"}, commands...)
+func (p *process) proposeBootstrap(ctx context.Context, commands ...state.Command) {
+	results, _, err := p.node.Propose(ctx, cluster.Actor{ID: "bootstrap"}, commands...)
 	if err != nil {
-		s.logger.Warn("founding the cluster, trying again", "error", err)
+		p.logger.Warn("founding the cluster, trying again", "error", err)
 		return
 	}
 	for _, r := range results {
 		if r.Rejection != nil && r.Rejection.Kind != apply.KindConflict { // a conflict: another leader was faster
-			s.logger.Error("founding the cluster", "error", r.Rejection)
+			p.logger.Error("founding the cluster", "error", r.Rejection)
 		}
 	}
 }

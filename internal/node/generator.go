@@ -10,11 +10,11 @@ import (
 // Generator is the child process that makes keys; only serve starts it.
 type GenerateKeysCmd struct{}
 
-func (GenerateKeysCmd) Run(a *cmdenv.Env) error {
+func (GenerateKeysCmd) Run(env *cmdenv.Env) error {
 	if err := HardenProcess(); err != nil {
 		return err
 	}
-	return keys.RunGenerator(a.Ctx)
+	return keys.RunGenerator(env.Ctx)
 }
 
 // Signatures is the child process that signs mail for mail servers without keys; only serve starts it.
@@ -29,15 +29,15 @@ func (SignMailCmd) Run(*cmdenv.Env) error {
 
 // openSource opens what makes keys: a child process, or in a build with the tag
 // lab, which no release is, a source of pairs that cost nothing.
-func (s *process) openSource() (keys.PairSource, error) {
+func (p *process) startChildProcesses() (keys.PairSource, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s.signatures = keys.StartSigningService([]string{program, "sign-mail"}, s.logger)
-	if lab, err := labSource(s.logger); lab != nil || err != nil {
-		return lab, err
+	p.signatures = keys.StartSigningService([]string{program, "sign-mail"}, p.logger)
+	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
+		return source, err
 	}
-	s.generator, err = keys.StartGenerator(keys.GeneratorConfig{Command: []string{program, "generate-keys"}, BufferedPairs: s.config.Keys.BufferedPairs, Logger: s.logger})
-	return s.generator, err
+	p.generator, err = keys.StartGenerator(keys.GeneratorConfig{Command: []string{program, "generate-keys"}, BufferedPairs: p.config.Keys.BufferedPairs, Logger: p.logger})
+	return p.generator, err
 }

@@ -39,7 +39,7 @@ import (
 // has ended.
 
 // handMessage is one packet between the two.
-type handMessage struct {
+type handoverMessage struct {
 	Kind    string         `json:"kind"`
 	Version int            `json:"version,omitempty"` // of handTakeOver
 	PID     int            `json:"pid,omitempty"`     // of the sender
@@ -55,40 +55,40 @@ type handMessage struct {
 // The kinds, in the order in which they are said. Spoken between releases: never
 // give one another meaning.
 const (
-	handTakeOver = "take-over" // successor: let go
-	handRefused  = "refused"   // predecessor: no, and why
-	handSocket   = "socket"    // predecessor: with a DNS socket
-	handLock     = "lock"      // predecessor: with the locked file of the directory
-	handReleased = "released"  // predecessor: log and link are free
-	handReady    = "ready"     // successor: stop reading the sockets
-	handPaused   = "paused"    // predecessor: done; they are yours
-	handServing  = "serving"   // successor: end
+	msgTakeOver = "take-over" // successor: let go
+	msgRefused  = "refused"   // predecessor: no, and why
+	msgSocket   = "socket"    // predecessor: with a DNS socket
+	msgLock     = "lock"      // predecessor: with the locked file of the directory
+	msgReleased = "released"  // predecessor: log and link are free
+	msgReady    = "ready"     // successor: stop reading the sockets
+	msgPaused   = "paused"    // predecessor: done; they are yours
+	msgServing  = "serving"   // successor: end
 )
 
 const (
-	handVersion = 1
-	handSize    = 4096
-	handPackets = 4096 // more sockets than a node can have
+	handoverVersion        = 1
+	maxHandoverMessageSize = 4096
+	maxHandoverMessages    = 4096 // more sockets than a node can have
 	// handPatience is how long a predecessor may take to hand over leadership, end
 	// running requests and close its stores.
-	handPatience = transferTime + drainTime + closeTime + 5*time.Second
+	releaseTimeout = leadershipTransferTimeout + drainTimeout + closeTimeout + 5*time.Second
 
 	// pauseTime is how long the sockets may be without a reader: it is some
 	// milliseconds, and queries wait in them.
-	pauseTime = time.Second
+	pauseTimeout = time.Second
 	// handRoom is the least that a log needs to begin.
-	handRoom = 4 << 20
+	minHandoverDiskSpace = 4 << 20
 
-	lockFile = "lock"
-	lockSize = 16
-	handFile = "successor"
+	lockFile           = "lock"
+	lockFileSize       = 16
+	handoverSocketFile = "successor"
 )
 
 // errInUse is that another process has the data directory.
-var errInUse = errors.New("stop it first")
+var errDataDirLocked = errors.New("stop it first")
 
 // lockData keeps two processes out of one data directory.
-func lockData(dir string) (*os.File, error) {
+func lockDataDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making data directory: %w", err)
 	}
@@ -102,7 +102,7 @@ func lockData(dir string) (*os.File, error) {
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
-		_ = signLock(f) // for people; a full disk is no reason not to start
+		_ = writeLockPID(f) // for people; a full disk is no reason not to start
 		return f, nil
 	}
 	defer f.Close()
@@ -110,18 +110,18 @@ func lockData(dir string) (*os.File, error) {
 		return nil, fmt.Errorf("locking data directory: %w", err)
 	}
 	holder := "another process"
-	text := make([]byte, lockSize)
+	text := make([]byte, lockFileSize)
 	n, _ := f.ReadAt(text, 0) // what it says is only for people
 	if pid, err := strconv.Atoi(strings.TrimSpace(string(text[:n]))); err == nil {
 		holder = "process " + strconv.Itoa(pid)
 	}
-	return nil, fmt.Errorf("%s is in use by %s: %w", dir, holder, errInUse)
+	return nil, fmt.Errorf("%s is in use by %s: %w", dir, holder, errDataDirLocked)
 }
 
 // signLock writes into the lock who holds it, always over the same bytes: a file
 // that was cut could not be written again where the disk has become full.
-func signLock(f *os.File) error {
-	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockSize-1, os.Getpid()); err != nil {
+func writeLockPID(f *os.File) error {
+	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockFileSize-1, os.Getpid()); err != nil {
 		return fmt.Errorf("signing the lock on the data directory: %w", err)
 	}
 	return nil
@@ -133,20 +133,20 @@ type predecessor struct {
 	pid     int
 	lock    *os.File
 	sockets []zone.Socket
-	ended   chan struct{} // closed once it answers no more
+	exited  chan struct{} // closed once it answers no more
 }
 
 // takeOver asks the process that runs the node in a directory to let go; nil
 // where there is none.
-func takeOver(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessor, error) {
-	address, done, err := handAddress(dir)
+func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessor, error) {
+	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, errors.ErrUnsupported) {
 			return nil, nil
 		}
 		return nil, fmt.Errorf("taking over: %w", err)
 	}
-	defer done()
+	defer cleanup()
 	conn, err := net.DialUnix(address.Net, nil, address)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
 		return nil, nil
@@ -155,14 +155,14 @@ func takeOver(ctx context.Context, dir string, keks map[uint16]uint64) (*predece
 		return nil, fmt.Errorf("taking over: %w", err)
 	}
 	// Before the one that runs lets go: a successor without room is fenced off at once.
-	if free, err := freeRoom(dir); err == nil && free < handRoom {
+	if free, err := freeDiskSpace(dir); err == nil && free < minHandoverDiskSpace {
 		conn.Close()
-		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, %d are needed: make room, then it is tried again", free, dir, handRoom)
+		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, %d are needed: make room, then it is tried again", free, dir, minHandoverDiskSpace)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	p := &predecessor{conn: conn, ended: make(chan struct{})}
-	if err := p.receive(keks); err != nil {
+	p := &predecessor{conn: conn, exited: make(chan struct{})}
+	if err := p.receiveResources(keks); err != nil {
 		p.Close()
 		return nil, fmt.Errorf("taking over: %w", err)
 	}
@@ -170,7 +170,7 @@ func takeOver(ctx context.Context, dir string, keks map[uint16]uint64) (*predece
 }
 
 // freeRoom is the bytes that are free where a directory is.
-func freeRoom(dir string) (uint64, error) {
+func freeDiskSpace(dir string) (uint64, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
 		return 0, err
@@ -179,30 +179,30 @@ func freeRoom(dir string) (uint64, error) {
 }
 
 // receive asks, and takes what comes until the node is free.
-func (p *predecessor) receive(keks map[uint16]uint64) error {
-	if err := sendHand(p.conn, handMessage{Kind: handTakeOver, Version: handVersion, PID: os.Getpid(), KEKs: keks}, nil); err != nil {
+func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
+	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgTakeOver, Version: handoverVersion, PID: os.Getpid(), KEKs: keks}, nil); err != nil {
 		return err
 	}
-	p.conn.SetReadDeadline(time.Now().Add(handPatience))
-	for range handPackets {
-		m, file, err := receiveHand(p.conn)
+	p.conn.SetReadDeadline(time.Now().Add(releaseTimeout))
+	for range maxHandoverMessages {
+		m, file, err := receiveHandoverMessage(p.conn)
 		if err != nil {
 			return fmt.Errorf("the running process did not let go: %w", err)
 		}
 		switch {
-		case m.Kind == handSocket && file != nil:
+		case m.Kind == msgSocket && file != nil:
 			p.sockets = append(p.sockets, zone.Socket{TCP: m.TCP, Address: m.Address, File: file})
 			continue
-		case m.Kind == handLock && file != nil && p.lock == nil:
+		case m.Kind == msgLock && file != nil && p.lock == nil:
 			p.lock = file
 			continue
 		case file != nil:
 			file.Close()
 		}
 		switch m.Kind {
-		case handRefused:
+		case msgRefused:
 			return fmt.Errorf("process %d refuses: %s", m.PID, m.Reason)
-		case handReleased:
+		case msgReleased:
 			if p.lock == nil {
 				return fmt.Errorf("process %d did not hand over the lock on the data directory", m.PID)
 			}
@@ -215,34 +215,34 @@ func (p *predecessor) receive(keks map[uint16]uint64) error {
 
 // ready has the predecessor stop reading, so that no answer is older than one that we
 // gave before it.
-func (p *predecessor) ready() error {
-	if err := sendHand(p.conn, handMessage{Kind: handReady, PID: os.Getpid()}, nil); err != nil {
+func (p *predecessor) requestPause() error {
+	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgReady, PID: os.Getpid()}, nil); err != nil {
 		return err
 	}
-	p.conn.SetReadDeadline(time.Now().Add(2 * pauseTime))
-	m, file, err := receiveHand(p.conn)
+	p.conn.SetReadDeadline(time.Now().Add(2 * pauseTimeout))
+	m, file, err := receiveHandoverMessage(p.conn)
 	if file != nil {
 		file.Close()
 	}
-	if err == nil && m.Kind != handPaused {
+	if err == nil && m.Kind != msgPaused {
 		err = fmt.Errorf("it said %q", m.Kind)
 	}
 	return err
 }
 
 // serving tells the predecessor that it may end.
-func (p *predecessor) serving() error {
-	return sendHand(p.conn, handMessage{Kind: handServing, PID: os.Getpid()}, nil)
+func (p *predecessor) confirmServing() error {
+	return sendHandoverMessage(p.conn, handoverMessage{Kind: msgServing, PID: os.Getpid()}, nil)
 }
 
 // await returns when the predecessor has ended, which closes its end of the
 // connection, or ctx is done: false.
-func (p *predecessor) await(ctx context.Context) bool {
+func (p *predecessor) waitForExit(ctx context.Context) bool {
 	stop := context.AfterFunc(ctx, func() { p.conn.Close() })
 	defer stop()
 	p.conn.SetReadDeadline(time.Time{})
 	for {
-		if _, err := p.conn.Read(make([]byte, handSize)); err != nil {
+		if _, err := p.conn.Read(make([]byte, maxHandoverMessageSize)); err != nil {
 			break
 		}
 	}
@@ -250,7 +250,7 @@ func (p *predecessor) await(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
 	}
-	close(p.ended)
+	close(p.exited)
 	return true
 }
 
@@ -268,15 +268,15 @@ func (p *predecessor) Close() error {
 }
 
 // listenSuccessor takes successors in.
-func listenSuccessor(dir string) (*net.UnixListener, error) {
-	address, done, err := handAddress(dir)
+func listenForSuccessor(dir string) (*net.UnixListener, error) {
+	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
-	defer done()
+	defer cleanup()
 	// What is there is of a process that ended, or of the one we took over from: the
 	// directory is ours.
-	if err := os.Remove(filepath.Join(dir, handFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, handoverSocketFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
 	l, err := net.ListenUnix(address.Net, address)
@@ -285,14 +285,14 @@ func listenSuccessor(dir string) (*net.UnixListener, error) {
 	}
 	// By the time this one closes, the name is the successor's.
 	l.SetUnlinkOnClose(false)
-	if err := os.Chmod(filepath.Join(dir, handFile), 0o600); err != nil {
+	if err := os.Chmod(filepath.Join(dir, handoverSocketFile), 0o600); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
 	return l, nil
 }
 
-func sendHand(c *net.UnixConn, m handMessage, file *os.File) error {
+func sendHandoverMessage(c *net.UnixConn, m handoverMessage, file *os.File) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
@@ -307,19 +307,19 @@ func sendHand(c *net.UnixConn, m handMessage, file *os.File) error {
 			return err
 		}
 	}
-	c.SetWriteDeadline(time.Now().Add(drainTime))
+	c.SetWriteDeadline(time.Now().Add(drainTimeout))
 	_, _, err = c.WriteMsgUnix(text, rights, nil)
 	return err
 }
 
 // receiveHand reads one packet, and the descriptor that it carries.
-func receiveHand(c *net.UnixConn) (m handMessage, file *os.File, err error) {
-	text, rights := make([]byte, handSize), make([]byte, unix.CmsgSpace(4))
-	n, k, _, _, err := c.ReadMsgUnix(text, rights)
+func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, err error) {
+	text, rights := make([]byte, maxHandoverMessageSize), make([]byte, unix.CmsgSpace(4))
+	n, oobn, _, _, err := c.ReadMsgUnix(text, rights)
 	if err != nil {
 		return m, nil, err
 	}
-	if file, err = descriptor(rights[:k]); err != nil {
+	if file, err = parseFileRights(rights[:oobn]); err != nil {
 		return m, nil, err
 	}
 	if err := json.Unmarshal(text[:n], &m); err != nil {
@@ -331,7 +331,7 @@ func receiveHand(c *net.UnixConn) (m handMessage, file *os.File, err error) {
 	return m, file, nil
 }
 
-func descriptor(rights []byte) (*os.File, error) {
+func parseFileRights(rights []byte) (*os.File, error) {
 	if len(rights) == 0 {
 		return nil, nil
 	}

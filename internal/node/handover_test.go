@@ -7,24 +7,24 @@ import (
 	"testing"
 )
 
-func TestLongDirectoryNamesHaveASocketToo(t *testing.T) {
+func TestHandoverSocketSupportsLongPaths(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("long", 30))
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	l, err := listenSuccessor(dir)
+	l, err := listenForSuccessor(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
 	go func() {
 		if conn, err := l.AcceptUnix(); err == nil {
-			receiveHand(conn)
-			sendHand(conn, handMessage{Kind: handRefused, PID: 7, Reason: "not today"}, nil)
+			receiveHandoverMessage(conn)
+			sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: 7, Reason: "not today"}, nil)
 			conn.Close()
 		}
 	}()
-	if _, err := takeOver(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
+	if _, err := requestHandover(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
 		t.Errorf("error %v", err)
 	}
 }

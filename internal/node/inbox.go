@@ -16,38 +16,38 @@ import (
 )
 
 // startInbox takes DMARC reports by mail, where the configuration says so. If it cannot listen, it tries again until ctx is done.
-func (s *process) startInbox(ctx context.Context, to *apiserver.Handler) {
-	if len(s.config.Reports.Listen) == 0 {
+func (p *process) startInbox(ctx context.Context, handler *apiserver.Handler) {
+	if len(p.config.Reports.Listen) == 0 {
 		return
 	}
-	err := s.openInbox(to)
-	s.shortfall("reports", err)
+	err := p.openInbox(handler)
+	p.reportProblem("reports", err)
 	if err == nil {
 		return
 	}
-	s.tasks.Go(func() {
+	p.tasks.Go(func() {
 		for err != nil {
 			select {
-			case <-time.After(missingPoll):
+			case <-time.After(listenRetryInterval):
 			case <-ctx.Done():
 				return
 			}
-			err = s.openInbox(to)
+			err = p.openInbox(handler)
 		}
-		s.shortfalls.note("reports", nil)
+		p.problems.set("reports", nil)
 	})
 }
 
-func (s *process) openInbox(to *apiserver.Handler) (err error) {
-	s.inbox, err = inbox.Listen(inbox.Config{
-		Listen: s.config.Reports.Listen.ports(), Certificate: s.identity.Certificate,
+func (p *process) openInbox(handler *apiserver.Handler) (err error) {
+	p.inbox, err = inbox.Listen(inbox.Config{
+		Listen: p.config.Reports.Listen.addrPorts(), Certificate: p.identity.Certificate,
 		Host: func() string {
-			if name := s.node.State().Settings().DMARCReportHost; name != "" {
+			if name := p.node.State().Settings().DMARCReportHost; name != "" {
 				return name.Host()
 			}
 			return ""
 		},
-		HandleMessage: to.Reports().ReceiveMail,
+		HandleMessage: handler.Reports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = fmt.Errorf("%w: does a mail server run on this machine? Then have it hand the reports over: docs/reports.md", err)
@@ -59,47 +59,47 @@ func (s *process) openInbox(to *apiserver.Handler) (err error) {
 }
 
 // reportSaver saves reports where the configuration says so; nil: nowhere.
-func (s *process) reportSaver() func(message []byte) error {
-	if s.config.Reports.SaveDir == "" {
+func (p *process) reportSaver() func(message []byte) error {
+	if p.config.Reports.SaveDir == "" {
 		return nil
 	}
-	to := &savedReports{dir: s.config.Reports.SaveDir}
-	return func(message []byte) error { return to.save(message, s.node.DiskSpace().Reserve) }
+	store := &reportStore{dir: p.config.Reports.SaveDir}
+	return func(message []byte) error { return store.save(message, p.node.DiskSpace().Reserve) }
 }
 
 // Bounds of all saved reports. Strangers write them, and nobody may take them away again.
 const (
-	maxSaved     = 1 << 30     // bytes
-	leastSaved   = 4 << 10     // bytes that each counts as at least, so that there are not too many files
-	recountAfter = time.Minute // when somebody may have made room
+	maxSavedReportBytes = 1 << 30     // bytes
+	minReportCharge     = 4 << 10     // bytes that each counts as at least, so that there are not too many files
+	recountInterval     = time.Minute // when somebody may have made room
 )
 
 // savedReports is a directory with reports, from which another program takes them away.
-type savedReports struct {
+type reportStore struct {
 	dir string
 
-	mu      sync.Mutex // guards what follows
-	left    int64      // bytes that may be saved before the files are counted again
-	counted time.Time
+	mu        sync.Mutex // guards what follows
+	remaining int64      // bytes that may be saved before the files are counted again
+	countedAt time.Time
 }
 
 // save writes a message into a file of its own, whose name ends with .eml once the file is whole. It leaves reserve bytes of the disk.
-func (s *savedReports) save(message []byte, reserve uint64) error {
+func (s *reportStore) save(message []byte, reserve uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	size := int64(max(len(message), leastSaved))
+	size := int64(max(len(message), minReportCharge))
 	if err := os.MkdirAll(s.dir, 0o750); err != nil {
 		return err
 	}
-	if s.left < size && time.Since(s.counted) >= recountAfter {
-		if err := s.count(); err != nil {
+	if s.remaining < size && time.Since(s.countedAt) >= recountInterval {
+		if err := s.recount(); err != nil {
 			return err
 		}
 	}
-	if s.left < size {
-		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxSaved>>20)
+	if s.remaining < size {
+		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxSavedReportBytes>>20)
 	}
-	free, err := freeRoom(s.dir)
+	free, err := freeDiskSpace(s.dir)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (s *savedReports) save(message []byte, reserve uint64) error {
 	if err := os.WriteFile(name, message, 0o640); err != nil {
 		return err
 	}
-	s.left -= size
+	s.remaining -= size
 	if err := os.Chmod(name, 0o640); err != nil { // the service's umask is stricter
 		return err
 	}
@@ -118,15 +118,15 @@ func (s *savedReports) save(message []byte, reserve uint64) error {
 }
 
 // count sees how much there is.
-func (s *savedReports) count() error {
+func (s *reportStore) recount() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
 	}
-	s.left, s.counted = maxSaved, time.Now()
+	s.remaining, s.countedAt = maxSavedReportBytes, time.Now()
 	for _, file := range files {
 		if info, err := file.Info(); err == nil { // otherwise somebody has just taken it away
-			s.left -= max(info.Size(), leastSaved)
+			s.remaining -= max(info.Size(), minReportCharge)
 		}
 	}
 	return nil

@@ -36,7 +36,7 @@ type JoinCmd struct {
 
 // LinkPeer is the address of a node link as people type it: without the usual port.
 func TrimDefaultPeerPort(address string) string {
-	if host, port, err := net.SplitHostPort(address); err == nil && port == strconv.Itoa(linkPort) {
+	if host, port, err := net.SplitHostPort(address); err == nil && port == strconv.Itoa(peerPort) {
 		return host
 	}
 	return address
@@ -56,28 +56,28 @@ type JoinedNode struct {
 func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.Dir, "authd.toml") }
 
 // Files gets a certificate from the cluster, and writes the node's files. Those that are there already stay, except for the certificate.
-func (c *JoinCmd) JoinCluster(a *cmdenv.Env) (JoinedNode, error) {
-	renewed := exists(c.ConfigPath())
-	joined, err := c.files(a)
-	wantsMilter := c.Dir == configDir && exists(milterFile)
+func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
+	renewed := fileExists(c.ConfigPath())
+	joined, err := c.requestAndWriteFiles(env)
+	wantsMilter := c.Dir == defaultConfigDir && fileExists(milterConfigPath)
 	return JoinedNode{ID: joined.ID, Address: joined.Address, Renewed: renewed, WantsMilter: wantsMilter}, err
 }
 
-func (c *JoinCmd) files(a *cmdenv.Env) (joined cluster.JoinResult, err error) {
-	withPort(&c.Peer, linkPort)
+func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResult, err error) {
+	ensurePort(&c.Peer, peerPort)
 	if err := checkHostPort("ADDRESS", c.Peer); err != nil {
 		return joined, cmdenv.UsageError{Err: err}
 	}
 	if c.API != "" {
-		if _, err := apiAddress(c.API, c.APIPort); err != nil {
+		if _, err := parseAPIFlag(c.API, c.APIPort); err != nil {
 			return joined, err
 		}
 	}
-	token, err := c.token(a)
+	token, err := c.readToken(env)
 	if err != nil {
 		return joined, err
 	}
-	if err := c.ready(token); err != nil {
+	if err := c.checkPreconditions(token); err != nil {
 		return joined, err
 	}
 	key, err := cluster.NewCertificateKey()
@@ -88,11 +88,11 @@ func (c *JoinCmd) files(a *cmdenv.Env) (joined cluster.JoinResult, err error) {
 	if err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !exists(filepath.Join(c.Dir, "kek"))}
+	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !fileExists(filepath.Join(c.Dir, "kek"))}
 	if config, err := LoadConfig(c.ConfigPath()); err == nil {
 		request.PreviousID = config.ID
 	}
-	if joined, err = cluster.Join(a.Ctx, c.Peer, request); err != nil {
+	if joined, err = cluster.Join(env.Ctx, c.Peer, request); err != nil {
 		return joined, err
 	}
 	certPath, keyPath := filepath.Join(c.Dir, "cert.pem"), filepath.Join(c.Dir, "key.pem")
@@ -102,16 +102,16 @@ func (c *JoinCmd) files(a *cmdenv.Env) (joined cluster.JoinResult, err error) {
 			return joined, fmt.Errorf("joining: %w", err)
 		}
 	}
-	if err := writePair(certPath, keyPath, joined.Chain[0], key); err != nil {
+	if err := writeKeyPair(certPath, keyPath, joined.Chain[0], key); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	if err := c.complete(joined); err != nil {
+	if err := c.writeMissingFiles(joined); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
 	if config, err := LoadConfig(c.ConfigPath()); err == nil { // otherwise authd serve says what is wrong
 		c.DataDir = config.DataDir
-		fmt.Fprint(a.Stderr, unnamed(joined, config))
-		if c.Dir == configDir && request.PreviousID == "" {
+		fmt.Fprint(env.Stderr, certificateMismatchWarning(joined, config))
+		if c.Dir == defaultConfigDir && request.PreviousID == "" {
 			if err := writeMilterFiles(config); err != nil {
 				return joined, fmt.Errorf("joining: %w", err)
 			}
@@ -123,7 +123,7 @@ func (c *JoinCmd) files(a *cmdenv.Env) (joined cluster.JoinResult, err error) {
 // usesKEKFile reports whether the node reads its key-encryption key from the file kek in c.Dir. An
 // existing configuration decides that, and one that cannot be parsed is assumed not to.
 func (c *JoinCmd) usesKEKFile() bool {
-	if !exists(c.ConfigPath()) {
+	if !fileExists(c.ConfigPath()) {
 		return c.KEKCommand == ""
 	}
 	config, err := peekConfig(c.ConfigPath())
@@ -135,7 +135,7 @@ func (c *JoinCmd) usesKEKFile() bool {
 }
 
 // ready finds out whether the files can be written, before the token is spent.
-func (c *JoinCmd) ready(token cluster.JoinToken) error {
+func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 	if err := checkKEKCommandFlag(c.KEKCommand, c.ConfigPath()); err != nil {
 		return err
 	}
@@ -147,12 +147,12 @@ func (c *JoinCmd) ready(token cluster.JoinToken) error {
 			return fmt.Errorf("reading --kek: %w", err)
 		}
 	}
-	if len(c.DNS) == 0 && !exists(c.ConfigPath()) {
-		own, err := ownAddress()
+	if len(c.DNS) == 0 && !fileExists(c.ConfigPath()) {
+		local, err := primaryAddress()
 		if err != nil {
 			return err
 		}
-		if c.DNS, err = freeDNS(own); err != nil {
+		if c.DNS, err = availableDNSAddrs(local); err != nil {
 			return err
 		}
 	}
@@ -171,7 +171,7 @@ func (c *JoinCmd) ready(token cluster.JoinToken) error {
 	return fmt.Errorf("%s has the files of a node of another cluster. If you no longer need that node, type this, and then the line again: systemctl stop authd-dns; rm -r %[1]s/* %s/*", c.Dir, c.DataDir)
 }
 
-func exists(path string) bool {
+func fileExists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }
@@ -179,13 +179,13 @@ func exists(path string) bool {
 // unnamed says how clients can reach an API that listens at an address which the node's new
 // certificate does not name. The node's file may be older than the certificate. Empty: the
 // certificate names it, or nobody can tell by the file.
-func unnamed(joined cluster.JoinResult, c *nodeConfig) string {
+func certificateMismatchWarning(joined cluster.JoinResult, c *nodeConfig) string {
 	leaf, err := x509.ParseCertificate(joined.Chain[0])
 	if err != nil || c.API.CertFile != c.Peer.CertFile {
 		return "" // the API has a certificate of its own
 	}
-	for _, listens := range c.API.Listen {
-		ip := listens.Addr()
+	for _, addr := range c.API.Listen {
+		ip := addr.Addr()
 		if ip.IsUnspecified() || ip.IsLoopback() || leaf.VerifyHostname(ip.String()) == nil {
 			continue
 		}
@@ -195,11 +195,11 @@ func unnamed(joined cluster.JoinResult, c *nodeConfig) string {
 	return ""
 }
 
-func (c *JoinCmd) token(a *cmdenv.Env) (cluster.JoinToken, error) {
+func (c *JoinCmd) readToken(env *cmdenv.Env) (cluster.JoinToken, error) {
 	text := c.Token
 	if text == "-" {
 		var err error
-		if text, err = a.ReadTokenFile("-"); err != nil {
+		if text, err = env.ReadTokenFile("-"); err != nil {
 			return cluster.JoinToken{}, fmt.Errorf("reading the join token: %w", err)
 		}
 	}
@@ -217,7 +217,7 @@ func firstIP(hosts []string) string {
 }
 
 // complete writes what else a node needs and is not there yet.
-func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
+func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	kek := joined.KEK
 	if c.KEK != "" {
 		if kek, err = os.ReadFile(c.KEK); err != nil {
@@ -228,7 +228,7 @@ func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
 	if err != nil {
 		return err
 	}
-	api, err := apiAddress(cmp.Or(c.API, firstIP(joined.APIHosts), host), c.APIPort)
+	api, err := parseAPIFlag(cmp.Or(c.API, firstIP(joined.APIHosts), host), c.APIPort)
 	if err != nil {
 		// The node was added by a name. The token is spent, so this does not fail.
 		api = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), c.APIPort)
@@ -236,7 +236,7 @@ func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
 	file := ConfigFile{
 		Comment: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
 		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNS,
-		API: []string{api.String()}, Pages: pagesBeside(api), APICert: "cert.pem", APIKey: "key.pem",
+		API: []string{api.String()}, Pages: pagesListenAddrs(api), APICert: "cert.pem", APIKey: "key.pem",
 		PeerBind: "0.0.0.0:" + port, Advertise: joined.Address,
 		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
@@ -254,7 +254,7 @@ func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
 		if f.name == "kek" && len(kek) == 0 {
 			continue
 		}
-		if err := newFile(filepath.Join(c.Dir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
+		if err := createFile(filepath.Join(c.Dir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}
@@ -264,18 +264,18 @@ func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
 // StartService starts authd as a service of this machine, now and after each boot. It returns
 // when the node answers DNS. If the node was there before, it reloads its files instead. After Ctrl-C, the node goes on starting, and the
 // error is context.Canceled.
-func (j JoinedNode) StartService(a *cmdenv.Env) error {
+func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
 	if j.Renewed {
 		args = []string{"reload-or-restart", "authd-dns"}
 	}
-	c := exec.CommandContext(a.Ctx, "systemctl", args...)
-	c.Stdout, c.Stderr = cmdenv.RawWriter(a.Stderr), cmdenv.RawWriter(a.Stderr)
-	err := c.Run()
+	cmd := exec.CommandContext(env.Ctx, "systemctl", args...)
+	cmd.Stdout, cmd.Stderr = cmdenv.RawWriter(env.Stderr), cmdenv.RawWriter(env.Stderr)
+	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("this machine has no systemd: start authd serve yourself")
 	}
-	interrupted := err != nil && (a.Ctx.Err() != nil || c.ProcessState != nil && c.ProcessState.ExitCode() < 0) // Ctrl-C ends both
+	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C ends both
 	if err != nil && !interrupted {
 		return fmt.Errorf("systemctl %s: %w; its log says why: journalctl -u authd-dns", strings.Join(args, " "), err)
 	}

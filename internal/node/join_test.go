@@ -11,7 +11,7 @@ import (
 	"authd/cluster"
 )
 
-func TestJoinSaysThatTheCertificateDoesNotNameTheAPI(t *testing.T) {
+func TestJoinWarnsIfCertificateOmitsAPIAddress(t *testing.T) {
 	key, err := cluster.NewCertificateKey()
 	if err != nil {
 		t.Fatal(err)
@@ -22,16 +22,16 @@ func TestJoinSaysThatTheCertificateDoesNotNameTheAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	joined := cluster.JoinResult{Chain: [][]byte{leaf}, Address: "192.0.2.14:7301"}
-	for api, warns := range map[string]bool{"192.0.2.14": false, "10.0.0.14": true, "0.0.0.0": false, "127.0.0.1": false} {
-		config := &nodeConfig{ID: "node-4", API: apiConfig{Listen: addresses{{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(api), 8301)}}, CertFile: "cert.pem"}}
+	for api, wantWarning := range map[string]bool{"192.0.2.14": false, "10.0.0.14": true, "0.0.0.0": false, "127.0.0.1": false} {
+		config := &nodeConfig{ID: "node-4", API: apiConfig{Listen: configAddrs{{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(api), 8301)}}, CertFile: "cert.pem"}}
 		config.Peer.CertFile = "cert.pem"
-		said := unnamed(joined, config)
-		if warns != strings.HasSuffix(said, "authd node add 192.0.2.14 --api "+api+"\n") || !warns && said != "" {
-			t.Errorf("at %q: %q", api, said)
+		warning := certificateMismatchWarning(joined, config)
+		if wantWarning != strings.HasSuffix(warning, "authd node add 192.0.2.14 --api "+api+"\n") || !wantWarning && warning != "" {
+			t.Errorf("at %q: %q", api, warning)
 		}
 		config.API.CertFile = "api.pem"
-		if said := unnamed(joined, config); said != "" {
-			t.Errorf("with a certificate of its own at %q: %q", api, said)
+		if warning := certificateMismatchWarning(joined, config); warning != "" {
+			t.Errorf("with a certificate of its own at %q: %q", api, warning)
 		}
 	}
 }

@@ -22,8 +22,8 @@ func (AddKEKCmd) Help() string {
 `
 }
 
-func (c *AddKEKCmd) Run(a *cmdenv.Env) error {
-	was, err := os.Stat(c.File)
+func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
+	info, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version where that command gets the keys: docs/kek.md", err)
 	}
@@ -34,11 +34,11 @@ func (c *AddKEKCmd) Run(a *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	if uid, gid := ownerOf(was); os.Geteuid() == 0 {
+	if uid, gid := ownerOf(info); os.Geteuid() == 0 {
 		if err := os.Chown(c.File, uid, gid); err != nil {
 			return fmt.Errorf("the file has a new key, but the node cannot read it: %w", err)
 		}
 	}
-	_, err = fmt.Fprintf(a.Stdout, "%s has version %d now: copy it to every node, then authd kek rotate --version %d\n", c.File, version, version)
+	_, err = fmt.Fprintf(env.Stdout, "%s has version %d now: copy it to every node, then authd kek rotate --version %d\n", c.File, version, version)
 	return err
 }

@@ -120,14 +120,14 @@ func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) 
 
 // CheckKEKCommand returns an error if flag, the value of --kek-command, is malformed or contradicts
 // the configuration of the node on this machine.
-func CheckKEKCommand(flag string) error { return checkKEKCommandFlag(flag, configFile) }
+func CheckKEKCommand(flag string) error { return checkKEKCommandFlag(flag, defaultConfigPath) }
 
 func checkKEKCommandFlag(flag, configPath string) error {
 	if flag == "" {
 		return nil
 	}
 	c, err := parseKEKCommandFlag(flag)
-	if err != nil || !exists(configPath) {
+	if err != nil || !fileExists(configPath) {
 		return err
 	}
 	config, err := peekConfig(configPath)
@@ -147,7 +147,7 @@ func peekConfig(path string) (*nodeConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	return readConfig(path, text, path)
+	return decodeConfig(path, text, path)
 }
 
 // runKEKCommand runs keys.kek_command. As root, it refuses if another user could have chosen the
@@ -177,7 +177,7 @@ func (c *startConfig) checkWriters(uid int) error {
 	if bytes.Equal(text, c.text) {
 		return nil
 	}
-	if now, err := parseConfig(c.path, text); err != nil || !slices.Equal(now.Keys.KEKCommand, c.Keys.KEKCommand) {
+	if current, err := parseConfig(c.path, text); err != nil || !slices.Equal(current.Keys.KEKCommand, c.Keys.KEKCommand) {
 		return fmt.Errorf("%s no longer names this command", c.path)
 	}
 	return nil
@@ -225,11 +225,11 @@ func checkPathWriters(path string, uid int) error {
 // commandKEKs is a [keys.KEKStore] with the keys of the last successful run of keys.kek_command.
 // Its KEKStore methods never wait for the command.
 type commandKEKs struct {
-	fetch    func(context.Context) (keys.KEKStore, error)
-	state    atomic.Pointer[kekState]
-	guard    atomic.Pointer[keys.KEKGuard]
-	firstRun chan struct{} // closed when the first run has ended
-	endFirst func()
+	fetch            func(context.Context) (keys.KEKStore, error)
+	state            atomic.Pointer[kekState]
+	guard            atomic.Pointer[keys.KEKGuard]
+	firstRun         chan struct{} // closed when the first run has ended
+	markFirstRunDone func()
 }
 
 type kekState struct {
@@ -241,7 +241,7 @@ var errKEKPending = errors.New("it has not finished yet")
 
 func newCommandKEKs(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKs {
 	k := &commandKEKs{fetch: fetch, firstRun: make(chan struct{})}
-	k.endFirst = sync.OnceFunc(func() { close(k.firstRun) })
+	k.markFirstRunDone = sync.OnceFunc(func() { close(k.firstRun) })
 	k.state.Store(&kekState{keys.EmptyKEKStore(), errKEKPending})
 	return k
 }
@@ -251,7 +251,7 @@ func (k *commandKEKs) SetGuard(guard keys.KEKGuard) { k.guard.Store(&guard) }
 
 // refresh runs the command once. If that fails, or the guard rejects the output, k keeps its keys.
 func (k *commandKEKs) refresh(ctx context.Context) error {
-	defer k.endFirst()
+	defer k.markFirstRunDone()
 	store, err := k.fetch(ctx)
 	if guard := k.guard.Load(); err == nil && guard != nil {
 		err = (*guard)(k.store(), store)
@@ -325,23 +325,23 @@ func (k *commandKEKs) Versions() []uint16 { return k.store().Versions() }
 
 // startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it. During
 // a reload it first waits for the keys: the old process has them, and answers DNS in the meantime.
-func (s *process) startKEKCommand(ctx context.Context) error {
-	if s.kekCommand == nil {
+func (p *process) startKEKCommand(ctx context.Context) error {
+	if p.kekCommand == nil {
 		return nil
 	}
-	if s.takeOver && IsDataDirLocked(s.config.DataDir) {
-		if err := s.kekCommand.refresh(ctx); err != nil {
+	if p.takeOver && IsDataDirLocked(p.config.DataDir) {
+		if err := p.kekCommand.refresh(ctx); err != nil {
 			return fmt.Errorf("keys.kek_command: %w", err)
 		}
 	}
-	s.tasks.Go(func() { s.kekCommand.keepFresh(ctx, s.logger) })
+	p.tasks.Go(func() { p.kekCommand.keepFresh(ctx, p.logger) })
 	return nil
 }
 
 // kekForJoin returns the file of key-encryption keys for a joining node, which writes it to its disk.
-func (s *process) kekForJoin() ([]byte, error) {
-	if s.kekCommand != nil {
+func (p *process) kekForJoin() ([]byte, error) {
+	if p.kekCommand != nil {
 		return nil, errors.New("it comes from keys.kek_command, and the new node would write it to disk: type authd join with --kek-command")
 	}
-	return os.ReadFile(s.config.Keys.KEKFile)
+	return os.ReadFile(p.config.Keys.KEKFile)
 }

@@ -76,7 +76,7 @@ func TestKEKCommandCancelKillsChildren(t *testing.T) {
 
 func TestKEKCommandRetriesWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const working = 9 // the only run that succeeds
+		const successfulRun = 9 // the only run that succeeds
 		var delays []time.Duration
 		last := time.Now()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -85,16 +85,16 @@ func TestKEKCommandRetriesWithBackoff(t *testing.T) {
 			delays = append(delays, time.Since(last)/time.Second)
 			last = time.Now()
 			run := len(delays)
-			if got, want := len(k.Versions()) > 0, run > working; got != want {
+			if got, want := len(k.Versions()) > 0, run > successfulRun; got != want {
 				t.Errorf("before run %d, has keys = %t, want %t", run, got, want)
 			}
-			if err := k.CommandError(); (err == nil) != (run == working+1) {
+			if err := k.CommandError(); (err == nil) != (run == successfulRun+1) {
 				t.Errorf("before run %d, CommandError() = %v", run, err)
 			}
 			switch run {
-			case working:
+			case successfulRun:
 				return keys.ParseKEKs([]byte(testKEKLine))
-			case working + 2:
+			case successfulRun + 2:
 				cancel()
 			}
 			return nil, errors.New("sealed")
@@ -114,7 +114,7 @@ func TestKEKCommandConfig(t *testing.T) {
 		`kek_command = "/bin/echo a"`:                       "kek_command",
 		"kek_command = [\"/bin/echo\"]\nkek_file = \"kek\"": "only one",
 	} {
-		_, err := LoadConfig(goodConfig(t, `kek_file = "kek"`, setting))
+		_, err := LoadConfig(writeTestConfig(t, `kek_file = "kek"`, setting))
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("LoadConfig(%s) = %v, want %q", setting, err, want)
 		}
@@ -181,21 +181,21 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 			Dir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
 			DNS: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
 		}
-		if err := unpackRecovery(recovery, files.Dir, false); err != nil {
+		if err := extractRecoveryFile(recovery, files.Dir, false); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := files.write(t.Context()); err != nil {
+		if _, _, err := files.writeAll(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := packRecovery(files.Dir, recovery, false); err != nil {
+		if err := writeRecoveryFile(files.Dir, recovery, false); err != nil {
 			t.Fatal(err)
 		}
 		files.KEKCommand = ""
-		if _, _, err := files.write(t.Context()); err == nil || !strings.Contains(err.Error(), "--kek-command") {
+		if _, _, err := files.writeAll(t.Context()); err == nil || !strings.Contains(err.Error(), "--kek-command") {
 			t.Errorf("write without the command = %v, want an error that names --kek-command", err)
 		}
 	}
-	if err := unpackRecovery(recovery, filepath.Join(root, "third"), true); err == nil || !strings.Contains(err.Error(), "--kek-command") {
+	if err := extractRecoveryFile(recovery, filepath.Join(root, "third"), true); err == nil || !strings.Contains(err.Error(), "--kek-command") {
 		t.Errorf("unpackRecovery without the command = %v, want an error that names --kek-command", err)
 	}
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {

@@ -13,22 +13,22 @@ import (
 )
 
 // guardKEKs keeps store from dropping or changing a version that opens something in the state.
-func guardKEKs(store keys.KEKStore, machine func() state.State) {
+func guardKEKs(store keys.KEKStore, currentState func() state.State) {
 	guarded, ok := store.(interface{ SetGuard(keys.KEKGuard) })
 	if !ok {
 		return
 	}
 	// A rejected file is checked again at each use, so the search through the domains is cached.
-	var proven sync.Map // fingerprints of versions that have opened something
+	var verified sync.Map // fingerprints of versions that have opened something
 	guarded.SetGuard(func(old, next keys.KEKStore) error {
-		m := machine()
-		for _, v := range versionsInUse(m) {
-			held := kekFingerprint(old, v)
-			if held == 0 || held == kekFingerprint(next, v) {
+		st := currentState()
+		for _, v := range versionsInUse(st) {
+			fingerprint := kekFingerprint(old, v)
+			if fingerprint == 0 || fingerprint == kekFingerprint(next, v) {
 				continue
 			}
-			if _, ok := proven.Load(held); ok || keyring.CanOpenVersion(m, old, v) {
-				proven.Store(held, true)
+			if _, ok := verified.Load(fingerprint); ok || keyring.CanOpenVersion(st, old, v) {
+				verified.Store(fingerprint, true)
 				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
 		}
@@ -37,19 +37,19 @@ func guardKEKs(store keys.KEKStore, machine func() state.State) {
 }
 
 // versionsInUse returns the versions that seal something in m, in ascending order.
-func versionsInUse(m state.State) []uint16 {
-	counts := m.SealedCountByKEK()
+func versionsInUse(st state.State) []uint16 {
+	counts := st.SealedCountByKEK()
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
 	return slices.Sorted(maps.Keys(counts))
 }
 
 // kekFingerprint returns a fingerprint of a version in store, or 0 if store lacks that version.
 func kekFingerprint(store keys.KEKStore, version uint16) uint64 {
-	sum, err := store.MAC(version, []byte("authd KEK fingerprint"))
+	mac, err := store.MAC(version, []byte("authd KEK fingerprint"))
 	if err != nil {
 		return 0
 	}
-	return binary.BigEndian.Uint64(sum[:])
+	return binary.BigEndian.Uint64(mac[:])
 }
 
 // maxKEKFingerprints keeps a handMessage within handSize.
@@ -57,20 +57,20 @@ const maxKEKFingerprints = 64
 
 // kekFingerprints returns a fingerprint of each of the newest versions in store.
 func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
-	prints := make(map[uint16]uint64)
+	fingerprints := make(map[uint16]uint64)
 	versions := store.Versions()
 	for _, v := range versions[max(0, len(versions)-maxKEKFingerprints):] {
-		prints[v] = kekFingerprint(store, v)
+		fingerprints[v] = kekFingerprint(store, v)
 	}
-	return prints
+	return fingerprints
 }
 
 // checkSuccessorKEKs returns an error if a process with the given fingerprints drops or changes a
 // version with which store opens something in m.
-func checkSuccessorKEKs(m state.State, store keys.KEKStore, prints map[uint16]uint64) error {
-	own := kekFingerprints(store)
-	for _, v := range versionsInUse(m) {
-		if own[v] != 0 && own[v] != prints[v] && keyring.CanOpenVersion(m, store, v) {
+func checkSuccessorKEKs(st state.State, store keys.KEKStore, fingerprints map[uint16]uint64) error {
+	ours := kekFingerprints(store)
+	for _, v := range versionsInUse(st) {
+		if ours[v] != 0 && ours[v] != fingerprints[v] && keyring.CanOpenVersion(st, store, v) {
 			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
 		}
 	}

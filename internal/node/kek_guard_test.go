@@ -13,7 +13,7 @@ import (
 	"authd/keys"
 )
 
-func TestRightKEKIsNeverReplaced(t *testing.T) {
+func TestKEKInUseCannotBeReplaced(t *testing.T) {
 	const other = " d3Jvbmcgd3Jvbmcgd3Jvbmcgd3Jvbmcgd3JvbmcgMTI="
 	const right, wrong = testKEKLine, "1" + other
 	must := func(err error) {
@@ -30,15 +30,15 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 	binding := keyring.SecretBinding(nodes.RootSecretName)
 	sealed, err := parse(right).Seal(rand.Reader, binding, []byte("secret"))
 	must(err)
-	m, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}}}})
+	st, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}}}})
 
 	// The CA's key is under another version than the root secret, as during a rotation.
 	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
 	caKey, err := parse(right+third).SealWithVersion(rand.Reader, 3, keyring.CABinding(), []byte("key"))
 	must(err)
-	m, _, _ = m.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}}}})
+	st, _, _ = st.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}}}})
 
-	if _, err := opens(m, []uint16{1, 3}, parse(wrong+third), "kek"); err == nil {
+	if _, err := verifyKEKs(st, []uint16{1, 3}, parse(wrong+third), "kek"); err == nil {
 		t.Error("opens() with a wrong key for the root secret = nil, want an error")
 	}
 
@@ -69,7 +69,7 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 		output := tt.old
 		command := newCommandKEKs(func(context.Context) (keys.KEKStore, error) { return parse(output), nil })
 		must(command.refresh(t.Context()))
-		guardKEKs(command, func() state.State { return m })
+		guardKEKs(command, func() state.State { return st })
 		output = tt.next
 		check("refresh()", command, command.refresh(t.Context()))
 
@@ -77,11 +77,11 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 		must(os.WriteFile(path, []byte(tt.old), 0o600))
 		file, err := keys.OpenKEKFile(path)
 		must(err)
-		guardKEKs(file, func() state.State { return m })
+		guardKEKs(file, func() state.State { return st })
 		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // another size, in case the time is the same
 		check("Fault()", file, file.(keys.FaultReporter).Fault())
 
-		if err := checkSuccessorKEKs(m, parse(tt.old), kekFingerprints(parse(tt.next))); (err != nil) != tt.rejected {
+		if err := checkSuccessorKEKs(st, parse(tt.old), kekFingerprints(parse(tt.next))); (err != nil) != tt.rejected {
 			t.Errorf("%s: checkSuccessorKEKs() = %v, want rejected = %t", tt.name, err, tt.rejected)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 // labBuild lets a lab switch the verification of customers' records off: it has no customers' DNS.
-const labBuild = true
+const isLabBuild = true
 
 // What a lab run tells its nodes. No release reads either.
 const (
@@ -37,39 +37,39 @@ const (
 )
 
 // clock is the clock of a lab run with scaled time, or one that can be set wrong.
-func clock() (func() time.Time, error) {
+func newClock() (func() time.Time, error) {
 	if path := os.Getenv(labClockEnv); path != "" {
-		return wrongClock(path)
+		return newSkewedClock(path)
 	}
 	text := os.Getenv(labTimeEnv)
 	if text == "" {
 		return time.Now, nil
 	}
-	var epoch, began, factor int64
-	if n, err := fmt.Sscanf(text, "%d,%d,%d", &epoch, &began, &factor); n != 3 || factor < 1 {
+	var epoch, realStart, factor int64
+	if n, err := fmt.Sscanf(text, "%d,%d,%d", &epoch, &realStart, &factor); n != 3 || factor < 1 {
 		return nil, fmt.Errorf("reading %s %q: want seconds, nanoseconds and a factor: %w", labTimeEnv, text, err)
 	}
 	return func() time.Time {
-		return time.Unix(epoch, (time.Now().UnixNano()-began)*factor)
+		return time.Unix(epoch, (time.Now().UnixNano()-realStart)*factor)
 	}, nil
 }
 
 // wrongClock is a clock that is wrong by what a file says: none where it is not there.
-func wrongClock(path string) (func() time.Time, error) {
+func newSkewedClock(path string) (func() time.Time, error) {
 	// The monotonic reading goes on as if nothing were, as it does when the kernel's
 	// clock is set. Only the layout of time.Time can say that.
 	now := time.Now()
-	if later := stepped(now, 3600); later.Sub(now) != 0 || later.Round(0).Sub(now.Round(0)) != time.Hour {
+	if later := shiftWallClock(now, 3600); later.Sub(now) != 0 || later.Round(0).Sub(now.Round(0)) != time.Hour {
 		return nil, errors.New("setting the clock wrong: time.Time is laid out otherwise")
 	}
-	var wrong atomic.Int64
+	var skew atomic.Int64
 	read := func() {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return
 		}
 		if n, err := strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64); err == nil {
-			wrong.Store(n)
+			skew.Store(n)
 		}
 	}
 	read()
@@ -78,18 +78,18 @@ func wrongClock(path string) (func() time.Time, error) {
 			read()
 		}
 	}()
-	return func() time.Time { return stepped(time.Now(), wrong.Load()) }, nil
+	return func() time.Time { return shiftWallClock(time.Now(), skew.Load()) }, nil
 }
 
 // stepped is a reading of both clocks with the wall clock set by some seconds.
-func stepped(t time.Time, seconds int64) time.Time {
+func shiftWallClock(t time.Time, seconds int64) time.Time {
 	const secondShift = 30 // below are the nanoseconds
 	*(*uint64)(unsafe.Pointer(&t)) += uint64(seconds) << secondShift
 	return t
 }
 
 // labSource is what makes keys in a build with the tag lab.
-func labSource(logger *slog.Logger) (keys.PairSource, error) {
+func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 	var random [8]byte
 	if _, err := rand.Read(random[:]); err != nil {
 		return nil, err

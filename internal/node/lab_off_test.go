@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-func TestReleasesHaveNoLabClockAndNoLabKeys(t *testing.T) {
+func TestReleaseBuildIgnoresLabEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_LAB_TIME", "1,1,8000")
 	t.Setenv("AUTHD_LAB_CLOCK", "/nowhere")
 	t.Setenv("AUTHD_LAB_PRIMES", "/nowhere")
-	if now, err := clock(); err != nil || time.Since(now()).Abs() > time.Minute {
+	if now, err := newClock(); err != nil || time.Since(now()).Abs() > time.Minute {
 		t.Errorf("this build can have its time scaled: %v", err)
 	}
-	if source, err := labSource(slog.Default()); source != nil || err != nil {
+	if source, err := newLabKeySource(slog.Default()); source != nil || err != nil {
 		t.Errorf("this build makes keys of a lab: %v", err)
 	}
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // level is the configured level.
-func (c logConfig) level() (slog.Level, error) {
+func (c logConfig) parseLevel() (slog.Level, error) {
 	var level slog.Level
 	if c.Level == "" {
 		return level, nil
@@ -19,8 +19,8 @@ func (c logConfig) level() (slog.Level, error) {
 }
 
 // logger writes what an operator must know.
-func (c logConfig) logger(w io.Writer) (*slog.Logger, error) {
-	level, err := c.level()
+func (c logConfig) newLogger(w io.Writer) (*slog.Logger, error) {
+	level, err := c.parseLevel()
 	if err != nil {
 		return nil, err
 	}

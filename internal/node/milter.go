@@ -29,14 +29,14 @@ import (
 // the key-encryption key and use the admin socket. It has its own user, directory and signer token,
 // and reaches the node through the API's TLS port.
 const (
-	milterUser      = "authd-dns-milter"
-	milterDir       = "/etc/authd-dns-milter"
-	milterFile      = milterDir + "/milter.toml"
-	milterTokenFile = milterDir + "/token"
+	milterUser       = "authd-dns-milter"
+	milterDir        = "/etc/authd-dns-milter"
+	milterConfigPath = milterDir + "/milter.toml"
+	milterTokenFile  = milterDir + "/token"
 
 	// spareID is the milter's user and group ID if no package has created milterUser. Debian and
 	// systemd do not allocate it. Unlike nobody, it is not shared with other daemons.
-	spareID = 65533
+	fallbackMilterID = 65533
 
 	milterDialTimeout = 10 * time.Second
 	milterStopTimeout = 5 * time.Second
@@ -45,7 +45,7 @@ const (
 )
 
 // milterConfig is the template of milterFile. Its argument is the address of the node's API.
-const milterConfig = `# The agent on this node signs the mail of the mail server on this machine.
+const milterConfigTemplate = `# The agent on this node signs the mail of the mail server on this machine.
 # /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
 
 # Add the other nodes here, so that mail is signed while this one is off.
@@ -65,7 +65,7 @@ listen = ["` + MilterAddress + `"]
 func milterCredential() (*syscall.Credential, error) {
 	u, err := user.Lookup(milterUser)
 	if _, unknown := errors.AsType[user.UnknownUserError](err); unknown {
-		return &syscall.Credential{Uid: spareID, Gid: spareID}, nil
+		return &syscall.Credential{Uid: fallbackMilterID, Gid: fallbackMilterID}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -76,22 +76,22 @@ func milterCredential() (*syscall.Credential, error) {
 }
 
 // localAPI returns the address at which programs on this machine reach the node's API.
-func localAPI(c *nodeConfig) (netip.AddrPort, error) {
-	ports := c.API.Listen.ports()
-	if len(ports) == 0 {
-		return netip.AddrPort{}, fmt.Errorf("%s has no address in api.listen", configFile)
+func localAPIAddr(c *nodeConfig) (netip.AddrPort, error) {
+	addrs := c.API.Listen.addrPorts()
+	if len(addrs) == 0 {
+		return netip.AddrPort{}, fmt.Errorf("%s has no address in api.listen", defaultConfigPath)
 	}
-	if ports[0].Addr().IsUnspecified() {
+	if addrs[0].Addr().IsUnspecified() {
 		public, err := PublicAddress()
-		return netip.AddrPortFrom(public, ports[0].Port()), err
+		return netip.AddrPortFrom(public, addrs[0].Port()), err
 	}
-	return ports[0], nil
+	return addrs[0], nil
 }
 
 // writeMilterFiles creates the milter's directory with everything but the token. It keeps an
 // existing configuration, which the operator may have edited.
 func writeMilterFiles(c *nodeConfig) error {
-	address, err := localAPI(c)
+	address, err := localAPIAddr(c)
 	if err != nil {
 		return err
 	}
@@ -109,8 +109,8 @@ func writeMilterFiles(c *nodeConfig) error {
 			return err
 		}
 	}
-	for path, text := range map[string][]byte{caFile: ca, milterFile: fmt.Appendf(nil, milterConfig, address)} {
-		if err := newFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
+	for path, text := range map[string][]byte{caFile: ca, milterConfigPath: fmt.Appendf(nil, milterConfigTemplate, address)} {
+		if err := createFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
@@ -140,7 +140,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 	}
 
 	// The token works only from this machine. Other nodes may see its public address.
-	local, err := localAPI(c)
+	local, err := localAPIAddr(c)
 	if err != nil {
 		return false, err
 	}
@@ -155,14 +155,14 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 	}
 	defer admin.Close()
 	return true, cmdenv.SaveSecret(milterTokenFile, func() (string, error) {
-		made, err := admin.AddToken(ctx, token)
-		return string(made.Token), err
+		createdToken, err := admin.AddToken(ctx, token)
+		return string(createdToken.Token), err
 	})
 }
 
 // checkMilterTLS returns an error if the milter would reject the certificate of the node's API.
 func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
-	address, err := localAPI(c)
+	address, err := localAPIAddr(c)
 	if err != nil {
 		return err
 	}
@@ -183,8 +183,8 @@ func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
 // setUpMilter writes the milter's files, which only root can change and only the milter can read.
 // It returns the milter's credential, and reports whether the token is new. If this process cannot
 // act for another user, it writes a warning and returns a nil credential. The node must be running.
-func setUpMilter(ctx context.Context, warnings io.Writer) (as *syscall.Credential, newToken bool, err error) {
-	c, err := LoadConfig(configFile)
+func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credential, newToken bool, err error) {
+	c, err := LoadConfig(defaultConfigPath)
 	if err != nil {
 		return nil, false, err
 	}
@@ -197,14 +197,14 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (as *syscall.Credentia
 	if newToken {
 		if err := checkMilterTLS(ctx, c); err != nil {
 			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will delay mail: %v. "+
-				"Put an address that a node's certificate names into nodes in %s\n", err, milterFile)
+				"Put an address that a node's certificate names into nodes in %s\n", err, milterConfigPath)
 		}
 	}
-	if as, err = milterCredential(); err != nil {
+	if cred, err = milterCredential(); err != nil {
 		return nil, false, err
 	}
 	for path, mode := range map[string]fs.FileMode{milterDir: 0o750, milterTokenFile: 0o640} {
-		err := os.Chown(path, 0, int(as.Gid))
+		err := os.Chown(path, 0, int(cred.Gid))
 		// EINVAL means that a user namespace has no such ID.
 		if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) {
 			fmt.Fprintf(warnings, "authd: warning: cannot switch to another user (%v). The milter runs as the node's user, and can read the key-encryption key. "+
@@ -215,49 +215,49 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (as *syscall.Credentia
 			return nil, false, err
 		}
 	}
-	return as, newToken, nil
+	return cred, newToken, nil
 }
 
 // StartMilter gives the milter its files and its token, and starts it. The node must be running.
-func (r *LocalNode) StartMilter(a *cmdenv.Env) error {
-	as, newToken, err := setUpMilter(a.Ctx, a.Stderr)
+func (n *LocalNode) StartMilter(env *cmdenv.Env) error {
+	cred, newToken, err := setUpMilter(env.Ctx, env.Stderr)
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
-	if r.InForeground() {
-		r.milter <- as
+	if n.InForeground() {
+		n.startMilter <- cred
 		return nil
 	}
-	return startMilterService(a.Ctx, newToken)
+	return startMilterService(env.Ctx, newToken)
 }
 
 // StartMilter is like [Running.StartMilter] for a node that has joined. If the node only renewed
 // its certificate, a milter with a valid token stays as it is: the operator may have disabled it.
-func (j JoinedNode) StartMilter(a *cmdenv.Env) error {
-	_, newToken, err := setUpMilter(a.Ctx, a.Stderr)
+func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
+	_, newToken, err := setUpMilter(env.Ctx, env.Stderr)
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
 	if j.Renewed && !newToken {
 		return nil
 	}
-	return startMilterService(a.Ctx, newToken)
+	return startMilterService(env.Ctx, newToken)
 }
 
 // runMilter runs the milter with the given credential until it ends or ctx is done.
-func runMilter(ctx context.Context, program string, as *syscall.Credential, log io.Writer) error {
+func runMilter(ctx context.Context, program string, cred *syscall.Credential, log io.Writer) error {
 	// The milter's user may be unable to enter the program's directory, such as /root.
-	c := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterFile)
-	c.Args[0] = program
-	c.Dir = "/"
-	c.Env = []string{} // root's environment may hold an admin token
-	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-	c.WaitDelay = milterStopTimeout
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterConfigPath)
+	cmd.Args[0] = program
+	cmd.Dir = "/"
+	cmd.Env = []string{} // root's environment may hold an admin token
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	cmd.WaitDelay = milterStopTimeout
 	// Plain is not a file, so the milter gets a pipe instead of root's terminal. It also keeps
 	// escape sequences from reaching the terminal.
-	c.Stdout = cmdenv.SanitizingWriter{W: log}
-	c.Stderr = c.Stdout
-	return runConfined(c, as)
+	cmd.Stdout = cmdenv.SanitizingWriter{W: log}
+	cmd.Stderr = cmd.Stdout
+	return runConfined(cmd, cred)
 }
 
 // superviseMilter calls run again whenever it returns, until ctx is done. The delay doubles up to
@@ -292,5 +292,5 @@ func startMilterService(ctx context.Context, restart bool) error {
 			return fmt.Errorf("stop %s: %w\n%s", milterUnit, err, out)
 		}
 	}
-	return enable(ctx, milterUnit)
+	return enableUnit(ctx, milterUnit)
 }

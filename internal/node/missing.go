@@ -12,29 +12,29 @@ import (
 )
 
 // late notes that an address of the API or the pages cannot be listened on yet.
-func (s *process) late(part string, why error) {
-	if errors.Is(why, syscall.EADDRNOTAVAIL) {
-		why = errors.Join(why, errors.New(part+".listen must be an address of this machine"))
+func (p *process) reportListenError(component string, err error) {
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		err = errors.Join(err, errors.New(component+".listen must be an address of this machine"))
 	}
-	s.shortfalls.note(part, why)
+	p.problems.set(component, err)
 }
 
 // missingPoll is how often the node tries whether it could listen on an address that is missing.
-const missingPoll = 10 * time.Second
+const listenRetryInterval = 10 * time.Second
 
 // openMissing notes on which addresses the node does not answer DNS. When one of them can be opened, the node reloads, and the new
 // process answers there too.
-func (s *process) openMissing(ctx context.Context, missing []zone.FailedAddress) {
-	if len(missing) == 0 {
+func (p *process) retryFailedListeners(ctx context.Context, failed []zone.FailedAddress) {
+	if len(failed) == 0 {
 		return
 	}
-	var whys []error
-	for _, m := range missing {
-		whys = append(whys, m.Err)
+	var errs []error
+	for _, f := range failed {
+		errs = append(errs, f.Err)
 	}
-	s.shortfall("dns", errors.Join(whys...))
-	s.tasks.Go(func() {
-		tick := time.NewTicker(missingPoll)
+	p.reportProblem("dns", errors.Join(errs...))
+	p.tasks.Go(func() {
+		tick := time.NewTicker(listenRetryInterval)
 		defer tick.Stop()
 		for {
 			select {
@@ -42,12 +42,12 @@ func (s *process) openMissing(ctx context.Context, missing []zone.FailedAddress)
 			case <-ctx.Done():
 				return
 			}
-			for _, m := range missing {
-				if !isFree(ctx, m.Address) {
+			for _, f := range failed {
+				if !canListen(ctx, f.Address) {
 					continue
 				}
 				select {
-				case s.next.hangup <- syscall.SIGHUP:
+				case p.handover.hangup <- syscall.SIGHUP:
 				default: // a reload begins anyway
 				}
 			}
@@ -56,7 +56,7 @@ func (s *process) openMissing(ctx context.Context, missing []zone.FailedAddress)
 }
 
 // isFree says whether the node could answer DNS on an address.
-func isFree(ctx context.Context, address netip.AddrPort) bool {
+func canListen(ctx context.Context, address netip.AddrPort) bool {
 	var config net.ListenConfig
 	udp, err := config.ListenPacket(ctx, "udp", address.String())
 	if err != nil {

@@ -36,7 +36,7 @@ type ConfigFile struct {
 const PagesPortOffset = 10
 
 // pagesBeside is where a node's pages listen whose API is at an address; none: there is no such port.
-func pagesBeside(api netip.AddrPort) []string {
+func pagesListenAddrs(api netip.AddrPort) []string {
 	if api.Port() > math.MaxUint16-PagesPortOffset {
 		return nil
 	}
@@ -53,7 +53,7 @@ func (f ConfigFile) Render() []byte {
 		}
 		return "[" + strings.Join(quoted, ", ") + "]"
 	}
-	t := template.Must(template.New("node").Funcs(template.FuncMap{"q": quote, "list": list}).Parse(nodeTemplate))
+	t := template.Must(template.New("node").Funcs(template.FuncMap{"q": quote, "list": list}).Parse(configTemplate))
 	var b bytes.Buffer
 	if err := t.Execute(&b, f); err != nil {
 		panic(err) // the template above is wrong
@@ -61,7 +61,7 @@ func (f ConfigFile) Render() []byte {
 	return b.Bytes()
 }
 
-const nodeTemplate = `# {{.Note}}
+const configTemplate = `# {{.Note}}
 # What this machine decides alone. Relative paths are relative to this file; an
 # unknown key is an error. deploy/authd.toml documents every key.
 
@@ -138,18 +138,18 @@ members = [
 // SecretFile writes a new file that only its owner may read. It never
 // overwrites: an existing file is fs.ErrExist.
 func CreateSecretFile(path string, content []byte) error {
-	return newFile(path, content, 0o600)
+	return createFile(path, content, 0o600)
 }
 
 // newFile writes a file that must not exist yet, and syncs it. Its mode is that one,
 // whatever the umask, and it belongs to the owner of its directory.
-func newFile(path string, content []byte, mode fs.FileMode) (err error) {
+func createFile(path string, content []byte, mode fs.FileMode) (err error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := errors.Join(f.Chmod(mode), giveLike(path, filepath.Dir(path))); err != nil {
+	if err := errors.Join(f.Chmod(mode), copyOwner(path, filepath.Dir(path))); err != nil {
 		return err
 	}
 	if _, err := f.Write(content); err != nil {
@@ -160,6 +160,6 @@ func newFile(path string, content []byte, mode fs.FileMode) (err error) {
 
 // TokenHash is what the cluster keeps of a token: SHA-256 of its whole text.
 func TokenHash(text string) string {
-	sum := sha256.Sum256([]byte(text))
-	return hex.EncodeToString(sum[:])
+	hash := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(hash[:])
 }

@@ -23,11 +23,11 @@ func ownerOf(info fs.FileInfo) (uid, gid int) {
 }
 
 // giveLike gives a file to the owner of another file or directory. Only root can do that, and only root has to.
-func giveLike(path, like string) error {
+func copyOwner(path, reference string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	info, err := os.Stat(like)
+	info, err := os.Stat(reference)
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func giveLike(path, like string) error {
 
 // giveToOwner gives everything in a node's data directory to the directory's owner, also what an earlier
 // command left there.
-func giveToOwner(dir string) error {
+func chownTreeToDirOwner(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
@@ -47,11 +47,11 @@ func giveToOwner(dir string) error {
 		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
 	}
 	defer root.Close()
-	top, err := root.Stat(".")
+	dirInfo, err := root.Stat(".")
 	if err != nil {
 		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
 	}
-	uid, gid := ownerOf(top)
+	uid, gid := ownerOf(dirInfo)
 	err = fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -9,11 +9,11 @@ import (
 )
 
 // check says why nobody can log in with such an account.
-func (c *loginConfig) check() error {
+func (c *loginConfig) validate() error {
 	if c.Issuer == "" {
 		return nil
 	}
-	config, err := c.read()
+	config, err := c.ssoConfig()
 	if err == nil {
 		if err = config.Check(); err != nil {
 			err = fmt.Errorf("pages.login: %w", err)
@@ -26,8 +26,8 @@ func (c *loginConfig) check() error {
 }
 
 // read makes a configuration of what the file says, and of the secret that it names.
-func (c *loginConfig) read() (sso.Config, error) {
-	if err := checkSecret("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
+func (c *loginConfig) ssoConfig() (sso.Config, error) {
+	if err := checkSecretFile("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
 		return sso.Config{}, err
 	}
 	secret, err := os.ReadFile(c.ClientSecretFile)
@@ -41,11 +41,11 @@ func (c *loginConfig) read() (sso.Config, error) {
 }
 
 // open makes what logs people in with their accounts. Check has told why it cannot be made.
-func (c *loginConfig) open(grant sso.TokenIssuer) (*sso.Provider, error) {
-	config, err := c.read()
+func (c *loginConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
+	config, err := c.ssoConfig()
 	if err != nil {
 		return nil, err
 	}
-	config.IssueToken = grant
+	config.IssueToken = issueToken
 	return sso.New(config)
 }

@@ -10,12 +10,12 @@ import (
 	"testing"
 )
 
-func TestProxiesSayWhoAsks(t *testing.T) {
+func TestTrustProxiesFindsClientAddress(t *testing.T) {
 	proxies := []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("::1/128")}
 	for name, c := range map[string]struct {
-		from string
-		said []string
-		want string
+		remoteAddr   string
+		forwardedFor []string
+		want         string
 	}{
 		"no proxy":          {"198.51.100.7:5000", []string{"203.0.113.9"}, "198.51.100.7:5000"},
 		"a proxy":           {"192.0.2.1:5000", []string{"198.51.100.7"}, "198.51.100.7:5000"},
@@ -31,11 +31,11 @@ func TestProxiesSayWhoAsks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)
-			r.RemoteAddr, r.Header["X-Forwarded-For"] = c.from, c.said
+			r.RemoteAddr, r.Header["X-Forwarded-For"] = c.remoteAddr, c.forwardedFor
 			got := ""
-			behindProxies(proxies, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr })).ServeHTTP(httptest.NewRecorder(), r)
+			trustProxies(proxies, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr })).ServeHTTP(httptest.NewRecorder(), r)
 			if got != c.want {
-				t.Errorf("%s, who says %q, is taken for %s; want %s", c.from, c.said, got, c.want)
+				t.Errorf("%s, who says %q, is taken for %s; want %s", c.remoteAddr, c.forwardedFor, got, c.want)
 			}
 		})
 	}
@@ -43,7 +43,7 @@ func TestProxiesSayWhoAsks(t *testing.T) {
 
 func TestLoginCodeWorksOnce(t *testing.T) {
 	dir := t.TempDir()
-	if _, ok := takeLogin(dir, ""); ok {
+	if _, ok := redeemLoginCode(dir, ""); ok {
 		t.Error("a log-in without a code")
 	}
 	old, err := CreateLoginCode(dir, "authd_old")
@@ -57,19 +57,19 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(dir, LoginFile)); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the file with the token: %v, %v", info, err)
 	}
-	for _, wrong := range []string{"", old, code[1:], code + " authd_new"} {
-		if token, ok := takeLogin(dir, wrong); ok {
-			t.Errorf("%q logs in with %s", wrong, token)
+	for _, badCode := range []string{"", old, code[1:], code + " authd_new"} {
+		if token, ok := redeemLoginCode(dir, badCode); ok {
+			t.Errorf("%q logs in with %s", badCode, token)
 		}
 	}
-	if token, ok := takeLogin(dir, code); !ok || token != "authd_new" {
+	if token, ok := redeemLoginCode(dir, code); !ok || token != "authd_new" {
 		t.Errorf("the code gives %q, %t", token, ok)
 	}
-	if _, ok := takeLogin(dir, code); ok {
+	if _, ok := redeemLoginCode(dir, code); ok {
 		t.Error("the code works a second time")
 	}
-	one, other := t.TempDir(), t.TempDir()
-	for _, node := range []string{one, other} {
+	node1, node2 := t.TempDir(), t.TempDir()
+	for _, node := range []string{node1, node2} {
 		if err := os.Symlink(filepath.Join(dir, LoginFile), filepath.Join(node, LoginFile)); err != nil {
 			t.Fatal(err)
 		}
@@ -77,21 +77,21 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	if code, err = CreateLoginCode(dir, "authd_shared"); err != nil {
 		t.Fatal(err)
 	}
-	if token, ok := takeLogin(one, code); !ok || token != "authd_shared" {
+	if token, ok := redeemLoginCode(node1, code); !ok || token != "authd_shared" {
 		t.Errorf("at one of two nodes, the code gives %q, %t", token, ok)
 	}
-	if _, ok := takeLogin(other, code); ok {
+	if _, ok := redeemLoginCode(node2, code); ok {
 		t.Error("the code works once at each node")
 	}
 }
 
-func TestProvidersOfAccountsAreChecked(t *testing.T) {
+func TestLoginConfigValidation(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	good := loginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
-	if err := good.check(); err != nil {
+	valid := loginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
+	if err := valid.validate(); err != nil {
 		t.Error(err)
 	}
 	for want, change := range map[string]func(*loginConfig){
@@ -99,9 +99,9 @@ func TestProvidersOfAccountsAreChecked(t *testing.T) {
 		"address":            func(c *loginConfig) { c.Address = "" },
 		"none of admin":      func(c *loginConfig) { c.Groups = map[string]string{"a": "root"} },
 	} {
-		c := good
+		c := valid
 		change(&c)
-		if err := c.check(); err == nil || !strings.Contains(err.Error(), "pages.login") || !strings.Contains(err.Error(), want) {
+		if err := c.validate(); err == nil || !strings.Contains(err.Error(), "pages.login") || !strings.Contains(err.Error(), want) {
 			t.Errorf("want an error of pages.login with %q: %v", want, err)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"strconv"
 )
 
-func (s *process) writePID() error {
-	path := s.config.PIDFile
+func (p *process) writePIDFile() error {
+	path := p.config.PIDFile
 	if path == "" {
 		return nil
 	}
@@ -17,15 +17,15 @@ func (s *process) writePID() error {
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
 	// By rename, so that a reader sees a whole number or nothing.
-	next := path + ".new"
+	tmp := path + ".new"
 	text := []byte(strconv.Itoa(os.Getpid()) + "\n")
-	if err := os.WriteFile(next, text, 0o644); err != nil {
-		if overwrite(path, text) == nil {
-			return os.Remove(next)
+	if err := os.WriteFile(tmp, text, 0o644); err != nil {
+		if overwriteInPlace(path, text) == nil {
+			return os.Remove(tmp)
 		}
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
-	if err := os.Rename(next, path); err != nil {
+	if err := os.Rename(tmp, path); err != nil {
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
 	return nil
@@ -33,7 +33,7 @@ func (s *process) writePID() error {
 
 // overwrite writes a number over another without taking room, which a full disk has
 // not: what the old one had more becomes white space.
-func overwrite(path string, text []byte) error {
+func overwriteInPlace(path string, text []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -43,20 +43,20 @@ func overwrite(path string, text []byte) error {
 	if err != nil {
 		return err
 	}
-	room := max(int(info.Size()), len(text))
-	_, err = f.WriteAt(append(text, bytes.Repeat([]byte{'\n'}, room-len(text))...), 0)
+	size := max(int(info.Size()), len(text))
+	_, err = f.WriteAt(append(text, bytes.Repeat([]byte{'\n'}, size-len(text))...), 0)
 	return err
 }
 
 // removePID removes the file unless a successor has written its own.
-func (s *process) removePID() error {
-	if s.config.PIDFile == "" {
+func (p *process) removePIDFile() error {
+	if p.config.PIDFile == "" {
 		return nil
 	}
-	if pid, err := ReadPIDFile(s.config.PIDFile); err != nil || pid != os.Getpid() {
+	if pid, err := ReadPIDFile(p.config.PIDFile); err != nil || pid != os.Getpid() {
 		return nil //nolint:nilerr // no file of ours: nothing to remove
 	}
-	return os.Remove(s.config.PIDFile)
+	return os.Remove(p.config.PIDFile)
 }
 
 // PIDIn reads what writePID wrote.

@@ -16,54 +16,54 @@ import (
 
 // The predecessor removes its own process id once it may end. Were the successor's
 // written only then, it would fall into the time between the check and the removal.
-func TestSuccessorIsWrittenDownBeforeItsPredecessorMayEnd(t *testing.T) {
+func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	dir := t.TempDir()
-	l, err := listenSuccessor(dir)
+	l, err := listenForSuccessor(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	address, done, err := handAddress(dir)
+	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer done()
-	ours, err := net.DialUnix("unixpacket", nil, address)
+	defer cleanup()
+	successorEnd, err := net.DialUnix("unixpacket", nil, address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ours.Close()
-	theirs, err := l.AcceptUnix()
+	defer successorEnd.Close()
+	predecessorEnd, err := l.AcceptUnix()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer theirs.Close()
-	lock, err := lockData(dir)
+	defer predecessorEnd.Close()
+	lock, err := lockDataDir(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer lock.Close()
 
-	s := &process{config: startConfig{nodeConfig: &nodeConfig{PIDFile: filepath.Join(dir, "pid")}}, logger: slog.New(slog.DiscardHandler)}
-	s.next = &handover{lock: lock, from: &predecessor{conn: ours, ended: make(chan struct{})}}
+	p := &process{config: startConfig{nodeConfig: &nodeConfig{PIDFile: filepath.Join(dir, "pid")}}, logger: slog.New(slog.DiscardHandler)}
+	p.handover = &handoverState{lock: lock, predecessor: &predecessor{conn: successorEnd, exited: make(chan struct{})}}
 	// A pipe holds up the writing until it has a reader.
-	pipe := s.config.PIDFile + ".new"
+	pipe := p.config.PIDFile + ".new"
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { s.installed(ctx) })
-	defer s.tasks.Wait()
-	defer running.Wait()
+	var wg sync.WaitGroup
+	wg.Go(func() { p.finishTakeOver(ctx) })
+	defer p.tasks.Wait()
+	defer wg.Wait()
 	defer cancel()
 	defer func() { // where it failed the writer still waits
 		if f, err := os.OpenFile(pipe, os.O_RDWR, 0); err == nil {
 			t.Cleanup(func() { f.Close() })
 		}
 	}()
-	theirs.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
-	if m, _, err := receiveHand(theirs); !errors.Is(err, os.ErrDeadlineExceeded) {
+	predecessorEnd.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
+	if m, _, err := receiveHandoverMessage(predecessorEnd); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("told %q (%v) before the successor was written down", m.Kind, err)
 	}
 	reader, err := os.Open(pipe)
@@ -74,11 +74,11 @@ func TestSuccessorIsWrittenDownBeforeItsPredecessorMayEnd(t *testing.T) {
 	if _, err := reader.Read(make([]byte, 16)); err != nil {
 		t.Fatal(err)
 	}
-	theirs.SetReadDeadline(time.Now().Add(10 * time.Second))
-	if m, _, err := receiveHand(theirs); err != nil || m.Kind != handServing {
-		t.Fatalf("told %q, %v; want %q", m.Kind, err, handServing)
+	predecessorEnd.SetReadDeadline(time.Now().Add(10 * time.Second))
+	if m, _, err := receiveHandoverMessage(predecessorEnd); err != nil || m.Kind != msgServing {
+		t.Fatalf("told %q, %v; want %q", m.Kind, err, msgServing)
 	}
-	if _, err := os.Stat(s.config.PIDFile); err != nil {
+	if _, err := os.Stat(p.config.PIDFile); err != nil {
 		t.Error(err)
 	}
 }

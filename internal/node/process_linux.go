@@ -27,8 +27,8 @@ func HardenProcess() error {
 // runConfined runs c with the given credential, or as this user if it is nil. The process cannot
 // gain privileges, and is killed when this one ends. It has its own session, because a process can
 // type commands into its controlling terminal (TIOCSTI).
-func runConfined(c *exec.Cmd, as *syscall.Credential) error {
-	c.SysProcAttr = &syscall.SysProcAttr{Credential: as, Setsid: true, Pdeathsig: syscall.SIGKILL}
+func runConfined(cmd *exec.Cmd, cred *syscall.Credential) error {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: cred, Setsid: true, Pdeathsig: syscall.SIGKILL}
 	done := make(chan error)
 	go func() {
 		// Pdeathsig and no_new_privs belong to the thread that starts the child. The goroutine
@@ -38,14 +38,14 @@ func runConfined(c *exec.Cmd, as *syscall.Credential) error {
 			done <- fmt.Errorf("set no_new_privs: %w", err)
 			return
 		}
-		done <- c.Run()
+		done <- cmd.Run()
 	}()
 	return <-done
 }
 
 // notify tells a service manager about a change of state, as sd_notify(3)
 // does; nothing where there is no service manager.
-func notify(state string) error {
+func sdNotify(state string) error {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
 		return nil
@@ -62,20 +62,20 @@ func notify(state string) error {
 }
 
 // onLinux is nil: nodes run here.
-func onLinux() error { return nil }
+func requireLinux() error { return nil }
 
 // handAddress is the address of a directory's socket, by way of an open
 // descriptor where the path does not fit into one (108 bytes, unix(7)).
-func handAddress(dir string) (address *net.UnixAddr, done func(), err error) {
-	const room = 100
-	path := filepath.Join(dir, handFile)
-	if len(path) <= room {
+func handoverSocketAddr(dir string) (address *net.UnixAddr, cleanup func(), err error) {
+	const maxPathLen = 100
+	path := filepath.Join(dir, handoverSocketFile)
+	if len(path) <= maxPathLen {
 		return &net.UnixAddr{Name: path, Net: "unixpacket"}, func() {}, nil
 	}
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, err
 	}
-	name := fmt.Sprintf("/proc/self/fd/%d/%s", fd, handFile)
+	name := fmt.Sprintf("/proc/self/fd/%d/%s", fd, handoverSocketFile)
 	return &net.UnixAddr{Name: name, Net: "unixpacket"}, func() { unix.Close(fd) }, nil
 }

@@ -40,7 +40,7 @@ Afterwards add new nodes with authd node add.
 `
 }
 
-func (c *RecoverCmd) Run(a *cmdenv.Env) (err error) {
+func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
@@ -48,13 +48,13 @@ func (c *RecoverCmd) Run(a *cmdenv.Env) (err error) {
 	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
-	lock, err := lockData(config.DataDir)
+	lock, err := lockDataDir(config.DataDir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	defer func() { err = errors.Join(err, giveToOwner(config.DataDir)) }()
-	logger, err := config.Log.logger(a.Stderr)
+	defer func() { err = errors.Join(err, chownTreeToDirOwner(config.DataDir)) }()
+	logger, err := config.Log.newLogger(env.Stderr)
 	if err != nil {
 		return err
 	}
@@ -67,29 +67,29 @@ func (c *RecoverCmd) Run(a *cmdenv.Env) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.FormatCount(r.NumDomains, "domain"))
-	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
+	fmt.Fprintf(env.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.FormatCount(r.NumDomains, "domain"))
+	fmt.Fprintf(env.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.RequiredIndex > 0 {
-		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.RequiredIndex)
+		fmt.Fprintf(env.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.RequiredIndex)
 	}
 	for _, m := range r.LostMembers {
-		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
+		fmt.Fprintf(env.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
-	if err := c.nobodyLives(a, r, config.Peer.CAFile); err != nil {
+	if err := c.checkOldClusterIsGone(env, r, config.Peer.CAFile); err != nil {
 		return err
 	}
-	if err := c.agreed(a, r); err != nil {
+	if err := c.confirm(env, r); err != nil {
 		return err
 	}
 	if err := r.Commit(c.Reason); err != nil {
 		return fmt.Errorf("recovering %s: %w", config.ID, err)
 	}
-	_, err = fmt.Fprintf(a.Stdout, "done: start %s, then add other nodes\n", config.ID)
+	_, err = fmt.Fprintf(env.Stdout, "done: start %s, then add other nodes\n", config.ID)
 	return err
 }
 
 // nobodyLives refuses while anything of the old cluster can be reached from here.
-func (c *RecoverCmd) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile string) error {
+func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery, caFile string) error {
 	if len(r.LostMembers) == 0 {
 		return nil
 	}
@@ -101,27 +101,27 @@ func (c *RecoverCmd) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile stri
 	if !roots.AppendCertsFromPEM(ca) {
 		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
 	}
-	if living := r.FindLiveMembers(a.Ctx, roots); len(living) > 0 {
-		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(living, "; "))
+	if live := r.FindLiveMembers(env.Ctx, roots); len(live) > 0 {
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(live, "; "))
 	}
 	if c.DNSMoved {
 		return nil
 	}
-	if answering := r.FindLiveNameServers(a.Ctx); len(answering) > 0 {
+	if answering := r.FindLiveNameServers(env.Ctx); len(answering) > 0 {
 		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }
 
 // agreed asks for what only the operator can know.
-func (c *RecoverCmd) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
-	ask := a.Prompter()
+func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
+	prompt := env.Prompter()
 	if c.Reason == "" && len(r.LostMembers) > 0 {
 		if c.Yes {
 			return errors.New("nothing was changed: --reason is missing: say where the disks of the other nodes are, such as \"destroyed\"; those that live on would be a second cluster")
 		}
 		var err error
-		if c.Reason, err = ask("State that the disks of those nodes are destroyed (it goes into the audit): "); c.Reason == "" {
+		if c.Reason, err = prompt("State that the disks of those nodes are destroyed (it goes into the audit): "); c.Reason == "" {
 			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
 		}
 	}
@@ -131,7 +131,7 @@ func (c *RecoverCmd) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
 	if c.Yes {
 		return nil
 	}
-	if id, err := ask("Type the id of this node to continue: "); id != r.Member.ID {
+	if id, err := prompt("Type the id of this node to continue: "); id != r.Member.ID {
 		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that id, or give --yes", id, r.Member.ID), err)
 	}
 	return nil

@@ -15,15 +15,15 @@ import (
 // The recovery file has what no backup contains: the key that opens the backups, the key-encryption keys, and the cluster's CA. So one
 // file has to be kept in a safe place. Commands that want one of these keys in a file also take the recovery file.
 
-const recoveryNote = `# The keys of your authd cluster. Keep this file in a safe place, and not with your backups: whoever has both can send mail
+const recoveryFileHeader = `# The keys of your authd cluster. Keep this file in a safe place, and not with your backups: whoever has both can send mail
 # as all your customers. If all nodes are lost, put it at %s on a new machine, and type:
 #   authd start --restore BACKUP
 
 `
 
 // packRecovery makes the recovery file from the files in a cluster's directory, unless it is there.
-func packRecovery(dir, path string, withKEK bool) error {
-	text := fmt.Appendf(nil, recoveryNote, path)
+func writeRecoveryFile(dir, path string, withKEK bool) error {
+	text := fmt.Appendf(nil, recoveryFileHeader, path)
 	for _, name := range []string{"backup.key", "kek", "ca.pem", "ca.key"} {
 		if name == "kek" && !withKEK {
 			text = append(text, "# The key-encryption key is not in this file. Add --kek-command to the command above.\n"...)
@@ -44,7 +44,7 @@ func packRecovery(dir, path string, withKEK bool) error {
 
 // unpackRecovery writes the files from which a recovery file was made, into a new directory. What an earlier attempt left there goes: the file may
 // have been wrong then. If there is no recovery file, it does nothing.
-func unpackRecovery(path, dir string, withKEK bool) error {
+func extractRecoveryFile(path, dir string, withKEK bool) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -61,7 +61,7 @@ func unpackRecovery(path, dir string, withKEK bool) error {
 			private = pem.EncodeToMemory(block)
 		}
 	}
-	parts := map[string][]byte{"backup.key": identityLines(text), "kek": keys.ExtractKEKFile(text), "ca.pem": certificate, "ca.key": private}
+	parts := map[string][]byte{"backup.key": ageIdentityLines(text), "kek": keys.ExtractKEKFile(text), "ca.pem": certificate, "ca.key": private}
 	if !withKEK {
 		delete(parts, "kek")
 	}
@@ -81,11 +81,11 @@ func unpackRecovery(path, dir string, withKEK bool) error {
 }
 
 // identityLines are the private keys of age in a file. A recovery file has other keys too.
-func identityLines(text []byte) (found []byte) {
+func ageIdentityLines(text []byte) (lines []byte) {
 	for line := range bytes.Lines(text) {
 		if bytes.HasPrefix(line, []byte("AGE-SECRET-KEY-")) {
-			found = append(found, line...)
+			lines = append(lines, line...)
 		}
 	}
-	return found
+	return lines
 }

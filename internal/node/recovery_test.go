@@ -12,37 +12,37 @@ import (
 // After the loss of a machine, the recovery file is all that is left of a cluster's keys.
 func TestRecoveryFileHasAllKeys(t *testing.T) {
 	old, next, recovery := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "next"), filepath.Join(t.TempDir(), "recovery.key")
-	files := ClusterFiles{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, rootOnly: true}
-	if _, _, err := files.write(t.Context()); err != nil {
+	files := ClusterFiles{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}
+	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true); err != nil {
 		t.Fatalf("without a recovery file: %v", err)
 	}
-	if err := packRecovery(old, recovery, true); err != nil {
+	if err := writeRecoveryFile(old, recovery, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"kek", "ca.pem", "ca.key"} {
-		was, err := os.ReadFile(filepath.Join(old, name))
+		want, err := os.ReadFile(filepath.Join(old, name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if is, err := os.ReadFile(filepath.Join(next, name)); err != nil || !bytes.Equal(was, is) {
+		if got, err := os.ReadFile(filepath.Join(next, name)); err != nil || !bytes.Equal(want, got) {
 			t.Errorf("%s is another one: %v", name, err)
 		}
 	}
 	files.Dir = next
-	if _, _, err := files.write(t.Context()); err != nil {
+	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Errorf("a new node with the old keys: %v", err)
 	}
-	first, err := recipientIn(filepath.Join(old, "backup.key"))
+	first, err := ensureBackupRecipient(filepath.Join(old, "backup.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if same, err := recipientIn(recovery); err != nil || same.String() != first.String() {
+	if recipient, err := ensureBackupRecipient(recovery); err != nil || recipient.String() != first.String() {
 		t.Errorf("the recovery file does not open the backups: %v", err)
 	}
 	if _, err := keys.OpenKEKFile(recovery); err != nil {
@@ -55,13 +55,13 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	if err := os.WriteFile(recovery, text[:len(text)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next, true); err == nil {
+	if err := extractRecoveryFile(recovery, next, true); err == nil {
 		t.Error("half a recovery file is taken")
 	}
 	if err := os.WriteFile(recovery, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next, true); err != nil {
+	if err := extractRecoveryFile(recovery, next, true); err != nil {
 		t.Errorf("the whole file, after half of it was refused: %v", err)
 	}
 }

@@ -14,46 +14,46 @@ import (
 // again.
 
 // removedPoll is how often a node checks whether it was removed.
-const removedPoll = time.Second
+const removalPollInterval = time.Second
 
 // errReturned ends a process that closed its listeners: its supervisor starts another.
-var errReturned = errors.New("this node is a member of the cluster again: start it again, and it answers")
+var errRejoined = errors.New("this node is a member of the cluster again: start it again, and it answers")
 
 // sayRemoved tells the log and /ready.
-func (s *process) sayRemoved(why string) {
-	s.removed.Store(&why)
-	s.logger.Error("this node was removed from the cluster and does not answer DNS", "why", why)
+func (p *process) markRemoved(reason string) {
+	p.removalReason.Store(&reason)
+	p.logger.Error("this node was removed from the cluster and does not answer DNS", "why", reason)
 }
 
 // keepOut closes the DNS listeners once the node knows that it was removed, and ends the process
 // when it is a member again.
-func (s *process) keepOut(ctx context.Context) {
-	tick := time.NewTicker(removedPoll)
+func (p *process) watchRemoval(ctx context.Context) {
+	tick := time.NewTicker(removalPollInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-		case <-s.next.succeeded:
+		case <-p.handover.completed:
 			return
 		case <-ctx.Done():
 			return
 		}
-		if s.removed.Load() != nil {
-			if s.node.Leader() != "" {
-				s.over <- errReturned
+		if p.removalReason.Load() != nil {
+			if p.node.Leader() != "" {
+				p.exitErr <- errRejoined
 				return
 			}
 			continue
 		}
-		why := s.node.RemovalReason()
-		if why == "" || s.next.released.Load() {
+		reason := p.node.RemovalReason()
+		if reason == "" || p.handover.released.Load() {
 			continue
 		}
-		s.sayRemoved(why)
-		s.node.Serving.SetListening(false)
-		drain, cancel := context.WithTimeout(ctx, drainTime)
-		if err := s.dns.Load().Close(drain); err != nil {
-			s.logger.Warn("closing the DNS listeners", "error", err)
+		p.markRemoved(reason)
+		p.node.Serving.SetListening(false)
+		drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
+		if err := p.dns.Load().Close(drainCtx); err != nil {
+			p.logger.Warn("closing the DNS listeners", "error", err)
 		}
 		cancel()
 	}
@@ -61,27 +61,27 @@ func (s *process) keepOut(ctx context.Context) {
 
 // askPeers asks how far the others are. A node that they have removed waits here, without
 // answering, until it is one of them again.
-func (s *process) askPeers(ctx context.Context) (uint64, error) {
+func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
 	for {
-		peers := s.node.QueryCatchUpIndex(ctx)
+		index := p.node.QueryCatchUpIndex(ctx)
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
-		if peers != cluster.UnreachableIndex {
-			s.removed.Store(nil)
-			return peers, nil
+		if index != cluster.UnreachableIndex {
+			p.removalReason.Store(nil)
+			return index, nil
 		}
-		if s.next.from != nil {
+		if p.handover.predecessor != nil {
 			return 0, errors.New("this node was removed from the cluster, and its predecessor knows more: stop it for good, or add it again")
 		}
-		if s.removed.Load() == nil {
-			s.sayRemoved("the other nodes say so: add it again, or stop it for good")
+		if p.removalReason.Load() == nil {
+			p.markRemoved("the other nodes say so: add it again, or stop it for good")
 		}
-		for s.node.Leader() == "" {
+		for p.node.Leader() == "" {
 			select {
-			case <-time.After(removedPoll):
-			case <-s.node.Fenced():
-				return 0, cmp.Or(s.node.CheckRelease(), errors.New("this process was fenced off before it could answer: see its log"))
+			case <-time.After(removalPollInterval):
+			case <-p.node.Fenced():
+				return 0, cmp.Or(p.node.CheckRelease(), errors.New("this process was fenced off before it could answer: see its log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

@@ -8,15 +8,15 @@ import (
 )
 
 // The silent address ends only after the other one was told.
-func TestSilentAddressDoesNotKeepOthersFromHearingOfChanges(t *testing.T) {
-	silent, good := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
-	told := make(chan struct{})
-	err := tellAll([]netip.Addr{silent, good}, func(a netip.Addr) error {
-		if a == silent {
-			<-told
+func TestUnreachableAddressDoesNotDelayNotify(t *testing.T) {
+	unreachable, good := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	notified := make(chan struct{})
+	err := notifyAll([]netip.Addr{unreachable, good}, func(a netip.Addr) error {
+		if a == unreachable {
+			<-notified
 			return errors.New("no reply")
 		}
-		close(told)
+		close(notified)
 		return nil
 	})
 	if err == nil || !strings.Contains(err.Error(), "no reply") {

@@ -16,23 +16,23 @@ import (
 	"authd/keys"
 )
 
-func summarise(m state.State) string {
-	at := time.Unix(m.Time(), 0).UTC().Format(time.RFC3339)
+func summarizeSnapshot(st state.State) string {
+	timestamp := time.Unix(st.Time(), 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
-		m.Settings().ClusterID, m.Index(), at, i18n.FormatCount(m.DomainCount(), "domain"), i18n.FormatCount(m.Accounts().TenantCount(), "tenant"))
+		st.Settings().ClusterID, st.Index(), timestamp, i18n.FormatCount(st.DomainCount(), "domain"), i18n.FormatCount(st.Accounts().TenantCount(), "tenant"))
 }
 
 // describeSnapshot is what an operator compares before he restores: how much there
 // is, how far counters got, and the ends of the two chains of hashes.
-func describeSnapshot(m state.State) string {
+func describeSnapshot(st state.State) string {
 	var b strings.Builder
 	states, stages := map[state.DomainState]int{}, map[string]int{}
-	keysHeld, serial := 0, uint32(0)
-	for d := range m.Domains(state.ID{}) {
+	numKeys, serial := 0, uint32(0)
+	for d := range st.Domains(state.ID{}) {
 		states[d.State]++
 		serial = max(serial, d.Serial)
 		for _, k := range d.Ring().Keys {
-			keysHeld++
+			numKeys++
 			stages[k.Stage.String()]++
 		}
 	}
@@ -43,19 +43,19 @@ func describeSnapshot(m state.State) string {
 		}
 	}
 	fmt.Fprintf(&b, " highest counter %d\n", serial)
-	fmt.Fprintf(&b, "keys: %d", keysHeld)
+	fmt.Fprintf(&b, "keys: %d", numKeys)
 	for _, stage := range slices.Sorted(maps.Keys(stages)) {
 		fmt.Fprintf(&b, ", %d %s", stages[stage], stage)
 	}
 	b.WriteString("\n")
-	for p := range m.PlatformConfig().AllZones() {
+	for p := range st.PlatformConfig().AllZones() {
 		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, i18n.FormatCount(len(p.Records), "RRset"))
 	}
-	for p := range m.PlatformConfig().Pools() {
+	for p := range st.PlatformConfig().Pools() {
 		fmt.Fprintf(&b, "pool %s: serial %d\n", p.ID, p.Serial)
 	}
-	seq, head := m.AuditLog().Head()
-	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(m.Checksum()))
+	seq, head := st.AuditLog().Head()
+	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(st.Checksum()))
 	return b.String()
 }
 
@@ -76,31 +76,31 @@ old, the exit status is 1. So a cron job on the machine that has the private key
 `
 }
 
-func (c *InspectBackupCmd) Run(a *cmdenv.Env) error {
+func (c *InspectBackupCmd) Run(env *cmdenv.Env) error {
 	backup, err := c.FindBackup(c.File)
 	if err != nil {
 		return err
 	}
-	m, err := backup.read()
+	st, err := backup.readState()
 	if err != nil {
 		return err
 	}
-	needed := slices.Sorted(maps.Keys(m.SealedCountByKEK()))
-	old := time.Since(time.Unix(m.Time(), 0)).Round(time.Second)
-	fmt.Fprintf(a.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
-		backup.Path, summarise(m), old, describeSnapshot(m), strings.Trim(fmt.Sprint(needed), "[]"))
-	store, source, err := c.openKEKs(a.Ctx)
+	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
+	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
+	fmt.Fprintf(env.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
+		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
+	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
 		return err
 	}
 	if store != nil {
-		tried, err := opens(m, needed, store, source)
+		result, err := verifyKEKs(st, needed, store, source)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(a.Stdout, "%s %s\n", source, tried)
+		fmt.Fprintf(env.Stdout, "%s %s\n", source, result)
 	}
-	if c.MaxAge > 0 && old > c.MaxAge {
+	if c.MaxAge > 0 && age > c.MaxAge {
 		return fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
 	}
 	return nil
@@ -113,7 +113,7 @@ func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, s
 		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
 		return store, "the output of --kek-command", err
 	}
-	file := cmp.Or(c.KEK, c.recovery())
+	file := cmp.Or(c.KEK, c.recoveryFilePath())
 	if file == "" {
 		return nil, "", nil
 	}
@@ -125,17 +125,17 @@ func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, s
 
 // opens checks that a store of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
 // what that proves.
-func opens(m state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
+func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
 			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
-	found, why := keyring.TryOpenKey(m, store)
-	if why != "" {
-		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, why)
+	found, problem := keyring.TryOpenKey(st, store)
+	if problem != "" {
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, problem)
 	}
-	version, err := keyring.CheckKEK(m, store)
+	version, err := keyring.CheckKEK(st, store)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not open the backup's secrets", source)

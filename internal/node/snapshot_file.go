@@ -24,46 +24,46 @@ import (
 // program age opens the files too.
 
 // ageTitle begins each file that age has encrypted.
-const ageTitle = "age-encryption.org/"
+const ageMagic = "age-encryption.org/"
 
 // Recipients reads public keys of age.
 func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
-		one, err := age.ParseRecipients(strings.NewReader(text))
+		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // not with the text: it may be the private key
 			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
 		}
-		list = append(list, one...)
+		list = append(list, parsed...)
 	}
 	return list, nil
 }
 
 // recipientIn gives the public key of the first private key in a file. If there is no such file, it makes one.
-func recipientIn(path string) (fmt.Stringer, error) {
-	pairs, err := identitiesIn(path)
+func ensureBackupRecipient(path string) (fmt.Stringer, error) {
+	identities, err := readAgeIdentities(path)
 	if errors.Is(err, os.ErrNotExist) {
-		pair, err := age.GenerateX25519Identity()
+		identity, err := age.GenerateX25519Identity()
 		if err != nil {
 			return nil, err
 		}
-		return pair.Recipient(), CreateSecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", pair.Recipient(), pair))
+		return identity.Recipient(), CreateSecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", identity.Recipient(), identity))
 	}
 	if err != nil {
 		return nil, err
 	}
-	if pair, ok := pairs[0].(*age.HybridIdentity); ok {
-		return pair.Recipient(), nil
+	if identity, ok := identities[0].(*age.HybridIdentity); ok {
+		return identity.Recipient(), nil
 	}
-	return pairs[0].(*age.X25519Identity).Recipient(), nil
+	return identities[0].(*age.X25519Identity).Recipient(), nil
 }
 
-func identitiesIn(path string) ([]age.Identity, error) {
+func readAgeIdentities(path string) ([]age.Identity, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(text)
-	list, err := age.ParseIdentities(bytes.NewReader(identityLines(text)))
+	list, err := age.ParseIdentities(bytes.NewReader(ageIdentityLines(text)))
 	if err != nil { // not with err, which may have a part of the key
 		return nil, fmt.Errorf("%s has no age private key, which begins with AGE-SECRET-KEY-", path)
 	}
@@ -72,7 +72,7 @@ func identitiesIn(path string) ([]age.Identity, error) {
 
 // SaveSnapshot writes a snapshot to a new file, and reads it again to see that it is whole. With recipients, it is
 // encrypted to them. A file under the final name is whole.
-func SaveSnapshot(image io.Reader, path string, to []age.Recipient) (size int64, summary string, err error) {
+func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (size int64, summary string, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".authd-snapshot-*")
 	if err != nil {
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)
@@ -83,10 +83,10 @@ func SaveSnapshot(image io.Reader, path string, to []age.Recipient) (size int64,
 		}
 	}()
 	written := &Backup{Path: f.Name()}
-	if len(to) > 0 {
-		written.identities, err = encrypt(f, image, to)
+	if len(recipients) > 0 {
+		written.identities, err = encryptBackup(f, snapshot, recipients)
 	} else {
-		_, err = io.Copy(f, image)
+		_, err = io.Copy(f, snapshot)
 	}
 	if err == nil {
 		err = f.Sync()
@@ -105,32 +105,32 @@ func SaveSnapshot(image io.Reader, path string, to []age.Recipient) (size int64,
 }
 
 // encrypt encrypts to recipients. What it returns opens this one file, without their private keys.
-func encrypt(w io.Writer, from io.Reader, to []age.Recipient) ([]age.Identity, error) {
+func encryptBackup(w io.Writer, src io.Reader, recipients []age.Recipient) ([]age.Identity, error) {
 	var fileKey []byte
-	var all []age.Recipient
-	for _, r := range to {
-		all = append(all, seeing{r, &fileKey})
+	var wrapped []age.Recipient
+	for _, r := range recipients {
+		wrapped = append(wrapped, fileKeyRecorder{r, &fileKey})
 	}
-	out, err := age.Encrypt(w, all...)
+	out, err := age.Encrypt(w, wrapped...)
 	if err != nil {
 		return nil, err
 	}
-	_, err = io.Copy(out, from)
+	_, err = io.Copy(out, src)
 	return []age.Identity{age.NewInjectedFileKeyIdentity(fileKey)}, errors.Join(err, out.Close())
 }
 
 // seeing is a recipient that remembers the key of the file.
-type seeing struct {
+type fileKeyRecorder struct {
 	age.Recipient
 	fileKey *[]byte
 }
 
-func (s seeing) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza, labels []string, err error) {
-	*s.fileKey = bytes.Clone(fileKey)
-	if r, ok := s.Recipient.(age.RecipientWithLabels); ok {
+func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza, labels []string, err error) {
+	*rec.fileKey = bytes.Clone(fileKey)
+	if r, ok := rec.Recipient.(age.RecipientWithLabels); ok {
 		return r.WrapWithLabels(fileKey)
 	}
-	wrapped, err = s.Wrap(fileKey)
+	wrapped, err = rec.Wrap(fileKey)
 	return wrapped, nil, err
 }
 
@@ -140,13 +140,13 @@ type IdentityFlag struct {
 }
 
 // recovery is the file with the private key if it is a recovery file, which has key-encryption keys too; empty: it is not.
-func (i IdentityFlag) recovery() string {
-	text, err := os.ReadFile(i.Identity)
+func (flag IdentityFlag) recoveryFilePath() string {
+	text, err := os.ReadFile(flag.Identity)
 	defer clear(text)
 	if err != nil || len(keys.ExtractKEKFile(text)) == 0 {
 		return ""
 	}
-	return i.Identity
+	return flag.Identity
 }
 
 // Backup is a file with a snapshot, which may be encrypted.
@@ -156,17 +156,17 @@ type Backup struct {
 }
 
 // Backup is the backup in a file, or the newest *.snapshot in a folder. The private key is read, if one was given.
-func (i IdentityFlag) FindBackup(path string) (*Backup, error) {
+func (flag IdentityFlag) FindBackup(path string) (*Backup, error) {
 	info, err := os.Stat(path)
 	if err == nil && info.IsDir() {
-		path, err = newestIn(path)
+		path, err = newestBackup(path)
 	}
 	if err != nil {
 		return nil, err
 	}
 	b := &Backup{Path: path}
-	if i.Identity != "" {
-		if b.identities, err = identitiesIn(i.Identity); err != nil {
+	if flag.Identity != "" {
+		if b.identities, err = readAgeIdentities(flag.Identity); err != nil {
 			return nil, fmt.Errorf("reading --identity: %w", err)
 		}
 	}
@@ -181,7 +181,7 @@ func (b *Backup) Open() (io.ReadCloser, error) {
 	}
 	in := bufio.NewReader(f)
 	plain := io.Reader(in)
-	if head, _ := in.Peek(len(ageTitle)); string(head) == ageTitle {
+	if head, _ := in.Peek(len(ageMagic)); string(head) == ageMagic {
 		plain, err = b.decrypt(in)
 	}
 	if err != nil {
@@ -198,7 +198,7 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 		return nil, errors.New("it is encrypted: give the file with its private key with --identity")
 	}
 	plain, err := age.Decrypt(in, b.identities...)
-	if _, other := errors.AsType[*age.NoIdentityMatchError](err); other {
+	if _, isMismatch := errors.AsType[*age.NoIdentityMatchError](err); isMismatch {
 		return nil, errors.New("it is encrypted to a key other than the one in --identity")
 	}
 	if err != nil {
@@ -208,30 +208,30 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 }
 
 // read reads the whole snapshot, which checks it.
-func (b *Backup) read() (state.State, error) {
+func (b *Backup) readState() (state.State, error) {
 	in, err := b.Open()
 	if err != nil {
 		return state.State{}, err
 	}
 	defer in.Close()
-	m, err := state.ReadSnapshot(cluster.NewSealReader(in))
+	st, err := state.ReadSnapshot(cluster.NewSealReader(in))
 	if err != nil {
 		return state.State{}, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
 	}
-	return m, nil
+	return st, nil
 }
 
 // Summary reads the whole snapshot and says in a line what it holds.
 func (b *Backup) Summary() (string, error) {
-	m, err := b.read()
+	st, err := b.readState()
 	if err != nil {
 		return "", err
 	}
-	return summarise(m), nil
+	return summarizeSnapshot(st), nil
 }
 
 // newestIn is the backup in a folder that was written last.
-func newestIn(dir string) (newest string, err error) {
+func newestBackup(dir string) (newest string, err error) {
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return "", err
@@ -245,8 +245,8 @@ func newestIn(dir string) (newest string, err error) {
 		if err != nil {
 			return "", err
 		}
-		if at := info.ModTime(); !at.Before(last) {
-			newest, last = filepath.Join(dir, f.Name()), at
+		if modTime := info.ModTime(); !modTime.Before(last) {
+			newest, last = filepath.Join(dir, f.Name()), modTime
 		}
 	}
 	if newest == "" {

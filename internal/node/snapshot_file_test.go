@@ -17,7 +17,7 @@ import (
 )
 
 // keyPair makes a pair of age and the file with its private key.
-func keyPair(t *testing.T) (public, file string) {
+func newAgeKey(t *testing.T) (public, file string) {
 	t.Helper()
 	pair, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -36,14 +36,14 @@ func writeFile(t *testing.T, name, text string) string {
 }
 
 // saved saves the test's image, encrypted to public keys.
-func saved(t *testing.T, public ...string) (path string, encrypted []byte) {
+func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byte) {
 	t.Helper()
-	to, err := ParseRecipients(public)
+	recipients, err := ParseRecipients(public)
 	if err != nil {
 		t.Fatal(err)
 	}
 	path = filepath.Join(t.TempDir(), "x.snapshot")
-	size, summary, err := SaveSnapshot(bytes.NewReader(testImage(t)), path, to)
+	size, summary, err := SaveSnapshot(bytes.NewReader(testSnapshot(t)), path, recipients)
 	if err != nil || !strings.Contains(summary, "1 tenant") {
 		t.Fatal(summary, err)
 	}
@@ -55,22 +55,22 @@ func saved(t *testing.T, public ...string) (path string, encrypted []byte) {
 }
 
 // inspect runs the command.
-func inspect(c InspectBackupCmd) (string, error) {
+func runInspect(c InspectBackupCmd) (string, error) {
 	var out bytes.Buffer
 	err := c.Run(&cmdenv.Env{Stdout: &out})
 	return out.String(), err
 }
 
-func TestEncryptedBackupOpensWithEachPrivateKeyAndWithAge(t *testing.T) {
+func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	program := zonetest.RequirePrograms(t, "age")[0]
-	first, firstKey := keyPair(t)
-	second, secondKey := keyPair(t)
-	path, _ := saved(t, first, second)
+	first, firstKey := newAgeKey(t)
+	second, secondKey := newAgeKey(t)
+	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
+		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
 			t.Errorf("%s, %v", out, err)
 		}
-		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testImage(t)) {
+		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
 			t.Errorf("age gives %d bytes, %v", len(out), err)
 		}
 	}
@@ -78,117 +78,117 @@ func TestEncryptedBackupOpensWithEachPrivateKeyAndWithAge(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, _ = saved(t, hybrid.Recipient().String())
-	if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
+	path, _ = saveEncrypted(t, hybrid.Recipient().String())
+	if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
 		t.Errorf("a key against quantum computers: %s, %v", out, err)
 	}
 }
 
-func TestEncryptedBackupThatDoesNotOpenSaysWhy(t *testing.T) {
-	public, key := keyPair(t)
-	_, other := keyPair(t)
-	_, encrypted := saved(t, public)
+func TestBackupDecryptionErrors(t *testing.T) {
+	public, key := newAgeKey(t)
+	_, other := newAgeKey(t)
+	_, encrypted := saveEncrypted(t, public)
 	payload := bytes.Index(encrypted, []byte("\n---")) + 1
-	huge := ageTitle + "v1\n-> X25519 " + strings.Repeat("a", 5<<20)
-	for _, x := range []struct{ what, file, key, says string }{
+	huge := ageMagic + "v1\n-> X25519 " + strings.Repeat("a", 5<<20)
+	for _, tt := range []struct{ name, file, key, wantErr string }{
 		{"no key", string(encrypted), "", "--identity"},
 		{"another key", string(encrypted), other, "a key other than"},
 		{"a key that is none", string(encrypted), writeFile(t, "public", public), "has no age private key"},
 		{"a header without an end", huge, key, "beginning is damaged"},
-		{"many recipients", ageTitle + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
-		{"another version", ageTitle + "v9\n", key, "beginning is damaged"},
+		{"many recipients", ageMagic + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
+		{"another version", ageMagic + "v9\n", key, "beginning is damaged"},
 		{"not encrypted, and no backup", "hello\n", key, "no snapshot"},
-		{"encrypted, and no backup", sealed(t, public, "hello\n"), key, "no snapshot"},
+		{"encrypted, and no backup", encryptText(t, public, "hello\n"), key, "no snapshot"},
 		{"bytes behind the end", string(encrypted) + "x", key, "reading snapshot"},
 	} {
-		path := writeFile(t, "x.snapshot", x.file)
-		if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{x.key}}); err == nil || !strings.Contains(err.Error(), x.says) {
-			t.Errorf("%s: %s, %v", x.what, out, err)
+		path := writeFile(t, "x.snapshot", tt.file)
+		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %s, %v", tt.name, out, err)
 		}
 	}
 	for n := range encrypted {
-		if out, err := inspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), IdentityFlag: IdentityFlag{key}}); err == nil {
+		if out, err := runInspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), IdentityFlag: IdentityFlag{key}}); err == nil {
 			t.Errorf("cut at %d of %d (payload at %d): %s", n, len(encrypted), payload, out)
 		}
 	}
 }
 
-func sealed(t *testing.T, public, text string) string {
+func encryptText(t *testing.T, public, text string) string {
 	t.Helper()
-	to, err := ParseRecipients([]string{public})
+	recipients, err := ParseRecipients([]string{public})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	if _, err := encrypt(&out, strings.NewReader(text), to); err != nil {
+	if _, err := encryptBackup(&out, strings.NewReader(text), recipients); err != nil {
 		t.Fatal(err)
 	}
 	return out.String()
 }
 
 // A new cluster goes on with the key of the old one, if the operator puts it there.
-func TestKeyForBackupsIsMadeOnce(t *testing.T) {
+func TestBackupKeyIsCreatedOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup.key")
-	made, err := recipientIn(path)
+	created, err := ensureBackupRecipient(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, err := recipientIn(path); err != nil || again.String() != made.String() {
-		t.Errorf("%s, and then %s, %v", made, again, err)
+	if again, err := ensureBackupRecipient(path); err != nil || again.String() != created.String() {
+		t.Errorf("%s, and then %s, %v", created, again, err)
 	}
 	hybrid, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if public, err := recipientIn(writeFile(t, "backup.key", hybrid.String())); err != nil || public.String() != hybrid.Recipient().String() {
+	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", hybrid.String())); err != nil || public.String() != hybrid.Recipient().String() {
 		t.Errorf("%s, %v", public, err)
 	}
-	if public, err := recipientIn(writeFile(t, "backup.key", "")); err == nil {
+	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", "")); err == nil {
 		t.Errorf("an empty file: %s", public)
 	}
 }
 
 // Who mixes up the two keys does not find the private one in a log, and an empty setting does not leave a backup readable.
-func TestRecipientIsAPublicKey(t *testing.T) {
+func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {
 	pair, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, text := range []string{pair.String(), "", " ", "age1", "ssh-ed25519 AAAA"} {
-		if to, err := ParseRecipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
-			t.Errorf("%q: %v, %v", text, to, err)
+		if recipients, err := ParseRecipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
+			t.Errorf("%q: %v, %v", text, recipients, err)
 		}
 	}
 }
 
 func TestDamagedSnapshotIsNotSaved(t *testing.T) {
-	public, _ := keyPair(t)
+	public, _ := newAgeKey(t)
 	dir := t.TempDir()
 	for _, keys := range [][]string{nil, {public}} {
-		to, err := ParseRecipients(keys)
+		recipients, err := ParseRecipients(keys)
 		if err != nil {
 			t.Fatal(err)
 		}
-		image := testImage(t)
-		if _, _, err := SaveSnapshot(bytes.NewReader(image[:len(image)-1]), filepath.Join(dir, "x.snapshot"), to); err == nil || !strings.Contains(err.Error(), "what arrived is damaged") {
+		snapshot := testSnapshot(t)
+		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "what arrived is damaged") {
 			t.Errorf("saved: %v", err)
 		}
 	}
-	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v, %v", left, err)
+	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
+		t.Errorf("left behind: %v, %v", entries, err)
 	}
 }
 
 // What a cron job runs checks the last backup, and fails if that is too old.
-func TestNewestBackupOfAFolderIsInspected(t *testing.T) {
+func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := inspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
+	if _, err := runInspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
 		t.Errorf("an empty folder: %v", err)
 	}
 	now := time.Now()
 	for i, name := range []string{"b.snapshot", "c.snapshot", "a.snapshot", "later.txt"} {
 		path := filepath.Join(dir, name)
-		text := testImage(t)
+		text := testSnapshot(t)
 		if name != "a.snapshot" {
 			text = fmt.Append(nil, "no backup ", i)
 		}
@@ -199,15 +199,15 @@ func TestNewestBackupOfAFolderIsInspected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	out, err := inspect(InspectBackupCmd{File: dir})
+	out, err := runInspect(InspectBackupCmd{File: dir})
 	if err != nil || !strings.Contains(out, "a.snapshot: whole") || !strings.Contains(out, "\nsaved: ") {
 		t.Errorf("%s, %v", out, err)
 	}
-	if out, err := inspect(InspectBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
+	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
 		t.Errorf("a backup of 2023: %s, %v", out, err)
 	}
-	old := time.Since(time.Unix(1_700_000_000, 0))
-	if out, err := inspect(InspectBackupCmd{File: dir, MaxAge: old + time.Hour}); err != nil {
+	backupAge := time.Since(time.Unix(1_700_000_000, 0))
+	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: backupAge + time.Hour}); err != nil {
 		t.Errorf("one that is new enough: %s, %v", out, err)
 	}
 }

@@ -11,9 +11,9 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-func testImage(t *testing.T) []byte {
+func testSnapshot(t *testing.T) []byte {
 	t.Helper()
-	m, results, _ := state.Empty().Apply(7, []state.Entry{
+	st, results, _ := state.Empty().Apply(7, []state.Entry{
 		{At: 1_700_000_000, Actor: "test", Command: state.SetSettings{Settings: state.Settings{ClusterID: "test"}}},
 		{At: 1_700_000_000, Actor: "test", Command: accounts.AddTenant{ID: "acme", Name: "Acme"}},
 	})
@@ -22,41 +22,41 @@ func testImage(t *testing.T) []byte {
 			t.Fatal(r.Rejection)
 		}
 	}
-	var image bytes.Buffer
-	if err := m.WriteSnapshot(&image); err != nil {
+	var buf bytes.Buffer
+	if err := st.WriteSnapshot(&buf); err != nil {
 		t.Fatal(err)
 	}
-	return image.Bytes()
+	return buf.Bytes()
 }
 
-func TestInspectSaysWhatMatters(t *testing.T) {
+func TestDescribeSnapshot(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "x.snapshot")
-	if err := os.WriteFile(path, testImage(t), 0o600); err != nil {
+	if err := os.WriteFile(path, testSnapshot(t), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	m, err := (&Backup{Path: path}).read()
+	st, err := (&Backup{Path: path}).readState()
 	if err != nil {
 		t.Fatal(err)
 	}
-	said := summarise(m) + "\n" + describeSnapshot(m)
+	out := summarizeSnapshot(st) + "\n" + describeSnapshot(st)
 	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant", "domains: 0 verified", "keys: 0", "changes: 2, the last one has hash ", "sum: "} {
-		if !strings.Contains(said, want) {
-			t.Errorf("no %q in\n%s", want, said)
+		if !strings.Contains(out, want) {
+			t.Errorf("no %q in\n%s", want, out)
 		}
 	}
 }
 
 // A file that is cut short, flipped anywhere, or not ours is refused with the
 // reason, whichever byte it is.
-func TestDamagedSnapshotIsRefusedWithTheReason(t *testing.T) {
-	good := testImage(t)
+func TestDamagedSnapshotIsRejected(t *testing.T) {
+	good := testSnapshot(t)
 	dir := t.TempDir()
 	read := func(content []byte) error {
 		path := filepath.Join(dir, "x.snapshot")
 		if err := os.WriteFile(path, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := (&Backup{Path: path}).read()
+		_, err := (&Backup{Path: path}).readState()
 		if err != nil && !strings.Contains(err.Error(), path) {
 			t.Errorf("the error does not name the file: %v", err)
 		}

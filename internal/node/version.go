@@ -12,7 +12,7 @@ type VersionCmd struct{}
 
 func (VersionCmd) Help() string { return "    authd version\n" }
 
-func (VersionCmd) Run(a *cmdenv.Env) error {
-	_, err := fmt.Fprintln(a.Stdout, "authd", buildinfo.String())
+func (VersionCmd) Run(env *cmdenv.Env) error {
+	_, err := fmt.Fprintln(env.Stdout, "authd", buildinfo.String())
 	return err
 }

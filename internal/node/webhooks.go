@@ -9,10 +9,10 @@ import (
 )
 
 // newWebhooks gives this node what sends events, when it leads, and test messages.
-func (s *process) newWebhooks() *events.Webhooks {
-	allow := s.config.Webhooks.Allow
-	if s.config.Bootstrap.VerificationOff {
+func (p *process) newWebhooks() *events.Webhooks {
+	allow := p.config.Webhooks.Allow
+	if p.config.Bootstrap.VerificationOff {
 		allow = slices.Concat(allow, devNetworks)
 	}
-	return apiserver.NewWebhooks(webhook.New(allow, s.now), s.node.Keyring.DerivedKey, s.now)
+	return apiserver.NewWebhooks(webhook.New(allow, p.now), p.node.Keyring.DerivedKey, p.now)
 }
