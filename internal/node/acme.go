@@ -15,7 +15,8 @@ import (
 	"authd/internal/leader"
 )
 
-// certify gets a certificate by ACME (RFC 8555). All nodes have the same account at the CA, because its key follows from the root secret.
+// obtainCertificate gets a certificate through ACME (RFC 8555). All nodes share one account at the
+// CA, because the account key is derived from the root secret.
 func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateRequest) (result leader.CertificateResult, err error) {
 	seed, err := p.node.Keyring.DerivedKey("ACME account")
 	if err != nil {
@@ -33,7 +34,8 @@ func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateReq
 	return result, err
 }
 
-// order asks the CA for a certificate with a new key.
+// orderCertificate generates a key and orders a certificate for it. It returns the DER chain and
+// the key in PKCS #8 form.
 func orderCertificate(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (chain [][]byte, key []byte, err error) {
 	if _, err := ca.Register(ctx, &acme.Account{}, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, nil, fmt.Errorf("opening an account at the CA: %w", err)
@@ -67,7 +69,8 @@ func orderCertificate(ctx context.Context, ca *acme.Client, r leader.Certificate
 	return chain, key, err
 }
 
-// prove shows the CA that the names of an order are ours. It may remember that of some, from the last time.
+// completeChallenges completes the dns-01 challenges of an order. It skips authorizations that are
+// still valid from an earlier order.
 func completeChallenges(ctx context.Context, ca *acme.Client, order *acme.Order, r leader.CertificateRequest) error {
 	pending, txtRecords := map[string]*acme.Challenge{}, map[string]string{}
 	for _, url := range order.AuthzURLs {

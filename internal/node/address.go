@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Ports that an address of the configuration has if it names none.
+// Default ports for configured addresses that specify none.
 const (
 	dnsPort  = 53
 	peerPort = 7301
@@ -15,13 +15,14 @@ const (
 	smtpPort = 25
 )
 
-// address is an IP address and a port.
+// A configAddr is an IP address in the configuration file, with an optional port.
 type configAddr struct {
 	netip.AddrPort
-	noPort bool // the file names no port
+	noPort bool // the file specifies no port
 }
 
-// UnmarshalText reads "192.0.2.1:53", "192.0.2.1", "[2001:db8::1]:53" and "2001:db8::1".
+// UnmarshalText accepts the forms "192.0.2.1:53", "192.0.2.1", "[2001:db8::1]:53" and
+// "2001:db8::1".
 func (a *configAddr) UnmarshalText(text []byte) error {
 	if ip, err := netip.ParseAddr(strings.Trim(string(text), "[]")); err == nil {
 		*a = configAddr{netip.AddrPortFrom(ip, 0), true}
@@ -48,7 +49,7 @@ func (addrs configAddrs) addrPorts() []netip.AddrPort {
 	return list
 }
 
-// addPorts gives the usual port to each address that names none.
+// setDefaultPorts adds the default port to each address that has none.
 func (c *nodeConfig) setDefaultPorts() {
 	c.DNS.Listen.setDefaultPort(dnsPort)
 	c.API.Listen.setDefaultPort(apiPort)
@@ -63,7 +64,7 @@ func (c *nodeConfig) setDefaultPorts() {
 	}
 }
 
-// withPort adds a port to a host that has none.
+// ensurePort appends port to *host unless it is empty or already has one.
 func ensurePort(host *string, port int) {
 	unbracketed := strings.Trim(*host, "[]")
 	if _, _, err := net.SplitHostPort(*host); err == nil || unbracketed == "" {

@@ -38,7 +38,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
 	}
 	if p.config.API.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.identity.Certificate // one certificate for both is renewed for both
+		listenConfig.GetCertificate = p.identity.Certificate // a shared certificate is renewed for both uses
 	}
 	if p.hasData {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("api", err) }
@@ -48,7 +48,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		err = fmt.Errorf("%w: api.listen must be an address of this machine", err)
 	}
 	if err != nil {
-		return err // it says what and where
+		return err // already names the operation and address
 	}
 	p.startInbox(ctx, handler)
 	if err := p.startPages(ctx, handler); err != nil && p.hasData {
@@ -59,7 +59,7 @@ func (p *process) startAPI(ctx context.Context) error {
 	return nil
 }
 
-// dnsStats are the counters of the DNS server, once there is one.
+// dnsStats returns the DNS server's counters, which are zero until it has started.
 func (p *process) dnsStats() zone.Stats {
 	if dns := p.dns.Load(); dns != nil {
 		return dns.Stats()
@@ -67,7 +67,8 @@ func (p *process) dnsStats() zone.Stats {
 	return zone.Stats{}
 }
 
-// notReady says what keeps this node from being sent traffic.
+// notReadyReasons returns the reasons why this node should not receive traffic, or nil if it is
+// ready.
 func (p *process) notReadyReasons() []string {
 	if reason := p.removalReason.Load(); reason != nil {
 		return []string{"this node was removed from the cluster and does not answer: " + *reason}

@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// backups remembers the last backup that somebody saved through this node, in a file of the data directory. Its only line has the time in
-// seconds since 1970, and the oldest version of the key-encryption key that the backup needs.
+// A backupMarker records the last backup saved through this node, in a file in the data directory.
+// The file's only line holds the Unix time and the oldest KEK version that the backup needs.
 type backupMarker struct{ dir string }
 
 const backupMarkerFile = "backup-saved"
 
-// Saved notes that a backup was saved.
+// RecordBackup records a backup that was saved at the given time and needs KEK version kek.
 func (m *backupMarker) RecordBackup(at time.Time, kek uint16) error {
 	file := filepath.Join(m.dir, backupMarkerFile)
 	if err := os.WriteFile(file+".new", fmt.Appendln(nil, at.Unix(), kek), 0o600); err != nil {
@@ -22,10 +22,11 @@ func (m *backupMarker) RecordBackup(at time.Time, kek uint16) error {
 	return os.Rename(file+".new", file)
 }
 
-// Last is what Saved noted last; zero: that is not known.
+// LastBackup returns the values last passed to [backupMarker.RecordBackup], or zero values if there
+// are none.
 func (m *backupMarker) LastBackup() (at time.Time, kek uint16) {
 	var seconds int64
-	text, _ := os.ReadFile(filepath.Join(m.dir, backupMarkerFile)) // without the file, there is no number
+	text, _ := os.ReadFile(filepath.Join(m.dir, backupMarkerFile)) // a missing file makes Sscan fail
 	if _, err := fmt.Sscan(string(text), &seconds, &kek); err != nil {
 		return time.Time{}, 0
 	}

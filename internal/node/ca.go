@@ -19,21 +19,21 @@ import (
 	"authd/keys"
 )
 
-// Authority is a cluster's own CA: whoever holds its key decides who is a member.
+// A CA is a cluster's own certificate authority. The holder of its key controls cluster membership.
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
 }
 
-// authorityLife: a CA outlives the cluster. Nodes renew their own certificates,
-// which last for cluster.CertificateLife.
+// The CA is meant to outlive the cluster. Node certificates last for [cluster.CertificateLifetime],
+// and nodes renew them automatically.
 const (
 	caLifetime   = 20 * 365 * 24 * time.Hour
-	maxClockSkew = time.Hour // nodes' clocks may be behind the one that signed
+	maxClockSkew = time.Hour // a node's clock may be behind the signer's
 )
 
-// OpenAuthority reads DIR/ca.pem and DIR/ca.key, or makes them.
+// OpenCA loads ca.pem and ca.key from dir, creating a new CA first if they do not exist.
 func OpenCA(dir, clusterName string) (*CA, error) {
 	certPath, keyPath := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
@@ -79,9 +79,9 @@ func createCA(certPath, keyPath, name string) error {
 	return writeKeyPair(certPath, keyPath, der, key)
 }
 
-// Issue writes a node's certificate and key unless both are there. Its name is
-// the node's id, so that peers know whom they talk to; hosts are the addresses
-// under which its API is reached.
+// IssueNodeCertificate writes a new certificate and key for a node, unless both files exist. The
+// certificate's name is the node ID, by which peers identify it. hosts are the names and addresses
+// of its API.
 func (ca *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) error {
 	if _, err := tls.LoadX509KeyPair(certPath, keyPath); err == nil {
 		return nil
@@ -94,7 +94,7 @@ func (ca *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string)
 	}
 	der, err := cluster.IssueCertificate(ca.cert, ca.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLifetime))
 	if err != nil {
-		return err // it says whose
+		return err // already names the node
 	}
 	if err := writeKeyPair(certPath, keyPath, der, key); err != nil {
 		return fmt.Errorf("certificate of %s: %w", id, err)
@@ -102,14 +102,14 @@ func (ca *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string)
 	return nil
 }
 
-// writePair writes the key before the certificate: a pair whose certificate is
-// there is whole.
+// writeKeyPair writes a key and its certificate. It writes the key first, so that the pair is
+// complete whenever the certificate exists.
 func writeKeyPair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) error {
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return err
 	}
-	// A key without a certificate is what an interrupted run left: of no use.
+	// A key without a certificate is left over from an interrupted run.
 	if _, err := os.Stat(certPath); errors.Is(err, os.ErrNotExist) {
 		if err := os.Remove(keyPath); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -121,11 +121,11 @@ func writeKeyPair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) e
 	return createFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
 }
 
-// sealedBlock is the CA's key as nodes get it: sealed under the key-encryption key.
+// sealedKeyPEMType is the PEM block type of the CA's private key, encrypted with the KEK.
 const sealedKeyPEMType = "AUTHD SEALED KEY"
 
-// Seal writes the CA for the nodes that found the cluster, unless it is there: they
-// put it into the cluster's state, so that any node can issue certificates.
+// WriteSealed writes the CA's certificate and encrypted key to path, unless that file exists. The
+// bootstrap nodes store them in the replicated state, so that any node can issue certificates.
 func (ca *CA) WriteSealed(path string, keks keys.KEKStore) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
@@ -140,7 +140,7 @@ func (ca *CA) WriteSealed(path string, keks keys.KEKStore) error {
 	return CreateSecretFile(path, text)
 }
 
-// readAuthority reads what seal wrote.
+// readSealedCA reads a file written by [CA.WriteSealed].
 func readSealedCA(path string) (sealed nodes.CA, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"authd/cluster"
 )
 
-// certified makes a node's link TLS with a CA in its own directory.
+// newPeerTLSConfig returns the peer TLS configuration of node id, with a certificate from the CA in
+// dir.
 func newPeerTLSConfig(t *testing.T, dir, id string) *tls.Config {
 	t.Helper()
 	ca, err := OpenCA(dir, "test")
@@ -33,7 +34,7 @@ func newPeerTLSConfig(t *testing.T, dir, id string) *tls.Config {
 	return identity.TLSConfig()
 }
 
-// shake makes a handshake and returns what either side made of it.
+// handshake performs a TLS handshake with the given server name, and returns each side's error.
 func handshake(t *testing.T, server, client *tls.Config, name string) (serverErr, clientErr error) {
 	t.Helper()
 	a, b := net.Pipe()
@@ -44,7 +45,8 @@ func handshake(t *testing.T, server, client *tls.Config, name string) (serverErr
 		s := tls.Server(a, server)
 		err := s.Handshake()
 		if err == nil {
-			_, err = s.Write([]byte{1}) // TLS 1.3: the client learns of a refusal when it reads
+			// In TLS 1.3, the client learns of a rejection only when it reads.
+			_, err = s.Write([]byte{1})
 		}
 		a.Close()
 		done <- err
@@ -74,7 +76,7 @@ func TestPeerFromAnotherCAIsRejected(t *testing.T) {
 		t.Error("a certificate of another CA was taken")
 	}
 	foreign := theirs.Clone()
-	foreign.RootCAs = ours.RootCAs // it trusts us; we must not trust it
+	foreign.RootCAs = ours.RootCAs // it trusts us, but we must not trust it
 	if s, _ := handshake(t, ours, foreign, "node-1"); s == nil {
 		t.Error("a client with a certificate of another CA was taken")
 	}

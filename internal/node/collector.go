@@ -7,30 +7,31 @@ import (
 	"time"
 )
 
-// How far the heap may grow past what lives before it is collected. Nearly all that a
-// node holds is state without pointers, which costs memory more than a collection: room
-// of a fixed size serves most fleets. Of a million domains a collection takes 1.4 s of
-// processors all the same (bench/RESULTS.md, "The write path"), and has to come seldom.
+// These constants control how far the heap may grow beyond the live data before a collection.
+// Nearly all of a node's heap is pointer-free state, for which memory costs more than collections
+// do, so a fixed headroom suits most clusters. With a million domains a collection still takes 1.4
+// s of CPU time (bench/RESULTS.md, "The write path") and must be rare.
 const (
 	heapHeadroom        = 128 << 20 // bytes
-	startupHeapHeadroom = 1 << 30   // bytes, until DNS is answered: a start is to be quick
-	minGCPercent        = 12        // percent: what a million domains can do with in 3.5 GiB while they change
-	maxGCPercent        = 400       // percent: a small node's changes are mostly garbage at once
-	defaultGCPercent    = 100       // percent: the runtime's own, until the first measurement
-	// A start reads a gigabyte in two seconds: what is garbage by then would keep the
-	// pages it shares with what lives.
+	startupHeapHeadroom = 1 << 30   // bytes; speeds up the start, until DNS is served
+	minGCPercent        = 12        // fits a million changing domains in 3.5 GiB
+	maxGCPercent        = 400       // a small node's allocations are mostly short-lived
+	defaultGCPercent    = 100       // the runtime's default, used until the first sample
+	// gcTuneInterval is short because a starting node reads a gigabyte in two seconds. Uncollected
+	// garbage would pin the pages that it shares with live data.
 	gcTuneInterval = time.Second
 )
 
-// growth is the percentage that leaves room beyond what lives.
+// gcPercentFor returns the GC percentage that lets a heap of liveBytes grow by headroom.
 func gcPercentFor(headroom, liveBytes uint64) int {
 	return int(min(maxGCPercent, max(minGCPercent, headroom*100/max(liveBytes, 1))))
 }
 
-// worth says whether another percentage is worth stopping the world for.
+// isSignificantChange reports whether next differs from current by more than 20%. Setting the GC
+// percentage stops the world, so smaller changes are skipped.
 func isSignificantChange(current, next int) bool { return 5*max(current-next, next-current) > current }
 
-// tendCollector fits the collector to what lives, until ctx is done.
+// tuneGC adjusts the GC percentage to the size of the live heap until ctx is done.
 func tuneGC(ctx context.Context, isStarting func() bool) {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	tick := time.NewTicker(gcTuneInterval)

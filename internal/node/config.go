@@ -13,9 +13,10 @@ import (
 	"authd/keys"
 )
 
-// nodeConfig is one node's file: what this machine may decide alone. What nodes must agree on goes through the API into the log.
+// A nodeConfig is a node's configuration file. It holds only local settings; those on which nodes
+// must agree are set through the API and replicated.
 //
-// deploy/authd.toml explains each key, and a test sees that it has them all.
+// deploy/authd.toml documents every key, and a test checks that it is complete.
 type nodeConfig struct {
 	ID          string   `toml:"id"`
 	DataDir     string   `toml:"data_dir"`
@@ -44,14 +45,14 @@ type dnsConfig struct {
 	RateLimit      rateLimitConfig `toml:"rate_limit"`
 }
 
-// rateLimitConfig is converted to zone.RateLimit, so its fields are the same.
+// rateLimitConfig must have the same fields as [zone.RateLimit], to which it is converted.
 type rateLimitConfig struct {
 	Off       bool           `toml:"off"`
 	Answers   int            `toml:"answers"`
 	NXDomains int            `toml:"nxdomain"`
 	Errors    int            `toml:"errors"`
 	Total     int            `toml:"total"`
-	Exempt    []netip.Prefix `toml:"exempt"` // nil: loopback
+	Exempt    []netip.Prefix `toml:"exempt"` // nil exempts loopback addresses
 }
 
 type apiConfig struct {
@@ -111,7 +112,7 @@ type webhooksConfig struct {
 }
 
 type bootstrapConfig struct {
-	Members         []MemberConfig `toml:"members"` // empty: the node waits until a leader adds it
+	Members         []MemberConfig `toml:"members"` // if empty, the node waits for a leader to add it
 	ClusterID       string         `toml:"cluster_id"`
 	AdminTokenHash  string         `toml:"admin_token_hash"`
 	AuthorityFile   string         `toml:"authority_file"`
@@ -121,6 +122,7 @@ type bootstrapConfig struct {
 	DemoTenant      string         `toml:"demo_tenant"`
 }
 
+// A MemberConfig names one of the nodes that bootstrap a cluster, with its peer address.
 type MemberConfig struct {
 	ID      string `toml:"id"`
 	Address string `toml:"address"`
@@ -136,8 +138,8 @@ type logConfig struct {
 	Format string `toml:"format"`
 }
 
-// LoadConfig reads and checks a node's file. Every error names the file, and
-// the line and column or the key.
+// LoadConfig reads and validates a node's configuration file. Every error names the file and either
+// the position or the key.
 func LoadConfig(path string) (*nodeConfig, error) {
 	text, err := tomlfile.Read(path)
 	if err != nil {
@@ -153,7 +155,8 @@ func LoadConfig(path string) (*nodeConfig, error) {
 	return c, nil
 }
 
-// readConfig reads and checks the text of a file. It looks at no other file. Paths are relative to that of node.
+// decodeConfig parses and validates text, the contents of path, without reading any other file. It
+// resolves relative paths against the directory of configPath.
 func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, error) {
 	c, err := parseConfig(path, text)
 	if err != nil {
@@ -168,7 +171,7 @@ func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, err
 	return c, nil
 }
 
-// parseConfig reads the text alone: no path is resolved, no file looked at.
+// parseConfig parses text and applies defaults. It does not resolve paths or validate values.
 func parseConfig(path string, text []byte) (*nodeConfig, error) {
 	c := &nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}
 	if err := tomlfile.Parse(path, text, c); err != nil {
@@ -178,11 +181,11 @@ func parseConfig(path string, text []byte) (*nodeConfig, error) {
 	return c, nil
 }
 
-// credentialKEK is the name of the systemd credential that holds the
-// key-encryption keys where keys.kek_file is left out (LoadCredential=kek:…).
+// kekCredentialName is the systemd credential that holds the KEKs if keys.kek_file is not set
+// (LoadCredential=kek:…).
 const kekCredentialName = "kek"
 
-// resolve makes paths absolute, against the directory of the file.
+// resolvePaths makes the paths in c absolute, relative to dir.
 func (c *nodeConfig) resolvePaths(dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -204,10 +207,10 @@ func (c *nodeConfig) resolvePaths(dir string) error {
 
 type duration = tomlfile.Duration
 
-// byteSize is a number of bytes written "3GiB" in TOML.
+// A byteSize is a number of bytes, written in TOML like "3GiB".
 type byteSize int64
 
-// UnmarshalText reads a whole number with B, KiB, MiB or GiB.
+// UnmarshalText parses an integer followed by B, KiB, MiB or GiB.
 func (s *byteSize) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		*s = 0

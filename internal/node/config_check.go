@@ -16,7 +16,7 @@ import (
 	"authd/zone"
 )
 
-// check refuses what cannot work, by key.
+// validate returns an error, naming the key, for the first invalid setting in c.
 func (c *nodeConfig) validate() error {
 	for _, required := range []struct {
 		key   string
@@ -79,7 +79,7 @@ func (c *nodeConfig) validate() error {
 	return err
 }
 
-// Who keeps less of the audit than this meant something else: two files of it always stay.
+// Lower audit limits are most likely mistakes, because two audit files are always kept.
 const (
 	minAuditRetention = duration(24 * time.Hour)
 	minAuditSize      = byteSize(256 << 20)
@@ -107,7 +107,7 @@ func (c *nodeConfig) checkNumbers() error {
 	return nil
 }
 
-// allowed are networks that are asked although their addresses are not public.
+// allowedNetworks returns the non-public networks that DNS checks may query.
 func (c *nodeConfig) allowedNetworks() []netip.Prefix {
 	if c.Bootstrap.VerificationOff {
 		return slices.Concat(c.Verify.Allow, devNetworks)
@@ -115,13 +115,14 @@ func (c *nodeConfig) allowedNetworks() []netip.Prefix {
 	return c.Verify.Allow
 }
 
-// signed is the name of a signed zone; empty: none was given.
+// signedZone returns the zone named by verify.signed, or "" if it is not set.
 func (c *verifyConfig) signedZone() zone.Name {
-	name, _ := zone.ParseName(c.SignedZone) // check has refused a bad one
+	name, _ := zone.ParseName(c.SignedZone) // already validated
 	return name
 }
 
-// peerAddress is where nodes ask each other whether they answer with a new key; first is what listen came to.
+// peerAddress returns the address that other nodes query to check that this node serves a new key.
+// It defaults to firstListener, the first bound DNS address.
 func (c *dnsConfig) peerAddress(firstListener netip.AddrPort) netip.AddrPort {
 	if a, err := netip.ParseAddrPort(c.PeerAddress); err == nil {
 		return a
@@ -129,7 +130,8 @@ func (c *dnsConfig) peerAddress(firstListener netip.AddrPort) netip.AddrPort {
 	return firstListener
 }
 
-// checkTLS insists on TLS wherever a token could be read off the wire.
+// checkTLS returns an error unless a listener has a certificate and key or is only on loopback.
+// Otherwise tokens could be read off the wire.
 func checkTLS(section, cert, key string, listen []netip.AddrPort) error {
 	if (cert == "") != (key == "") {
 		return fmt.Errorf("%s.cert_file and %s.key_file: give both or neither", section, section)
@@ -196,11 +198,12 @@ func (c *nodeConfig) publicListener() (addr netip.AddrPort, ok bool) {
 	return addr, false
 }
 
-// checkSecrets refuses secret files that others may read, and what others may replace:
-// whoever writes the CA's file decides who is a member.
+// checkFilePermissions returns an error if other users can read the node's private key, or can
+// write its CA file or data directory. A user who can replace the CA file controls cluster
+// membership.
 func (c *nodeConfig) checkFilePermissions() error {
 	for _, f := range []struct{ key, path string }{{"link.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
-		// What is not there is told, or made, by who opens it.
+		// A missing path is reported or created when it is opened.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: everybody on this machine can write to %s: chmod o-w %s", f.key, f.path, f.path)
 		}
@@ -208,8 +211,8 @@ func (c *nodeConfig) checkFilePermissions() error {
 	return checkSecretFile("link.key_file", c.Peer.KeyFile)
 }
 
-// checkSecret refuses a secret file that is not there, or that others may read. keys.OpenKEKFile does it for
-// keys.kek_file.
+// checkSecretFile returns an error if the file is missing or other users can read it.
+// [keys.OpenKEKFile] makes the same check for keys.kek_file.
 func checkSecretFile(key, path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -221,7 +224,7 @@ func checkSecretFile(key, path string) error {
 	return nil
 }
 
-// checkNodeID bounds ids to what certificates, file names and logs all bear.
+// checkNodeID restricts node IDs to a form that is safe in certificates, file names and logs.
 func checkNodeID(key, id string) error {
 	const maxIDLen = 63
 	if id == "" || len(id) > maxIDLen {

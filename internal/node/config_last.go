@@ -10,21 +10,25 @@ import (
 	"authd/internal/tomlfile"
 )
 
-// Customers' mail needs DNS answers. So a node that has data starts even if its configuration file is broken or gone: with the
-// configuration of its last start. The node keeps a copy of that in its data directory.
+// Customers' mail depends on DNS answers, so a node that has data starts even if its configuration
+// file is broken or missing. It then uses the configuration of its last start, a copy of which it
+// keeps in the data directory.
 
-// lastConfig, in the data directory, is the text of the file with which the node last started. Paths in it are relative to that file.
+// lastConfigFile is the copy, in the data directory, of the configuration with which the node last
+// started. Its relative paths refer to the directory of the original.
 const lastConfigFile = "authd.toml"
 
-// startConfig is the configuration with which a node starts.
+// A startConfig is the configuration with which a node starts: either the configured file or the
+// last good copy.
 type startConfig struct {
 	*nodeConfig
 	path    string // the file that text was read from
-	text    []byte // as the file had it
-	loadErr error  // why it is that of the last start; nil: it is that of the file
+	text    []byte // the file's contents
+	loadErr error  // why the last good copy is used; nil if it is not
 }
 
-// openConfig reads the file of a node that starts.
+// loadStartConfig reads the configuration at path, and falls back to the last good copy if that
+// fails.
 func loadStartConfig(path string) (startConfig, error) {
 	text, err := tomlfile.Read(path)
 	if err == nil {
@@ -48,8 +52,9 @@ func loadStartConfig(path string) (startConfig, error) {
 
 var dataDirLine = regexp.MustCompile(`(?m)^\s*data_dir\s*=\s*["']([^"'\n]+)["']`)
 
-// dataDirs are where the data may be of a node whose file cannot be read: the line in the file, and the directories that systemd
-// made for the service (systemd.exec(5)).
+// candidateDataDirs returns the possible data directories of a node whose configuration is
+// unusable: the one on the file's data_dir line, and those that systemd created for the service
+// (systemd.exec(5)).
 func candidateDataDirs(path string, text []byte) (dirs []string) {
 	if m := dataDirLine.FindSubmatch(text); m != nil {
 		dir := string(m[1])
@@ -61,7 +66,8 @@ func candidateDataDirs(path string, text []byte) (dirs []string) {
 	return append(dirs, filepath.SplitList(os.Getenv("STATE_DIRECTORY"))...)
 }
 
-// keep writes the copy for the next start, if the file has changed.
+// saveAsLastGood copies the configuration to the data directory, unless the copy is already
+// current.
 func (c *startConfig) saveAsLastGood() error {
 	path := filepath.Join(c.DataDir, lastConfigFile)
 	if old, err := os.ReadFile(path); err == nil && string(old) == string(c.text) {

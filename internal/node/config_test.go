@@ -16,8 +16,8 @@ import (
 	"authd/keys"
 )
 
-// goodConfig writes a directory with a good configuration, changed by edits
-// (old, new, …), and returns the path of its file.
+// writeTestConfig writes a valid configuration and the files that it names to a new directory, and
+// returns the configuration's path. edits are pairs of old and new text to replace in it.
 func writeTestConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -72,7 +72,7 @@ func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
 func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 	for name, c := range map[string]struct {
 		edits []string
-		want  string // FILE stands for the file's path
+		want  string // FILE is replaced by the file's path
 	}{
 		"unknown key":           {[]string{"[dns]\n", "[dns]\nlistne = []\n"}, `FILE:9:1: unknown key "dns.listne"`},
 		"unknown table":         {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"}, `FILE:8:2: unknown key "dsn"`},
@@ -206,8 +206,8 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	}
 }
 
-// Customers' mail needs the DNS answers of a node, and these need no secret but that of the node link. A process that
-// takes over from another one is refused all the same: the old one has what the new one lacks.
+// Customers' mail depends on a node's DNS answers, which need no secret except the peer key. A
+// takeover is still rejected if secrets are missing, because the old process has them.
 func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
 	if err != nil {
@@ -233,7 +233,7 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	}
 }
 
-// The next release may have other codes than the platform's own sentences.
+// A new release may have other message codes than the operator's translations.
 func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	file := writeTestConfig(t, "[link]", "[pages]\nwords = \"words\"\n\n[link]")
 	dir := filepath.Join(filepath.Dir(file), "words")
@@ -256,7 +256,8 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	}
 }
 
-// Whoever writes the CA's file lets nodes in; whoever writes the data directory replaces the state.
+// A user who can write the CA file can admit nodes, and one who can write the data directory can
+// replace the state.
 func TestConfigRejectsWorldWritablePaths(t *testing.T) {
 	for name, key := range map[string]string{"ca.pem": "link.ca_file", "data": "data_dir"} {
 		file := writeTestConfig(t)
@@ -276,8 +277,7 @@ func TestConfigRejectsWorldWritablePaths(t *testing.T) {
 	}
 }
 
-// deploy/authd.toml is the documentation of the file: it must have every key,
-// and every key it has must exist.
+// deploy/authd.toml documents the configuration, so it must have every key and no unknown ones.
 func TestExampleConfigHasEveryKey(t *testing.T) {
 	const example = "../../deploy/authd.toml"
 	text, err := os.ReadFile(example)
@@ -291,7 +291,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUpTimeout {
 		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	}
-	var walk func(typ reflect.Type, table string) // "" or "dns."
+	var walk func(typ reflect.Type, table string) // table is a prefix such as "" or "dns."
 	walk = func(typ reflect.Type, table string) {
 		for i := range typ.NumField() {
 			f := typ.Field(i)

@@ -24,27 +24,27 @@ import (
 	"authd/internal/tomlfile"
 )
 
-// A mistake in the configuration must not wait for the next start to be found. So the node checks its file when somebody changes it,
-// and now and then in any case: the files that it names can change too. The program that is installed does the check, because that
-// program would be started.
+// A configuration error should not stay hidden until the next start. The node therefore checks its
+// file whenever it changes, and periodically in any case, because the files that it names can
+// change too. The check runs the installed program, which is the one that a restart would use.
 
 const (
-	configPollInterval       = 5 * time.Second  // how often the node reads its file
-	configRecheckInterval    = 10 * time.Minute // how often it checks an unchanged file, and all that the file names
-	badConfigRecheckInterval = 10 * time.Second // the same after it found a mistake
-	configCheckTimeout       = time.Minute      // how long a check may take
-	maxCheckOutputLen        = 1000             // bytes of what a check says
+	configPollInterval       = 5 * time.Second  // between reads of the file
+	configRecheckInterval    = 10 * time.Minute // between checks of an unchanged file
+	badConfigRecheckInterval = 10 * time.Second // replaces configRecheckInterval after a failed check
+	configCheckTimeout       = time.Minute
+	maxCheckOutputLen        = 1000 // in bytes
 )
 
-// shortfalls are the parts of the configuration that have no effect on the node that runs. DNS answers do not need them. The check
-// "configuration" shows them.
+// configProblems tracks the components of a running node that are not working as configured. None
+// of them is needed to answer DNS. The "configuration" health check reports them.
 type configProblems struct {
-	mu          sync.Mutex // guards list
+	mu          sync.Mutex // guards the fields below
 	byComponent map[string]string
-	publish     func(string) // the node's check; nil: there is no node yet
+	publish     func(string) // updates the health check; nil until the node is open
 }
 
-// note says why a part has no effect; nil: it has.
+// set records err as the problem of component, or clears the problem if err is nil.
 func (cp *configProblems) set(component string, err error) {
 	cp.mu.Lock()
 	defer cp.mu.Unlock()
@@ -64,7 +64,7 @@ func (cp *configProblems) has(component string) bool {
 	return cp.byComponent[component] != ""
 }
 
-// to shows all to a node.
+// setPublisher makes cp call publish with a summary of all problems, now and after every change.
 func (cp *configProblems) setPublisher(publish func(string)) {
 	cp.mu.Lock()
 	defer cp.mu.Unlock()
@@ -83,7 +83,7 @@ func (cp *configProblems) publishLocked() {
 	cp.publish(strings.Join(messages, "; "))
 }
 
-// shortfall notes why a part of the configuration has no effect, and logs it.
+// reportProblem logs err and records it as the problem of component. A nil err clears the problem.
 func (p *process) reportProblem(component string, err error) {
 	if err != nil {
 		p.logger.Error("this node answers DNS, and cannot do all else that it should", "error", err)
@@ -91,7 +91,7 @@ func (p *process) reportProblem(component string, err error) {
 	p.problems.set(component, err)
 }
 
-// watchConfig checks the file until ctx is done.
+// watchConfig checks the configuration file for errors and changes until ctx is done.
 func (p *process) watchConfig(ctx context.Context) {
 	tick := time.NewTicker(configPollInterval)
 	defer tick.Stop()
@@ -107,7 +107,7 @@ func (p *process) watchConfig(ctx context.Context) {
 		if p.problems.has("file") {
 			interval = badConfigRecheckInterval
 		}
-		text, _ := tomlfile.Read(p.handover.configPath) // the check says why it cannot be read
+		text, _ := tomlfile.Read(p.handover.configPath) // runConfigCheck reports read errors
 		if bytes.Equal(text, lastText) && time.Since(checkedAt) < interval {
 			continue
 		}
@@ -118,16 +118,17 @@ func (p *process) watchConfig(ctx context.Context) {
 	}
 }
 
-// older says whether the file says something else than this process does.
+// isConfigOutdated reports whether a reload would change the configuration in effect.
 func (p *process) isConfigOutdated() bool {
 	if p.needsReload {
 		return true
 	}
 	current, err := LoadConfig(p.handover.configPath)
-	return err != nil || !reflect.DeepEqual(current, p.config.nodeConfig) // err: it is for the newer program
+	// The installed program accepted the file, so an error means that it needs a newer release.
+	return err != nil || !reflect.DeepEqual(current, p.config.nodeConfig)
 }
 
-// checkConfig has the installed program check the file as it would for a reload.
+// runConfigCheck runs "authd serve --check" with the installed program, and records the result.
 func (p *process) runConfigCheck(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, configCheckTimeout)
 	defer cancel()
@@ -154,7 +155,8 @@ func invalidConfigError(err error) error {
 	return fmt.Errorf("this node runs with an older configuration, because this one has a mistake: %w: fix it, and reload the node", err)
 }
 
-// resolversMissing says why this node finds no servers of customers' zones.
+// checkResolvers returns an error if the node has no resolvers with which to find customers' name
+// servers.
 func (p *process) checkResolvers() error {
 	if _, err := p.prober.Resolvers(); err != nil {
 		return fmt.Errorf("verify.resolvers: %w: without resolvers, this node cannot check customers' DNS", err)
@@ -162,10 +164,11 @@ func (p *process) checkResolvers() error {
 	return nil
 }
 
-// envMainPID says which process runs the node. systemd sets it for the commands of ExecReload=.
+// envMainPID is the environment variable that holds the PID of the running node. systemd sets it
+// for ExecReload= commands.
 const envMainPID = "MAINPID"
 
-// check is "authd serve --check".
+// runCheck implements "authd serve --check".
 func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
@@ -179,10 +182,11 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	_, err = p.readFiles()
 	errs := append(p.fileErrs, err)
 	if err == nil && os.Getenv(envMainPID) == "" {
-		errs = append(errs, p.checkResolvers()) // the node that runs says that by itself
+		errs = append(errs, p.checkResolvers()) // a running node reports this itself
 	}
 	if command := config.Keys.KEKCommand; len(command) > 0 {
-		// The command does not run here: the caller may be root, and lacks the service's environment.
+		// The command does not run here: the caller may be root, and lacks the service's
+		// environment.
 		if _, err := exec.LookPath(command[0]); err != nil {
 			errs = append(errs, fmt.Errorf("keys.kek_command: %w", err))
 		}
@@ -198,7 +202,7 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	return err
 }
 
-// checkReload says why a running node cannot go on with this configuration, although it is good.
+// checkReload returns an error if c is valid but the running node cannot switch to it by a reload.
 func (c *nodeConfig) checkReload(path string) error {
 	mainPID, err := strconv.Atoi(os.Getenv(envMainPID))
 	if err != nil {
@@ -226,7 +230,7 @@ func (c *nodeConfig) checkReload(path string) error {
 	return errors.Join(errs...)
 }
 
-// listening is an address on which a key of the configuration has the node listen.
+// A listenSetting is a listen address together with the configuration key that sets it.
 type listenSetting struct{ key, address string }
 
 func (c *nodeConfig) listenSettings() []listenSetting {
@@ -242,7 +246,8 @@ func (c *nodeConfig) listenSettings() []listenSetting {
 	return list
 }
 
-// free says why nobody can listen there. Ports that the running node has are its own.
+// checkAvailable returns an error if l's address cannot be bound. It ignores a port that is in use
+// by the running node, whose addresses are in bound.
 func (l listenSetting) checkAvailable(bound []listenSetting) error {
 	socket, err := net.Listen("tcp", l.address)
 	if err == nil {

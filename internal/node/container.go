@@ -13,11 +13,13 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// A container ends with its process 1. But a node goes on in a new process after a reload or a fence
-// (successor.go). So process 1 is no node. It starts one, passes signals on, and stays until no process runs the node
-// any more. It also collects ended processes whose parents are gone, as every process 1 must.
+// A container ends when its PID 1 exits, but a node continues in a new process after a reload or a
+// fence. PID 1 therefore does not run the node itself. It starts the node as a child, forwards
+// signals, and stays until no process runs the node. Like every init process, it also reaps
+// orphans.
 
-// contain runs the node of a data directory in child processes, until the node ends.
+// runAsInit acts as the container's init process. It runs the node in child processes and returns
+// when the node has ended.
 func runAsInit(env *cmdenv.Env, dataDir string) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, unix.SIGHUP)
@@ -26,7 +28,7 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 	if err != nil {
 		return err
 	}
-	IsDataDirLocked(dataDir) // so that the lock names no process of an earlier container
+	IsDataDirLocked(dataDir) // overwrites a PID left in the lock by an earlier container
 	child := exec.Command(program, os.Args[1:]...)
 	child.Stdout, child.Stderr = cmdenv.RawWriter(env.Stdout), cmdenv.RawWriter(env.Stderr)
 	if err := child.Start(); err != nil {
@@ -39,12 +41,13 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 		select {
 		case <-stop:
 			stop = nil
-			// To all processes but this one, as systemd does: during a reload, two run the node.
+			// Signal all other processes, as systemd does, because two run the node during a
+			// reload.
 			if err := unix.Kill(-1, unix.SIGTERM); err != nil && !errors.Is(err, unix.ESRCH) {
 				return fmt.Errorf("stopping the node: %w", err)
 			}
 		case <-hangup:
-			// A process that serves writes itself into the lock.
+			// The serving process writes its PID to the lock file.
 			pid, err := ReadPIDFile(filepath.Join(dataDir, lockFile))
 			if err != nil || pid == os.Getpid() {
 				pid = child.Process.Pid
@@ -65,7 +68,8 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 	}
 }
 
-// InUse says whether a process runs the node of a data directory. If not, the lock names this process.
+// IsDataDirLocked reports whether a process is running a node in defaultDataDir. If none is, it
+// leaves this process's PID in the lock file.
 func IsDataDirLocked(dataDir string) bool {
 	lock, err := lockDataDir(dataDir)
 	if err == nil {
@@ -74,7 +78,7 @@ func IsDataDirLocked(dataDir string) bool {
 	return errors.Is(err, errDataDirLocked)
 }
 
-// ending is how a process ended.
+// A processExit is the PID and wait status of a process that has exited.
 type processExit struct {
 	pid    int
 	status unix.WaitStatus
@@ -87,7 +91,7 @@ func (e processExit) String() string {
 	return fmt.Sprintf("exit status %d", e.status.ExitStatus())
 }
 
-// collect takes the end of every child, also of those that came to us when their parents ended.
+// reapChildren waits for all children, including adopted orphans, and sends their exits on exits.
 func reapChildren(exits chan<- processExit) {
 	for {
 		var e processExit

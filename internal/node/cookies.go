@@ -7,12 +7,12 @@ import (
 	"authd/zone"
 )
 
-// cookiePoll is how soon a node takes up secrets that were committed. Cookies made
-// with them elsewhere count as old until then, and are answered.
+// cookiePollInterval is how soon a node adopts newly committed DNS cookie secrets. Until then it
+// treats cookies that other nodes made with them as stale, and still answers.
 const cookiePollInterval = time.Second
 
-// followCookies gives the DNS server the cluster's cookie secrets, at once and
-// whenever they change, until ctx is done.
+// syncCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
+// the background until ctx is done.
 func (p *process) syncCookieSecrets(ctx context.Context, dns *zone.Server) {
 	update := func(last zone.CookieSecrets) zone.CookieSecrets {
 		current := p.node.State().Nodes().CookieSecrets().ForServer()

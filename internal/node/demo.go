@@ -7,20 +7,22 @@ import (
 	"authd/zone"
 )
 
-// The DNS provider that authd dev simulates: its name server, and the name below which it has zones.
+// The name server of the DNS provider that authd dev simulates, and the parent of the zones that it
+// hosts.
 const (
 	DemoNameServer = "ns1.example-dns.test"
 	DemoParentZone = "example"
 )
 
-// devNetworks are asked, and shown, by authd dev besides public ones: customers' servers to try with are
-// on loopback, and its pool's link host has addresses for documents (RFC 5737, RFC 3849).
+// devNetworks are the non-public networks that authd dev accepts. Its simulated customers' servers
+// are on loopback, and its pool's tracking host uses documentation addresses (RFC 5737, RFC 3849).
 var devNetworks = []netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
 	netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32"),
 }
 
-// demoStub tells a node where Example DNS answers.
+// demoStub returns the stub zone that sends queries to the simulated DNS provider at addr. It
+// returns the zero Stub if addr is not set.
 func demoStub(addr netip.AddrPort) dnsprobe.Stub {
 	if !addr.IsValid() {
 		return dnsprobe.Stub{}

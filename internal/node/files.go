@@ -23,7 +23,8 @@ import (
 	"authd/keys"
 )
 
-// Files makes the files of a new cluster in a directory of its own.
+// ClusterFiles implements "authd start --files", which writes the files of a new cluster to a
+// directory, with one subdirectory per node.
 type ClusterFiles struct {
 	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files of a new cluster to this directory, and start nothing."`
 	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"A node's id, and the address at which the other nodes reach it."`
@@ -35,10 +36,11 @@ type ClusterFiles struct {
 
 	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
 
-	noAdminToken bool // there is no admin token: root needs none
+	noAdminToken bool // root needs none, because it uses the Unix socket
 }
 
-// foundingDoc is DIR/cluster.toml: what was decided once for the cluster.
+// A clusterManifest is the content of cluster.toml, the values that are chosen once when a cluster
+// is created.
 type clusterManifest struct {
 	ClusterID      string         `toml:"cluster_id"`
 	AdminTokenHash string         `toml:"admin_token_hash"`
@@ -46,7 +48,7 @@ type clusterManifest struct {
 	Members        []MemberConfig `toml:"members"`
 }
 
-// Run writes the files, and says what to do with them.
+// Run writes the files and prints the next steps.
 func (c *ClusterFiles) Run(env *cmdenv.Env) error {
 	written, isNew, err := c.writeAll(env.Ctx)
 	if err != nil {
@@ -66,7 +68,8 @@ func (c *ClusterFiles) Run(env *cmdenv.Env) error {
 	return err
 }
 
-// write writes the files that are missing. made are the nodes that got some. fresh: the cluster is new.
+// writeAll writes the files that are missing. written reports for each node whether it got new
+// files, and isNew whether the cluster was just created.
 func (c *ClusterFiles) writeAll(ctx context.Context) (written map[string]bool, isNew bool, err error) {
 	if err := c.checkFlags(); err != nil {
 		return nil, false, err
@@ -98,8 +101,8 @@ func (c *ClusterFiles) writeAll(ctx context.Context) (written map[string]bool, i
 	return written, isNew, nil
 }
 
-// openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has no
-// command to print it.
+// openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has
+// no command to print it.
 func (c *ClusterFiles) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 	if c.KEKCommand != "" {
 		return runKEKCommandFlag(ctx, c.KEKCommand)
@@ -134,15 +137,15 @@ func (c *ClusterFiles) checkFlags() error {
 	return nil
 }
 
-// api is where a node's API listens: at one address that was named. A machine may have
-// others, which strangers reach.
+// apiAddr returns the listen address of a node's API. It is a single, explicitly named address,
+// because the machine may have others that attackers can reach.
 func (c *ClusterFiles) apiAddr(id string) (netip.AddrPort, error) {
 	if flag, ok := c.API[id]; ok {
 		return parseAPIFlag(flag, c.APIPort)
 	}
 	host, _, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
-		return netip.AddrPort{}, err // checked before
+		return netip.AddrPort{}, err // already validated
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
@@ -151,7 +154,7 @@ func (c *ClusterFiles) apiAddr(id string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip, c.APIPort), nil
 }
 
-// apiAddress reads what --api says.
+// parseAPIFlag parses an IP address given with --api and combines it with port.
 func parseAPIFlag(text string, port uint16) (netip.AddrPort, error) {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
@@ -164,9 +167,9 @@ func (c *ClusterFiles) nodeIDs() []string {
 	return slices.Sorted(maps.Keys(c.Node))
 }
 
-// found reads DIR/cluster.toml or decides it: the nodes given are the founding
-// members. It is written last of what nodes share, so that it is whole when it
-// is there.
+// loadOrCreateManifest reads cluster.toml, or creates it with the given nodes as the bootstrap
+// members. It writes the file after the admin token and backup files, so those exist whenever it
+// does.
 func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew bool, err error) {
 	file := filepath.Join(c.Dir, "cluster.toml")
 	text, err := os.ReadFile(file)
@@ -200,7 +203,8 @@ func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew b
 	return manifest, true, createFile(file, text, 0o600)
 }
 
-// backups makes the key that opens the backups, and what authd-dns-backup.service needs to save them.
+// writeBackupFiles creates the key that decrypts backups, and the environment file of
+// authd-dns-backup.service.
 func (c *ClusterFiles) writeBackupFiles() error {
 	recipient, err := ensureBackupRecipient(filepath.Join(c.Dir, "backup.key"))
 	if err != nil {
@@ -214,7 +218,7 @@ func (c *ClusterFiles) writeBackupFiles() error {
 		}
 		host := api.Addr().String()
 		if api.Addr().IsUnspecified() {
-			host, _, _ = net.SplitHostPort(c.Node[id]) // checked before
+			host, _, _ = net.SplitHostPort(c.Node[id]) // already validated
 		}
 		nodes = append(nodes, "https://"+net.JoinHostPort(host, fmt.Sprint(c.APIPort)))
 	}
@@ -222,7 +226,7 @@ func (c *ClusterFiles) writeBackupFiles() error {
 	return err
 }
 
-// backupSettings is what authd-dns-backup.service reads. rclone takes its own settings from the environment too.
+// backupEnvTemplate is the environment file of authd-dns-backup.service. It also configures rclone.
 const backupEnvTemplate = `AUTHD_ADDR=%s
 AUTHD_RECIPIENT=%s
 # To copy each backup to the bucket authd-backups of an S3-compatible store, write the store's address and your access key
@@ -238,7 +242,8 @@ RCLONE_CONFIG_STORE_ACCESS_KEY_ID=
 RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
 `
 
-// agrees refuses other addresses for nodes that founded the cluster.
+// checkManifest returns an error if --node gives a bootstrap member a different address than
+// manifest does.
 func (c *ClusterFiles) checkManifest(manifest clusterManifest) error {
 	for _, m := range manifest.Members {
 		if flag, ok := c.Node[m.ID]; ok && flag != m.Address {
@@ -259,7 +264,8 @@ func EnsureKEKFile(path string) (keys.KEKStore, error) {
 	return keys.OpenKEKFile(path)
 }
 
-// AdminToken returns the first admin token of the cluster in dir, and creates it if necessary.
+// EnsureAdminToken returns the first admin token of the cluster in dir, and creates it if
+// necessary.
 func EnsureAdminToken(dir string) (string, error) {
 	tokenFile := filepath.Join(dir, "admin.token")
 	err := CreateSecretFile(tokenFile, []byte(tokens.GenerateSecret(new(accounts.AccessToken))+"\n"))
@@ -277,14 +283,14 @@ func EnsureAdminToken(dir string) (string, error) {
 	return token, nil
 }
 
-// NewClusterID tells clusters apart, forever.
+// NewClusterID returns a random ID, which identifies a cluster for its whole life.
 func NewClusterID() string {
 	var id [8]byte
 	rand.Read(id[:]) // never fails (crypto/rand)
 	return hex.EncodeToString(id[:])
 }
 
-// node writes one node's directory, and says whether anything was missing.
+// writeNodeDir writes the directory of node id, and reports whether any file was missing.
 func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
@@ -298,7 +304,7 @@ func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string)
 	if err != nil {
 		return false, err
 	}
-	hosts := []string{host} // by which its API is asked
+	hosts := []string{host} // the names under which clients reach its API
 	if a := api.Addr(); a.String() != host && !a.IsUnspecified() {
 		hosts = append(hosts, a.String())
 	}
@@ -342,7 +348,7 @@ func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string)
 		mode    os.FileMode
 	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Render(), 0o644}} {
 		if f.name == "authority.pem" && file.AuthorityFile == "" {
-			continue // it founds nothing
+			continue // only bootstrap members need it
 		}
 		if f.name == "kek" && c.KEKCommand != "" {
 			continue
@@ -356,8 +362,8 @@ func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string)
 	return changed, nil
 }
 
-// completeFile writes a file that is not there yet. One that is there and says
-// something else is refused.
+// ensureFile writes a file unless it exists, and reports whether it did. It returns an error if the
+// file exists with different content.
 func ensureFile(path string, content []byte, mode os.FileMode) (bool, error) {
 	err := createFile(path, content, mode)
 	if err == nil {

@@ -15,42 +15,44 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// Where the packages keep a node, and where its unit is.
+// Paths and addresses of a node that is installed from the packages.
 const (
 	defaultConfigDir  = "/etc/authd-dns"
 	defaultConfigPath = defaultConfigDir + "/authd.toml"
 	defaultDataDir    = "/var/lib/authd-dns"
 
-	// Socket is where the API of the node on this machine is. It needs no token.
+	// LocalAPISocket is the API address of the node on this machine. It needs no token.
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
-	// RecoveryFile has all keys that a cluster cannot do without.
+	// RecoveryFile holds all keys that are needed to restore the cluster from a backup.
 	RecoveryFile = "/root/authd-recovery.key"
-	// MilterAddress is where a node signs the mail of the mail server on its machine.
+	// MilterAddress is where a node's milter accepts mail to sign from the local mail server.
 	MilterAddress = "127.0.0.1:8891"
 
 	firstNodeID = "node-1"
 )
 
-// First makes this machine the first node of a cluster. Each step can be repeated, if one was interrupted.
+// An Installer sets up this machine as the first node of a cluster. Every step can be repeated
+// after an interruption.
 type Installer struct {
 	Brand string
 	// KEKCommand is the value of --kek-command. If it is set, no file gets the key-encryption key.
 	KEKCommand string
-	// Own is an address of this machine. Its API and its pages are there.
+	// LocalAddr is the interface address on which the API and the pages listen.
 	LocalAddr netip.Addr
-	// Public is the address at which resolvers and other nodes reach this machine. Behind NAT, it is not Own.
+	// PublicAddr is the address at which resolvers and other nodes reach this machine. It differs
+	// from LocalAddr behind NAT.
 	PublicAddr netip.Addr
 
 	dnsListen []string
 }
 
-// IsNode says whether this machine has a node's configuration.
+// IsInstalled reports whether this machine has a node's configuration file.
 func IsInstalled() bool {
 	_, err := os.Stat(defaultConfigPath)
 	return err == nil
 }
 
-// PublicAddress is the address at which others reach the node on this machine.
+// PublicAddress returns the address at which other machines reach the installed node.
 func PublicAddress() (netip.Addr, error) {
 	c, err := LoadConfig(defaultConfigPath)
 	if err != nil {
@@ -63,7 +65,8 @@ func PublicAddress() (netip.Addr, error) {
 	return addr.Addr(), nil
 }
 
-// KEKFile has the key-encryption keys of the node on this machine; empty: there is no node, or it has keys.kek_command.
+// InstalledKEKFile returns the path of the installed node's KEK file. It returns "" if there is no
+// node or it uses keys.kek_command.
 func InstalledKEKFile() string {
 	c, err := LoadConfig(defaultConfigPath)
 	if err != nil {
@@ -72,7 +75,7 @@ func InstalledKEKFile() string {
 	return c.Keys.KEKFile
 }
 
-// CheckMachine refuses machines that cannot be nodes.
+// CheckCanInstall returns an error unless this process runs as root on Linux.
 func CheckCanInstall() error {
 	if runtime.GOOS != "linux" {
 		return errors.New("a node needs Linux, and this is not Linux: to try authd here, type authd dev")
@@ -83,8 +86,9 @@ func CheckCanInstall() error {
 	return nil
 }
 
-// NewFirst finds the machine's addresses, and checks that nobody else answers DNS there. given is its public address; empty: that of its
-// network interface.
+// NewInstaller determines this machine's addresses and checks that port 53 is available. If
+// publicAddr is empty, it defaults to the address of the network interface, which must then not be
+// private.
 func NewInstaller(publicAddr, brand string) (*Installer, error) {
 	local, err := primaryAddress()
 	if err != nil {
@@ -106,9 +110,11 @@ func NewInstaller(publicAddr, brand string) (*Installer, error) {
 	return inst, err
 }
 
-// ownAddress is the address from which this machine reaches the Internet, or else its first one.
+// primaryAddress returns the source address of this machine's route to the Internet, or else its
+// first interface address.
 func primaryAddress() (netip.Addr, error) {
-	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} { // a.root-servers.net. UDP only looks for the way
+	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} {
+		// These are a.root-servers.net. Dialing UDP only selects a route and sends nothing.
 		c, err := net.Dial("udp", root)
 		if err != nil {
 			continue
@@ -129,7 +135,7 @@ func primaryAddress() (netip.Addr, error) {
 	return addrs[0], nil
 }
 
-// interfaceAddresses are the machine's addresses that others can reach.
+// interfaceAddresses returns this machine's global unicast addresses.
 func interfaceAddresses() (addrs []netip.Addr, err error) {
 	list, err := net.InterfaceAddrs()
 	if err != nil {
@@ -144,7 +150,7 @@ func interfaceAddresses() (addrs []netip.Addr, err error) {
 }
 
 func isLocalAddress(a netip.Addr) bool {
-	addrs, _ := interfaceAddresses() // an error: it is not known, and then Own stays
+	addrs, _ := interfaceAddresses() // on error, treat the address as not local
 	for _, local := range addrs {
 		if local == a {
 			return true
@@ -153,13 +159,13 @@ func isLocalAddress(a netip.Addr) bool {
 	return false
 }
 
-// Prepare writes the node's files and the recovery file. If there is a recovery file already, the cluster gets its keys, so that
-// old backups can be restored.
+// Install writes the node's files and the recovery file. If a recovery file already exists, the new
+// cluster reuses its keys, so that old backups can be restored.
 func (inst *Installer) Install(ctx context.Context) error {
 	if err := os.MkdirAll(defaultConfigDir, 0o700); err != nil {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
-	stagingDir := filepath.Join(defaultConfigDir, "new") // an interrupted attempt leaves it
+	stagingDir := filepath.Join(defaultConfigDir, "new") // may remain from an interrupted attempt
 	files := ClusterFiles{
 		Dir: stagingDir, Brand: inst.Brand, DataDir: defaultDataDir, DNS: inst.dnsListen, APIPort: apiPort, noAdminToken: true, KEKCommand: inst.KEKCommand,
 		Node: map[string]string{firstNodeID: netip.AddrPortFrom(inst.PublicAddr, peerPort).String()}, API: map[string]string{firstNodeID: inst.LocalAddr.String()},
@@ -181,7 +187,8 @@ func (inst *Installer) Install(ctx context.Context) error {
 	return os.RemoveAll(stagingDir)
 }
 
-// install moves the node's files to their place. Its configuration comes last: whoever finds it finds all others.
+// moveIntoPlace moves the node's files from stagingDir to the configuration directory. The
+// configuration file is moved last, so its presence implies that of the others.
 func (inst *Installer) moveIntoPlace(stagingDir string) error {
 	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
 		if name == "kek" && inst.KEKCommand != "" {

@@ -8,7 +8,9 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// freeDNS finds the addresses at which a node can answer DNS. Other programs may keep port 53 on loopback: systemd-resolved does.
+// availableDNSAddrs returns the addresses on which a node can serve DNS: the wildcard addresses if
+// they are free, or else local. Another program, such as systemd-resolved, may hold port 53 on
+// loopback.
 func availableDNSAddrs(local netip.Addr) ([]string, error) {
 	ctx, wildcards := context.Background(), []string{"0.0.0.0:53", "[::]:53"}
 	if canListen(ctx, netip.MustParseAddrPort(wildcards[0])) && canListen(ctx, netip.MustParseAddrPort(wildcards[1])) {
@@ -21,7 +23,8 @@ func availableDNSAddrs(local netip.Addr) ([]string, error) {
 	return []string{addr.String()}, nil
 }
 
-// programAt names a program that listens on a port for UDP, as all DNS servers do.
+// describeUDPListener returns the name and PID of a process that listens on a UDP port, or "another
+// program" if it finds none.
 func describeUDPListener(port uint64) string {
 	const unknown = "another program"
 	proc, err := procfs.NewDefaultFS()
@@ -30,7 +33,7 @@ func describeUDPListener(port uint64) string {
 	}
 	sockets := map[string]bool{}
 	for _, read := range []func() (procfs.NetUDP, error){proc.NetUDP, proc.NetUDP6} {
-		list, _ := read() // an error: then the name is not known
+		list, _ := read() // on error, the program stays unknown
 		for _, s := range list {
 			sockets[fmt.Sprintf("socket:[%d]", s.Inode)] = s.LocalPort == port
 		}

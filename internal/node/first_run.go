@@ -16,7 +16,7 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// Units of the package authd-dns.
+// The systemd units of the authd-dns package.
 const (
 	nodeUnit          = "authd-dns.service"
 	milterUnit        = "authd-dns-milter.service"
@@ -24,7 +24,7 @@ const (
 	backupServiceUnit = "authd-dns-backup.service"
 )
 
-// HasServices says whether systemd runs this machine, and has the units of the package.
+// HasSystemdUnits reports whether this machine runs systemd and has the package's units installed.
 func HasSystemdUnits() bool {
 	for _, path := range []string{"/run/systemd/system", filepath.Join("/usr/lib/systemd/system", nodeUnit)} {
 		if _, err := os.Stat(path); err != nil {
@@ -34,16 +34,18 @@ func HasSystemdUnits() bool {
 	return true
 }
 
-// Running is the node on this machine, and the agent that signs its mail.
+// A LocalNode is the node on this machine together with its milter. They run either as systemd
+// services or in the foreground, as children of this process.
 type LocalNode struct {
-	stop        context.CancelFunc       // nil: they are services, which go on without this command
-	startMilter chan *syscall.Credential // starts the milter in the foreground, as that user
+	stop        context.CancelFunc       // nil if they run as services
+	startMilter chan *syscall.Credential // receives the credential of a foreground milter
 	done        chan struct{}
 	err         error
 }
 
-// Start starts the node, unless it runs. Without services, it ends with this command. The milter
-// needs a token from the node, so the caller starts it later with [Running.StartMilter].
+// StartLocalNode starts the installed node unless it is already running. Without systemd units, the
+// node runs in the foreground and ends with this process. The milter needs a token from the node,
+// so the caller starts it later with [LocalNode.StartMilter].
 func StartLocalNode(env *cmdenv.Env) (*LocalNode, error) {
 	if HasSystemdUnits() {
 		return &LocalNode{}, enableUnit(env.Ctx, nodeUnit)
@@ -82,7 +84,8 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 	if err := cmd.Run(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("authd %s ended: %w", strings.Join(cmd.Args[1:], " "), err)
 	}
-	// After a reload, the node goes on in a successor, which has the lock on the data directory.
+	// After a reload, the node continues in a successor, which holds the lock on the data
+	// directory.
 	dir := defaultDataDir
 	if config, err := LoadConfig(defaultConfigPath); err == nil {
 		dir = config.DataDir
@@ -96,20 +99,21 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 	return nil
 }
 
-// Foreground says whether the node ends with this command.
+// InForeground reports whether the node ends with this process.
 func (n *LocalNode) InForeground() bool { return n.stop != nil }
 
-// Ended is closed when a node in the foreground has ended.
+// Done returns a channel that is closed when a foreground node has ended.
 func (n *LocalNode) Done() <-chan struct{} { return n.done }
 
-// Stop stops a node in the foreground. A service goes on.
+// Stop stops a foreground node. It has no effect on a service.
 func (n *LocalNode) Stop() {
 	if n.stop != nil {
 		n.stop()
 	}
 }
 
-// Wait waits until a node in the foreground has ended, and says why it did.
+// Wait waits until a foreground node has ended, and returns its error. For a service it returns nil
+// at once.
 func (n *LocalNode) Wait() error {
 	if n.stop == nil {
 		return nil
@@ -118,7 +122,7 @@ func (n *LocalNode) Wait() error {
 	return n.err
 }
 
-// enable starts a unit now and after each boot.
+// enableUnit starts a systemd unit and enables it at boot.
 func enableUnit(ctx context.Context, unit string) error {
 	if out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", unit).CombinedOutput(); err != nil {
 		return fmt.Errorf("starting %s: %w\n%s\nThe log says why: journalctl -u %s", unit, err, out, strings.TrimSuffix(unit, ".service"))
@@ -126,10 +130,11 @@ func enableUnit(ctx context.Context, unit string) error {
 	return nil
 }
 
-// BackupDir is where the nightly backups are.
+// BackupDir is the directory of the nightly backups.
 const BackupDir = defaultDataDir + "-backup"
 
-// BackUp starts the nightly backups on this machine, and saves the first one now. token makes an access token for them.
+// EnableBackups enables the nightly backups on this machine. The first time, it calls newToken to
+// create their access token and saves a backup immediately.
 func EnableBackups(ctx context.Context, newToken func() (string, error)) error {
 	err := cmdenv.SaveSecret(filepath.Join(defaultConfigDir, "backup.token"), newToken)
 	if errors.Is(err, os.ErrExist) {

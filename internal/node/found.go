@@ -18,9 +18,9 @@ import (
 	"authd/keys"
 )
 
-// found makes the cluster's first state: its id and the first admin token, both from the
-// configuration. Only the leader does it, and only while the cluster has no id. An id can be set
-// only once, so two leaders cannot both do it.
+// bootstrap creates the cluster's initial state from the configuration, including its ID and first
+// admin token, and returns once that state exists. Only the leader proposes it. The ID can be set
+// only once, so two leaders cannot both succeed.
 func (p *process) bootstrap(ctx context.Context) {
 	b := p.config.Bootstrap
 	if b.ClusterID == "" {
@@ -30,8 +30,9 @@ func (p *process) bootstrap(ctx context.Context) {
 		ClusterID: b.ClusterID, VerificationDisabled: b.VerificationOff, Brand: b.Brand,
 		DemoTenant: b.DemoTenant,
 	}
-	// No older program has a part in a new cluster. Otherwise, the first customer's domain would hold the storage version back for a
-	// day. The settings may have fields of this storage version, so it comes before them.
+	// A new cluster has no older nodes, so it starts at the newest storage version. Otherwise the
+	// first domain would delay the upgrade by a day. The version is set first, because the settings
+	// may have fields that need it.
 	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion, Release: buildinfo.Release()}}
 	commands := []state.Command{state.SetSettings{Settings: settings}}
 	if b.AdminTokenHash != "" {
@@ -39,7 +40,9 @@ func (p *process) bootstrap(ctx context.Context) {
 			ID: b.AdminTokenHash[:16], Scope: accounts.ScopeAdmin,
 			Note: "first admin token",
 		}
-		if !b.VerificationOff { // a cluster of authd dev goes on after months
+		if !b.VerificationOff {
+			// The token of authd dev does not expire, because that cluster may be resumed months
+			// later.
 			token.ExpiresAt = p.now().Add(tokens.DefaultAdminTTL).Unix()
 		}
 		hash, err := hex.DecodeString(b.AdminTokenHash)
@@ -63,7 +66,8 @@ func (p *process) bootstrap(ctx context.Context) {
 	for !p.node.State().Bootstrapped() {
 		if p.node.Leader() == p.config.ID {
 			if p.kekCommand != nil {
-				// The root secret needs the key. A cluster that is not founded has no names to serve.
+				// The root secret needs the KEK. Waiting is harmless, because the cluster has no
+				// names to serve yet.
 				p.kekCommand.awaitFirstRun(ctx)
 			}
 			p.proposeBootstrap(ctx, version)
@@ -76,12 +80,13 @@ func (p *process) bootstrap(ctx context.Context) {
 		}
 	}
 	if !b.VerificationOff {
-		_ = writeBootstrapMarker(p.handover.configPath) // a service may not
+		_ = writeBootstrapMarker(p.handover.configPath) // a service may lack write permission
 	}
 }
 
-// rootSecret is the command that makes the root secret. It comes before the first token, so that nobody can save a backup that the
-// cluster cannot seal.
+// rootSecretCommands returns the command that creates the root secret, or nil if that is not
+// possible yet. It precedes the first token, so that no client can save a backup that the cluster
+// cannot seal.
 func (p *process) rootSecretCommands() []state.Command {
 	c, err := p.bootstrapKeyring().NewRootSecret(rand.Reader)
 	if err != nil {
@@ -91,8 +96,8 @@ func (p *process) rootSecretCommands() []state.Command {
 	return []state.Command{c}
 }
 
-// A foundingMaker is a [keyring.Maker] that also checks the key-encryption key before the cluster
-// is founded, when the CA's key is only in bootstrap.authority_file.
+// A bootstrapKeyring is a [keyring.Keyring] that also checks the KEK before the cluster is
+// bootstrapped, when the CA's key is only in bootstrap.authority_file.
 type bootstrapKeyring struct {
 	*keyring.Keyring
 	currentState  func() state.State
@@ -104,10 +109,11 @@ func (p *process) bootstrapKeyring() bootstrapKeyring {
 	return bootstrapKeyring{p.node.Keyring, p.node.State, p.keks, p.config.Bootstrap.AuthorityFile}
 }
 
-// NewRootSecret returns an error if the node cannot open the CA's key. The leader tries again later.
+// NewRootSecret is like [keyring.Keyring.NewRootSecret], but fails if the node cannot decrypt the
+// CA's key. The leader retries later.
 func (k bootstrapKeyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	if !k.currentState().Bootstrapped() {
-		// If the file is not set or cannot be read, the cluster is founded without a CA.
+		// If the file is not set or cannot be read, the cluster is bootstrapped without a CA.
 		if ca, err := readSealedCA(k.authorityFile); err == nil {
 			if _, err := keyring.CheckKEKOpensCA(ca, k.keks); err != nil {
 				return nodes.PutSecret{}, err
@@ -124,7 +130,8 @@ func (p *process) proposeBootstrap(ctx context.Context, commands ...state.Comman
 		return
 	}
 	for _, r := range results {
-		if r.Rejection != nil && r.Rejection.Kind != apply.KindConflict { // a conflict: another leader was faster
+		if r.Rejection != nil && r.Rejection.Kind != apply.KindConflict {
+			// A conflict means that another leader bootstrapped the cluster first.
 			p.logger.Error("founding the cluster", "error", r.Rejection)
 		}
 	}

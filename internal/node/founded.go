@@ -12,8 +12,10 @@ import (
 	"authd/cluster"
 )
 
-// foundedFile is beside the configuration of a node that founded its cluster. If this node loses its data directory, the file keeps it from
-// founding a new, empty cluster, which would deny all customers. The node waits for the data of the other nodes instead.
+// bootstrapMarkerFile is stored next to the configuration of a node whose cluster has been
+// bootstrapped. If the node loses its data directory, the marker keeps it from bootstrapping a new,
+// empty cluster, which would deny that customers' records exist. The node waits for the other
+// nodes' data instead.
 const bootstrapMarkerFile = "founded"
 
 const bootstrapMarkerText = "The cluster of this node has been founded. If the node loses its data, it waits for the other nodes.\n" +
@@ -24,7 +26,8 @@ func hasBootstrapMarker(configPath string) bool {
 	return err == nil
 }
 
-// noteFounded writes the file. A service may not write there: then authd start does it.
+// writeBootstrapMarker creates the marker unless it exists. A service may lack permission to do so,
+// in which case "authd start" writes it.
 func writeBootstrapMarker(configPath string) error {
 	err := createFile(filepath.Join(filepath.Dir(configPath), bootstrapMarkerFile), []byte(bootstrapMarkerText), 0o644)
 	if errors.Is(err, fs.ErrExist) {
@@ -33,10 +36,11 @@ func writeBootstrapMarker(configPath string) error {
 	return err
 }
 
-// Founded notes that the cluster of this machine has been founded.
+// MarkBootstrapped records that the cluster of the installed node has been bootstrapped.
 func MarkBootstrapped() error { return writeBootstrapMarker(defaultConfigPath) }
 
-// FoundAgain lets this machine found its cluster again if its data are lost, for a backup.
+// AllowRebootstrap lets the installed node bootstrap a new cluster, into which a backup can be
+// restored. It does nothing unless the node has lost its data.
 func AllowRebootstrap(ctx context.Context) error {
 	c, err := LoadConfig(defaultConfigPath)
 	if err != nil || cluster.HasData(c.DataDir) || !hasBootstrapMarker(defaultConfigPath) {
@@ -54,7 +58,8 @@ func AllowRebootstrap(ctx context.Context) error {
 	return nil
 }
 
-// Waits says whether the node on this machine has lost its data, and waits for those of other nodes.
+// HasLostData reports whether the installed node has lost its data and is waiting for a copy from
+// other nodes.
 func HasLostData() bool {
 	c, err := LoadConfig(defaultConfigPath)
 	return err == nil && hasBootstrapMarker(defaultConfigPath) && !cluster.HasData(c.DataDir)

@@ -7,9 +7,11 @@ import (
 	"authd/keys"
 )
 
-// Generator is the child process that makes keys; only serve starts it.
+// GenerateKeysCmd is the hidden command that runs the key generator process. Only "authd serve"
+// starts it.
 type GenerateKeysCmd struct{}
 
+// Run generates key pairs for the parent process.
 func (GenerateKeysCmd) Run(env *cmdenv.Env) error {
 	if err := HardenProcess(); err != nil {
 		return err
@@ -17,9 +19,11 @@ func (GenerateKeysCmd) Run(env *cmdenv.Env) error {
 	return keys.RunGenerator(env.Ctx)
 }
 
-// Signatures is the child process that signs mail for mail servers without keys; only serve starts it.
+// SignMailCmd is the hidden command that signs digests for mail servers that hold no keys. Only
+// "authd serve" starts it.
 type SignMailCmd struct{}
 
+// Run signs digests for the parent process.
 func (SignMailCmd) Run(*cmdenv.Env) error {
 	if err := HardenProcess(); err != nil {
 		return err
@@ -27,8 +31,8 @@ func (SignMailCmd) Run(*cmdenv.Env) error {
 	return keys.RunSigningProcess()
 }
 
-// openSource opens what makes keys: a child process, or in a build with the tag
-// lab, which no release is, a source of pairs that cost nothing.
+// startChildProcesses starts the signing process and the key generator, and returns the source of
+// new key pairs. A lab build uses a fast, insecure source instead of the generator.
 func (p *process) startChildProcesses() (keys.PairSource, error) {
 	program, err := os.Executable()
 	if err != nil {

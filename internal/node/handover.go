@@ -19,64 +19,66 @@ import (
 	"authd/zone"
 )
 
-// An old process hands its node over to a new one. Both speak over a Unix socket in the data directory:
+// An old process (the predecessor) hands its node over to a new one (the successor) through a Unix
+// socket in the data directory:
 //
-//  1. The new process asks. The old one gives it the DNS sockets and the lock on the directory, leaves Raft
-//     and closes its stores. It still answers DNS.
-//  2. The new process builds its state from the disk, and says that it is ready.
-//  3. The old process stops reading the sockets, and says so. Queries wait in the sockets.
-//  4. The new process begins to answer from the same sockets, and says so. The old one ends.
+//  1. The successor requests the handover. The predecessor passes it the DNS sockets and the
+//     directory lock, leaves Raft and closes its stores. It keeps answering DNS.
+//  2. The successor loads the state from disk and reports that it is ready.
+//  3. The predecessor stops reading the sockets and confirms that. Queries queue up in them.
+//  4. The successor starts answering from the same sockets and confirms that. The predecessor
+//     exits.
 //
-// So no query is lost, and no answer is older than the one before it. If the new process fails, the
-// old one goes on answering, and asks for another.
+// No query is lost, and no answer is older than an earlier one. If the successor fails, the
+// predecessor keeps answering and starts another.
 //
-// SO_REUSEPORT alone would lose the queries that wait in the socket that closes. A process
-// starts its successor itself, because systemd starts none while the first one lives. The lock
-// travels with the sockets, so no other process can take the directory in between.
+// SO_REUSEPORT alone would lose the queries that are queued in the closing socket. A process starts
+// its own successor, because systemd does not start one while the first is alive. The lock is
+// passed with the sockets, so no other process can take the directory in between.
 //
-// Until the successor serves, answers are those of the beginning of the handover, and the
-// machine needs twice the memory. So the successor confirms no index before the first process
-// has ended.
+// Until the successor serves, answers reflect the state at the start of the handover, and the
+// machine needs twice the memory. The successor therefore confirms no index until the predecessor
+// has exited.
 
-// handMessage is one packet between the two.
+// A handoverMessage is one packet between a predecessor and its successor.
 type handoverMessage struct {
 	Kind    string         `json:"kind"`
-	Version int            `json:"version,omitempty"` // of handTakeOver
-	PID     int            `json:"pid,omitempty"`     // of the sender
-	TCP     bool           `json:"tcp,omitempty"`     // of handSocket, which carries a descriptor
+	Version int            `json:"version,omitempty"` // set in msgTakeOver
+	PID     int            `json:"pid,omitempty"`     // the sender's PID
+	TCP     bool           `json:"tcp,omitempty"`     // set in msgSocket, which carries a descriptor
 	Address netip.AddrPort `json:"address,omitzero"`
-	Reason  string         `json:"reason,omitempty"` // of handRefused
+	Reason  string         `json:"reason,omitempty"` // set in msgRefused
 
-	// KEKs is the result of kekFingerprints in handTakeOver. It is empty if the successor has no
+	// KEKs is the result of kekFingerprints in msgTakeOver. It is empty if the successor has no
 	// keys, and nil if it does not report them.
 	KEKs map[uint16]uint64 `json:"keks,omitzero"`
 }
 
-// The kinds, in the order in which they are said. Spoken between releases: never
-// give one another meaning.
+// Message kinds, in protocol order. Different releases exchange them, so their meanings must never
+// change.
 const (
-	msgTakeOver = "take-over" // successor: let go
-	msgRefused  = "refused"   // predecessor: no, and why
-	msgSocket   = "socket"    // predecessor: with a DNS socket
-	msgLock     = "lock"      // predecessor: with the locked file of the directory
-	msgReleased = "released"  // predecessor: log and link are free
-	msgReady    = "ready"     // successor: stop reading the sockets
-	msgPaused   = "paused"    // predecessor: done; they are yours
-	msgServing  = "serving"   // successor: end
+	msgTakeOver = "take-over" // from the successor: requests the handover
+	msgRefused  = "refused"   // from the predecessor: declines, with a reason
+	msgSocket   = "socket"    // from the predecessor: carries a DNS socket
+	msgLock     = "lock"      // from the predecessor: carries the lock file
+	msgReleased = "released"  // from the predecessor: the log and peer port are free
+	msgReady    = "ready"     // from the successor: stop reading the sockets
+	msgPaused   = "paused"    // from the predecessor: it has stopped reading
+	msgServing  = "serving"   // from the successor: the predecessor may exit
 )
 
 const (
 	handoverVersion        = 1
 	maxHandoverMessageSize = 4096
-	maxHandoverMessages    = 4096 // more sockets than a node can have
-	// handPatience is how long a predecessor may take to hand over leadership, end
-	// running requests and close its stores.
+	maxHandoverMessages    = 4096 // more than the sockets that a node can have
+	// releaseTimeout is how long a predecessor may take to transfer leadership, drain requests and
+	// close its stores.
 	releaseTimeout = leadershipTransferTimeout + drainTimeout + closeTimeout + 5*time.Second
 
-	// pauseTime is how long the sockets may be without a reader: it is some
-	// milliseconds, and queries wait in them.
+	// pauseTimeout is how long the DNS sockets may have no reader. The pause normally lasts a few
+	// milliseconds, during which queries queue up.
 	pauseTimeout = time.Second
-	// handRoom is the least that a log needs to begin.
+	// minHandoverDiskSpace is the free space, in bytes, that a successor needs to open its log.
 	minHandoverDiskSpace = 4 << 20
 
 	lockFile           = "lock"
@@ -84,10 +86,11 @@ const (
 	handoverSocketFile = "successor"
 )
 
-// errInUse is that another process has the data directory.
+// errDataDirLocked means that another process holds the lock on the data directory.
 var errDataDirLocked = errors.New("stop it first")
 
-// lockData keeps two processes out of one data directory.
+// lockDataDir creates dir if necessary and locks it against other processes. Closing the returned
+// file releases the lock.
 func lockDataDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making data directory: %w", err)
@@ -102,7 +105,7 @@ func lockDataDir(dir string) (*os.File, error) {
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
-		_ = writeLockPID(f) // for people; a full disk is no reason not to start
+		_ = writeLockPID(f) // informational; a full disk must not prevent the start
 		return f, nil
 	}
 	defer f.Close()
@@ -111,15 +114,15 @@ func lockDataDir(dir string) (*os.File, error) {
 	}
 	holder := "another process"
 	text := make([]byte, lockFileSize)
-	n, _ := f.ReadAt(text, 0) // what it says is only for people
+	n, _ := f.ReadAt(text, 0) // only used in the error message
 	if pid, err := strconv.Atoi(strings.TrimSpace(string(text[:n]))); err == nil {
 		holder = "process " + strconv.Itoa(pid)
 	}
 	return nil, fmt.Errorf("%s is in use by %s: %w", dir, holder, errDataDirLocked)
 }
 
-// signLock writes into the lock who holds it, always over the same bytes: a file
-// that was cut could not be written again where the disk has become full.
+// writeLockPID writes this process's PID to the lock file. It overwrites the same bytes each time,
+// because a truncated file could not be rewritten on a full disk.
 func writeLockPID(f *os.File) error {
 	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockFileSize-1, os.Getpid()); err != nil {
 		return fmt.Errorf("signing the lock on the data directory: %w", err)
@@ -127,17 +130,17 @@ func writeLockPID(f *os.File) error {
 	return nil
 }
 
-// predecessor is a process that handed its node over and waits for us to serve.
+// A predecessor is a process that has handed its node over and is waiting for this one to serve.
 type predecessor struct {
 	conn    *net.UnixConn
 	pid     int
 	lock    *os.File
 	sockets []zone.Socket
-	exited  chan struct{} // closed once it answers no more
+	exited  chan struct{} // closed once it has stopped answering
 }
 
-// takeOver asks the process that runs the node in a directory to let go; nil
-// where there is none.
+// requestHandover asks the process that runs the node in dir to release it. It returns nil, nil if
+// there is no such process.
 func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessor, error) {
 	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
@@ -154,7 +157,8 @@ func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*
 	if err != nil {
 		return nil, fmt.Errorf("taking over: %w", err)
 	}
-	// Before the one that runs lets go: a successor without room is fenced off at once.
+	// Check before the predecessor releases the node, because a successor without disk space would
+	// be fenced at once.
 	if free, err := freeDiskSpace(dir); err == nil && free < minHandoverDiskSpace {
 		conn.Close()
 		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, %d are needed: make room, then it is tried again", free, dir, minHandoverDiskSpace)
@@ -169,7 +173,7 @@ func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*
 	return p, nil
 }
 
-// freeRoom is the bytes that are free where a directory is.
+// freeDiskSpace returns the bytes available on the file system of dir.
 func freeDiskSpace(dir string) (uint64, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
@@ -178,7 +182,8 @@ func freeDiskSpace(dir string) (uint64, error) {
 	return fs.Bavail * uint64(fs.Bsize), nil
 }
 
-// receive asks, and takes what comes until the node is free.
+// receiveResources sends the handover request, and collects the sockets and the lock until the
+// predecessor has released the node.
 func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
 	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgTakeOver, Version: handoverVersion, PID: os.Getpid(), KEKs: keks}, nil); err != nil {
 		return err
@@ -213,8 +218,8 @@ func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
 	return errors.New("the running process does not exit")
 }
 
-// ready has the predecessor stop reading, so that no answer is older than one that we
-// gave before it.
+// requestPause asks the predecessor to stop reading the DNS sockets, so that it cannot send an
+// older answer after this process has sent a newer one.
 func (p *predecessor) requestPause() error {
 	if err := sendHandoverMessage(p.conn, handoverMessage{Kind: msgReady, PID: os.Getpid()}, nil); err != nil {
 		return err
@@ -230,13 +235,13 @@ func (p *predecessor) requestPause() error {
 	return err
 }
 
-// serving tells the predecessor that it may end.
+// confirmServing tells the predecessor that it may exit.
 func (p *predecessor) confirmServing() error {
 	return sendHandoverMessage(p.conn, handoverMessage{Kind: msgServing, PID: os.Getpid()}, nil)
 }
 
-// await returns when the predecessor has ended, which closes its end of the
-// connection, or ctx is done: false.
+// waitForExit waits until the predecessor exits, which closes the connection. It returns false if
+// ctx is done first.
 func (p *predecessor) waitForExit(ctx context.Context) bool {
 	stop := context.AfterFunc(ctx, func() { p.conn.Close() })
 	defer stop()
@@ -254,8 +259,8 @@ func (p *predecessor) waitForExit(ctx context.Context) bool {
 	return true
 }
 
-// Close gives up what was not used. The predecessor, where it was not told
-// otherwise, goes on answering.
+// Close closes the connection and any unused sockets and lock. The predecessor keeps answering
+// unless confirmServing was called.
 func (p *predecessor) Close() error {
 	for _, s := range p.sockets {
 		s.File.Close()
@@ -267,15 +272,15 @@ func (p *predecessor) Close() error {
 	return p.conn.Close()
 }
 
-// listenSuccessor takes successors in.
+// listenForSuccessor opens the handover socket in dir.
 func listenForSuccessor(dir string) (*net.UnixListener, error) {
 	address, cleanup, err := handoverSocketAddr(dir)
 	if err != nil {
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
 	defer cleanup()
-	// What is there is of a process that ended, or of the one we took over from: the
-	// directory is ours.
+	// This process holds the directory lock, so an existing socket belongs to a dead process or to
+	// the predecessor.
 	if err := os.Remove(filepath.Join(dir, handoverSocketFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
@@ -283,7 +288,7 @@ func listenForSuccessor(dir string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listening for a successor: %w", err)
 	}
-	// By the time this one closes, the name is the successor's.
+	// By the time this listener closes, the path may belong to the successor.
 	l.SetUnlinkOnClose(false)
 	if err := os.Chmod(filepath.Join(dir, handoverSocketFile), 0o600); err != nil {
 		l.Close()
@@ -299,7 +304,7 @@ func sendHandoverMessage(c *net.UnixConn, m handoverMessage, file *os.File) erro
 	}
 	var rights []byte
 	if file != nil {
-		raw, err := file.SyscallConn() // Fd would make the socket block
+		raw, err := file.SyscallConn() // Fd would put the socket in blocking mode
 		if err != nil {
 			return err
 		}
@@ -312,7 +317,7 @@ func sendHandoverMessage(c *net.UnixConn, m handoverMessage, file *os.File) erro
 	return err
 }
 
-// receiveHand reads one packet, and the descriptor that it carries.
+// receiveHandoverMessage reads one message and the file descriptor that it carries, if any.
 func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, err error) {
 	text, rights := make([]byte, maxHandoverMessageSize), make([]byte, unix.CmsgSpace(4))
 	n, oobn, _, _, err := c.ReadMsgUnix(text, rights)

@@ -15,7 +15,8 @@ import (
 	"authd/internal/dmarc/inbox"
 )
 
-// startInbox takes DMARC reports by mail, where the configuration says so. If it cannot listen, it tries again until ctx is done.
+// startInbox starts the SMTP server for DMARC reports, if it is configured. If it cannot listen, it
+// retries in the background until ctx is done.
 func (p *process) startInbox(ctx context.Context, handler *apiserver.Handler) {
 	if len(p.config.Reports.Listen) == 0 {
 		return
@@ -58,7 +59,8 @@ func (p *process) openInbox(handler *apiserver.Handler) (err error) {
 	return nil
 }
 
-// reportSaver saves reports where the configuration says so; nil: nowhere.
+// reportSaver returns a function that saves a report to the directory reports.save, or nil if that
+// is not set.
 func (p *process) reportSaver() func(message []byte) error {
 	if p.config.Reports.SaveDir == "" {
 		return nil
@@ -67,23 +69,25 @@ func (p *process) reportSaver() func(message []byte) error {
 	return func(message []byte) error { return store.save(message, p.node.DiskSpace().Reserve) }
 }
 
-// Bounds of all saved reports. Strangers write them, and nobody may take them away again.
+// Limits on saved reports. Anyone on the Internet can send a report, and the consumer may never
+// remove it.
 const (
-	maxSavedReportBytes = 1 << 30     // bytes
-	minReportCharge     = 4 << 10     // bytes that each counts as at least, so that there are not too many files
-	recountInterval     = time.Minute // when somebody may have made room
+	maxSavedReportBytes = 1 << 30     // total size of the directory
+	minReportCharge     = 4 << 10     // minimum bytes counted per file, to limit their number
+	recountInterval     = time.Minute // between scans of a full directory
 )
 
-// savedReports is a directory with reports, from which another program takes them away.
+// A reportStore is a directory of saved reports, which another program consumes and removes.
 type reportStore struct {
 	dir string
 
-	mu        sync.Mutex // guards what follows
-	remaining int64      // bytes that may be saved before the files are counted again
+	mu        sync.Mutex // guards the fields below
+	remaining int64      // bytes that may be saved before the next recount
 	countedAt time.Time
 }
 
-// save writes a message into a file of its own, whose name ends with .eml once the file is whole. It leaves reserve bytes of the disk.
+// save writes message to its own file, whose name ends in .eml once it is complete. It fails if the
+// disk has less than reserve bytes free.
 func (s *reportStore) save(message []byte, reserve uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,13 +115,14 @@ func (s *reportStore) save(message []byte, reserve uint64) error {
 		return err
 	}
 	s.remaining -= size
-	if err := os.Chmod(name, 0o640); err != nil { // the service's umask is stricter
+	if err := os.Chmod(name, 0o640); err != nil {
+		// The service's umask is stricter than this mode.
 		return err
 	}
 	return os.Rename(name, name+".eml")
 }
 
-// count sees how much there is.
+// recount recomputes s.remaining from the files in the directory.
 func (s *reportStore) recount() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -125,7 +130,8 @@ func (s *reportStore) recount() error {
 	}
 	s.remaining, s.countedAt = maxSavedReportBytes, time.Now()
 	for _, file := range files {
-		if info, err := file.Info(); err == nil { // otherwise somebody has just taken it away
+		if info, err := file.Info(); err == nil {
+			// An error means that the consumer has just removed the file.
 			s.remaining -= max(info.Size(), minReportCharge)
 		}
 	}

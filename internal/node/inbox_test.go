@@ -11,7 +11,7 @@ import (
 func TestDuplicateReportIsSavedOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "reports")
 	store := &reportStore{dir: dir}
-	large := strings.Repeat("x", 5<<20) // of a customer with mail from everywhere
+	large := strings.Repeat("x", 5<<20) // a customer whose mail has many sources
 	for _, text := range []string{"one", large, "one"} {
 		if err := store.save([]byte(text), 0); err != nil {
 			t.Fatal(err)
@@ -35,7 +35,8 @@ func TestSavedReportsAreBounded(t *testing.T) {
 	if err := os.WriteFile(big, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(big, maxSavedReportBytes-minReportCharge); err != nil { // it takes no room on the disk
+	if err := os.Truncate(big, maxSavedReportBytes-minReportCharge); err != nil {
+		// The file is sparse and uses no disk space.
 		t.Fatal(err)
 	}
 	if err := store.save([]byte("the last"), 0); err != nil {

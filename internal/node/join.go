@@ -21,7 +21,7 @@ import (
 	"authd/keys"
 )
 
-// Join makes this machine a node of a cluster that exists: it writes the files that "authd serve" needs.
+// JoinCmd adds this machine to an existing cluster, and writes the files that "authd serve" needs.
 type JoinCmd struct {
 	Peer       string   `arg:"" placeholder:"ADDRESS" help:"The node that printed the line."`
 	Token      string   `arg:"" placeholder:"TOKEN" help:"The secret part of the line; - reads standard input."`
@@ -34,7 +34,7 @@ type JoinCmd struct {
 	DataDir    string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
 }
 
-// LinkPeer is the address of a node link as people type it: without the usual port.
+// TrimDefaultPeerPort removes the port from a peer address if it is the default.
 func TrimDefaultPeerPort(address string) string {
 	if host, port, err := net.SplitHostPort(address); err == nil && port == strconv.Itoa(peerPort) {
 		return host
@@ -42,20 +42,21 @@ func TrimDefaultPeerPort(address string) string {
 	return address
 }
 
-// Joined is the node that this machine has become.
+// A JoinedNode describes this machine's node after it has joined a cluster.
 type JoinedNode struct {
 	ID      string
-	Address string // of its node link
-	Renewed bool   // it was there before, and has a new certificate
+	Address string // its peer address
+	Renewed bool   // the node already existed and got a new certificate
 
-	// WantsMilter reports whether the caller should call [Joined.StartMilter].
+	// WantsMilter reports whether the caller should call [JoinedNode.StartMilter].
 	WantsMilter bool
 }
 
-// File is the node's configuration file.
+// ConfigPath returns the path of the node's configuration file.
 func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.Dir, "authd.toml") }
 
-// Files gets a certificate from the cluster, and writes the node's files. Those that are there already stay, except for the certificate.
+// JoinCluster gets a certificate from the cluster and writes the node's files. It keeps existing
+// files, except for the certificate and its key.
 func (c *JoinCmd) JoinCluster(env *cmdenv.Env) (JoinedNode, error) {
 	renewed := fileExists(c.ConfigPath())
 	joined, err := c.requestAndWriteFiles(env)
@@ -96,7 +97,7 @@ func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResu
 		return joined, err
 	}
 	certPath, keyPath := filepath.Join(c.Dir, "cert.pem"), filepath.Join(c.Dir, "key.pem")
-	// What was there is of a certificate that has been replaced just now.
+	// Any existing files belong to the certificate that was just replaced.
 	for _, path := range []string{certPath, keyPath} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return joined, fmt.Errorf("joining: %w", err)
@@ -108,7 +109,8 @@ func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResu
 	if err := c.writeMissingFiles(joined); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	if config, err := LoadConfig(c.ConfigPath()); err == nil { // otherwise authd serve says what is wrong
+	if config, err := LoadConfig(c.ConfigPath()); err == nil {
+		// If the configuration is invalid, authd serve will report that.
 		c.DataDir = config.DataDir
 		fmt.Fprint(env.Stderr, certificateMismatchWarning(joined, config))
 		if c.Dir == defaultConfigDir && request.PreviousID == "" {
@@ -134,7 +136,7 @@ func (c *JoinCmd) usesKEKFile() bool {
 	return err == nil && config.Keys.KEKFile == path
 }
 
-// ready finds out whether the files can be written, before the token is spent.
+// checkPreconditions checks that the files can be written, before the single-use token is spent.
 func (c *JoinCmd) checkPreconditions(token cluster.JoinToken) error {
 	if err := checkKEKCommandFlag(c.KEKCommand, c.ConfigPath()); err != nil {
 		return err
@@ -176,13 +178,13 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// unnamed says how clients can reach an API that listens at an address which the node's new
-// certificate does not name. The node's file may be older than the certificate. Empty: the
-// certificate names it, or nobody can tell by the file.
+// certificateMismatchWarning returns a warning if the API listens on an address that the node's new
+// certificate does not name, which can happen with an older configuration file. It returns "" if
+// the certificate matches or the configuration is inconclusive.
 func certificateMismatchWarning(joined cluster.JoinResult, c *nodeConfig) string {
 	leaf, err := x509.ParseCertificate(joined.Chain[0])
 	if err != nil || c.API.CertFile != c.Peer.CertFile {
-		return "" // the API has a certificate of its own
+		return "" // the API has a separate certificate
 	}
 	for _, addr := range c.API.Listen {
 		ip := addr.Addr()
@@ -206,7 +208,7 @@ func (c *JoinCmd) readToken(env *cmdenv.Env) (cluster.JoinToken, error) {
 	return cluster.ParseJoinToken(text)
 }
 
-// firstIP is the first of some hosts that is an address; empty: none is.
+// firstIP returns the first of hosts that is an IP address, or "" if none is.
 func firstIP(hosts []string) string {
 	for _, host := range hosts {
 		if _, err := netip.ParseAddr(host); err == nil {
@@ -216,7 +218,7 @@ func firstIP(hosts []string) string {
 	return ""
 }
 
-// complete writes what else a node needs and is not there yet.
+// writeMissingFiles writes the CA certificate, KEK and configuration, unless they exist.
 func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	kek := joined.KEK
 	if c.KEK != "" {
@@ -230,7 +232,8 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	}
 	api, err := parseAPIFlag(cmp.Or(c.API, firstIP(joined.APIHosts), host), c.APIPort)
 	if err != nil {
-		// The node was added by a name. The token is spent, so this does not fail.
+		// The node was added by host name. The token is already spent, so fall back to loopback
+		// instead of failing.
 		api = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), c.APIPort)
 	}
 	file := ConfigFile{
@@ -261,9 +264,9 @@ func (c *JoinCmd) writeMissingFiles(joined cluster.JoinResult) (err error) {
 	return nil
 }
 
-// StartService starts authd as a service of this machine, now and after each boot. It returns
-// when the node answers DNS. If the node was there before, it reloads its files instead. After Ctrl-C, the node goes on starting, and the
-// error is context.Canceled.
+// StartService enables and starts the node's systemd service, and returns once the node answers
+// DNS. If the node already existed, it reloads the service instead. After Ctrl-C it returns
+// [context.Canceled], and the node continues to start.
 func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
 	if j.Renewed {
@@ -275,7 +278,7 @@ func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("this machine has no systemd: start authd serve yourself")
 	}
-	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C ends both
+	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C also reaches systemctl
 	if err != nil && !interrupted {
 		return fmt.Errorf("systemctl %s: %w; its log says why: journalctl -u authd-dns", strings.Join(args, " "), err)
 	}

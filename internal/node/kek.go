@@ -10,6 +10,7 @@ import (
 	"authd/keys"
 )
 
+// AddKEKCmd implements "authd kek add", which appends a new version to a KEK file.
 type AddKEKCmd struct {
 	File string `arg:"" type:"path" help:"The key-encryption key file of a node (keys.kek_file)."`
 }
@@ -22,6 +23,7 @@ func (AddKEKCmd) Help() string {
 `
 }
 
+// Run appends the new version and keeps the file's owner.
 func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	info, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -38,7 +38,8 @@ const (
 // A kekCommand is a program that prints the key-encryption keys, followed by its arguments.
 type kekCommand []string
 
-// check returns an error if c is not empty and its program depends on PATH or the working directory.
+// check returns an error if c is not empty and its program depends on PATH or the working
+// directory.
 func (c kekCommand) check() error {
 	if len(c) > 0 && !filepath.IsAbs(c[0]) {
 		return fmt.Errorf("%q is not an absolute path: want one such as /usr/bin/vault", c[0])
@@ -104,8 +105,9 @@ func parseKEKCommandFlag(flag string) (kekCommand, error) {
 	return c, nil
 }
 
-// runKEKCommandFlag runs the value of --kek-command. Commands other than "authd serve" run only what
-// is on their command line, because root types them and the node's user owns the configuration.
+// runKEKCommandFlag runs the value of --kek-command. Commands other than "authd serve" run only a
+// program given on their command line, because root runs them and the node's user owns the
+// configuration.
 func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) {
 	c, err := parseKEKCommandFlag(flag)
 	if err != nil {
@@ -150,8 +152,8 @@ func peekConfig(path string) (*nodeConfig, error) {
 	return decodeConfig(path, text, path)
 }
 
-// runKEKCommand runs keys.kek_command. As root, it refuses if another user could have chosen the
-// program. That includes the copy of the last good configuration in the data directory.
+// runKEKCommand runs keys.kek_command. As root, it fails if another user could have chosen the
+// program, for example through the last good configuration in the data directory.
 func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {
 	if os.Geteuid() == 0 {
 		if err := c.checkWriters(0); err != nil {
@@ -234,7 +236,7 @@ type commandKEKs struct {
 
 type kekState struct {
 	store keys.KEKStore
-	err   error // of the last run
+	err   error // the result of the last run
 }
 
 var errKEKPending = errors.New("it has not finished yet")
@@ -305,7 +307,7 @@ func (k *commandKEKs) Seal(random io.Reader, b keys.SealBinding, compact []byte)
 	return k.store().Seal(random, b, compact)
 }
 
-// SealUnder implements [keys.KEKStore].
+// SealWithVersion implements [keys.KEKStore].
 func (k *commandKEKs) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, compact []byte) ([]byte, error) {
 	return k.store().SealWithVersion(random, version, b, compact)
 }
@@ -324,7 +326,8 @@ func (k *commandKEKs) MAC(version uint16, text []byte) ([32]byte, error) {
 func (k *commandKEKs) Versions() []uint16 { return k.store().Versions() }
 
 // startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it. During
-// a reload it first waits for the keys: the old process has them, and answers DNS in the meantime.
+// a reload it first waits for the keys, because the old process has them and answers DNS in the
+// meantime.
 func (p *process) startKEKCommand(ctx context.Context) error {
 	if p.kekCommand == nil {
 		return nil
@@ -338,7 +341,8 @@ func (p *process) startKEKCommand(ctx context.Context) error {
 	return nil
 }
 
-// kekForJoin returns the file of key-encryption keys for a joining node, which writes it to its disk.
+// kekForJoin returns the contents of the KEK file for a joining node, which writes them to its
+// disk.
 func (p *process) kekForJoin() ([]byte, error) {
 	if p.kekCommand != nil {
 		return nil, errors.New("it comes from keys.kek_command, and the new node would write it to disk: type authd join with --kek-command")

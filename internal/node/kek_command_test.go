@@ -140,7 +140,7 @@ func TestKEKCommandChecksWriters(t *testing.T) {
 		"above a link's target": {"opt", false},
 	} {
 		dir := t.TempDir()
-		must(os.Chmod(dir, 0o700)) // whatever the umask
+		must(os.Chmod(dir, 0o700)) // independent of the umask
 		for _, sub := range []string{"unrelated", "etc", "links", "opt/bin"} {
 			must(os.MkdirAll(filepath.Join(dir, sub), 0o700))
 		}
@@ -160,7 +160,8 @@ func TestKEKCommandChecksWriters(t *testing.T) {
 		if err := c.checkWriters(os.Geteuid()); err == nil {
 			t.Error("checkWriters with a replaced configuration = nil, want an error")
 		}
-		if os.Geteuid() == 0 { // otherwise the file already belongs to another user than root
+		if os.Geteuid() == 0 {
+			// Otherwise the file already belongs to a user other than root.
 			must(os.Chown(c.path, 4321, 4321))
 		}
 		if err := checkPathWriters(c.path, 0); err == nil {
@@ -176,7 +177,8 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 	}
 	root := t.TempDir()
 	recovery := filepath.Join(root, "recovery.key")
-	for _, name := range []string{"first", "restored"} { // as First.Prepare does it
+	for _, name := range []string{"first", "restored"} {
+		// These are the steps of Installer.Install.
 		files := ClusterFiles{
 			Dir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
 			DNS: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,

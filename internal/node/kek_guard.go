@@ -12,14 +12,16 @@ import (
 	"authd/keys"
 )
 
-// guardKEKs keeps store from dropping or changing a version that opens something in the state.
+// guardKEKs keeps store from dropping or changing a KEK version that decrypts data in the current
+// state.
 func guardKEKs(store keys.KEKStore, currentState func() state.State) {
 	guarded, ok := store.(interface{ SetGuard(keys.KEKGuard) })
 	if !ok {
 		return
 	}
-	// A rejected file is checked again at each use, so the search through the domains is cached.
-	var verified sync.Map // fingerprints of versions that have opened something
+	// A rejected file is checked again on each use, so the result of scanning the domains is
+	// cached.
+	var verified sync.Map // fingerprints of versions known to decrypt data
 	guarded.SetGuard(func(old, next keys.KEKStore) error {
 		st := currentState()
 		for _, v := range versionsInUse(st) {
@@ -36,7 +38,7 @@ func guardKEKs(store keys.KEKStore, currentState func() state.State) {
 	})
 }
 
-// versionsInUse returns the versions that seal something in m, in ascending order.
+// versionsInUse returns the KEK versions with which data in st is encrypted, in ascending order.
 func versionsInUse(st state.State) []uint16 {
 	counts := st.SealedCountByKEK()
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
@@ -52,7 +54,7 @@ func kekFingerprint(store keys.KEKStore, version uint16) uint64 {
 	return binary.BigEndian.Uint64(mac[:])
 }
 
-// maxKEKFingerprints keeps a handMessage within handSize.
+// maxKEKFingerprints keeps a handoverMessage within maxHandoverMessageSize.
 const maxKEKFingerprints = 64
 
 // kekFingerprints returns a fingerprint of each of the newest versions in store.
@@ -65,8 +67,8 @@ func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
 	return fingerprints
 }
 
-// checkSuccessorKEKs returns an error if a process with the given fingerprints drops or changes a
-// version with which store opens something in m.
+// checkSuccessorKEKs returns an error if a successor with the given fingerprints would drop or
+// change a KEK version with which store decrypts data in st.
 func checkSuccessorKEKs(st state.State, store keys.KEKStore, fingerprints map[uint16]uint64) error {
 	ours := kekFingerprints(store)
 	for _, v := range versionsInUse(st) {

@@ -32,7 +32,8 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 	must(err)
 	st, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}}}})
 
-	// The CA's key is under another version than the root secret, as during a rotation.
+	// The CA's key is encrypted with a different version than the root secret, as during a KEK
+	// rotation.
 	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
 	caKey, err := parse(right+third).SealWithVersion(rand.Reader, 3, keyring.CABinding(), []byte("key"))
 	must(err)
@@ -78,7 +79,7 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		file, err := keys.OpenKEKFile(path)
 		must(err)
 		guardKEKs(file, func() state.State { return st })
-		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // another size, in case the time is the same
+		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // changes the size, in case the mtime is the same
 		check("Fault()", file, file.(keys.FaultReporter).Fault())
 
 		if err := checkSuccessorKEKs(st, parse(tt.old), kekFingerprints(parse(tt.next))); (err != nil) != tt.rejected {

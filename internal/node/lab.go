@@ -19,24 +19,24 @@ import (
 	"authd/keys"
 )
 
-// labBuild lets a lab switch the verification of customers' records off: it has no customers' DNS.
+// isLabBuild allows domain verification to be turned off, because lab tests have no customer DNS.
 const isLabBuild = true
 
-// What a lab run tells its nodes. No release reads either.
+// Environment variables with which lab tests configure their nodes. Release builds ignore them.
 const (
-	// labTimeEnv scales time: "1767225600,1767225600000000000,8000" is 8,000 seconds
-	// of the cluster for each second since a moment (nanoseconds since 1970), when it
-	// was the first (seconds since 1970). All processes of a run have the same.
+	// labTimeEnv speeds up the clock. It holds the simulated start time in Unix seconds, the real
+	// start time in Unix nanoseconds, and the speed factor, as in
+	// "1767225600,1767225600000000000,8000". All processes of a run use the same value.
 	labTimeEnv = "AUTHD_LAB_TIME"
-	// labClockEnv names a file with the seconds by which this node's wall clock is set
-	// wrong; it is read again and again.
+	// labClockEnv names a file that holds the skew of this node's wall clock in seconds. The node
+	// polls the file.
 	labClockEnv = "AUTHD_LAB_CLOCK"
-	// labPrimesEnv names a file with a prime of 1024 bits a line, in hexadecimal, that
-	// RSA keys are made of: these sign, and cost nothing.
+	// labPrimesEnv names a file with one hexadecimal 1024-bit prime per line. RSA keys built from
+	// them can sign and take no time to generate.
 	labPrimesEnv = "AUTHD_LAB_PRIMES"
 )
 
-// clock is the clock of a lab run with scaled time, or one that can be set wrong.
+// newClock returns the node's clock, which the environment may skew or speed up.
 func newClock() (func() time.Time, error) {
 	if path := os.Getenv(labClockEnv); path != "" {
 		return newSkewedClock(path)
@@ -54,10 +54,11 @@ func newClock() (func() time.Time, error) {
 	}, nil
 }
 
-// wrongClock is a clock that is wrong by what a file says: none where it is not there.
+// newSkewedClock returns a clock that is off by the number of seconds in the file at path. The skew
+// is zero until the file exists.
 func newSkewedClock(path string) (func() time.Time, error) {
-	// The monotonic reading goes on as if nothing were, as it does when the kernel's
-	// clock is set. Only the layout of time.Time can say that.
+	// The monotonic reading must stay unchanged, as it does when the system clock is set. That
+	// requires knowing the layout of time.Time, so verify it first.
 	now := time.Now()
 	if later := shiftWallClock(now, 3600); later.Sub(now) != 0 || later.Round(0).Sub(now.Round(0)) != time.Hour {
 		return nil, errors.New("setting the clock wrong: time.Time is laid out otherwise")
@@ -81,20 +82,21 @@ func newSkewedClock(path string) (func() time.Time, error) {
 	return func() time.Time { return shiftWallClock(time.Now(), skew.Load()) }, nil
 }
 
-// stepped is a reading of both clocks with the wall clock set by some seconds.
+// shiftWallClock returns t with its wall clock reading shifted by seconds and its monotonic reading
+// unchanged.
 func shiftWallClock(t time.Time, seconds int64) time.Time {
-	const secondShift = 30 // below are the nanoseconds
+	const secondShift = 30 // the lower bits hold the nanoseconds
 	*(*uint64)(unsafe.Pointer(&t)) += uint64(seconds) << secondShift
 	return t
 }
 
-// labSource is what makes keys in a build with the tag lab.
+// newLabKeySource returns the fast, insecure source of key pairs that lab builds use.
 func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 	var random [8]byte
 	if _, err := rand.Read(random[:]); err != nil {
 		return nil, err
 	}
-	// A seed of its own for every start, so that no pair is given twice.
+	// Use a new seed on every start, so that no key pair repeats.
 	seed := binary.BigEndian.Uint64(random[:])
 	path := os.Getenv(labPrimesEnv)
 	if path == "" {

@@ -9,11 +9,12 @@ import (
 	"authd/keys"
 )
 
-// labBuild: only a build with the tag lab may switch verification off on public addresses.
+// isLabBuild is false in release builds, which cannot turn verification off on public addresses.
 const isLabBuild = false
 
-// clock is what all parts of the node take the time from. Only a build with the tag lab has one that can be scaled or set wrong.
+// newClock returns the clock that all components of the node use. Only a lab build can skew it or
+// speed it up.
 func newClock() (func() time.Time, error) { return time.Now, nil }
 
-// labSource is what makes keys in a build with the tag lab.
+// newLabKeySource returns nil, because only lab builds have an insecure key source.
 func newLabKeySource(*slog.Logger) (keys.PairSource, error) { return nil, nil }

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 )
 
-// level is the configured level.
+// parseLevel returns the configured log level, which defaults to info.
 func (c logConfig) parseLevel() (slog.Level, error) {
 	var level slog.Level
 	if c.Level == "" {
@@ -18,7 +18,7 @@ func (c logConfig) parseLevel() (slog.Level, error) {
 	return level, nil
 }
 
-// logger writes what an operator must know.
+// newLogger returns a logger that writes to w in the configured format.
 func (c logConfig) newLogger(w io.Writer) (*slog.Logger, error) {
 	level, err := c.parseLevel()
 	if err != nil {

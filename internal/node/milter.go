@@ -34,8 +34,9 @@ const (
 	milterConfigPath = milterDir + "/milter.toml"
 	milterTokenFile  = milterDir + "/token"
 
-	// spareID is the milter's user and group ID if no package has created milterUser. Debian and
-	// systemd do not allocate it. Unlike nobody, it is not shared with other daemons.
+	// fallbackMilterID is the milter's user and group ID if no package has created milterUser.
+	// Debian and systemd do not allocate it. Unlike the user "nobody", it is not shared with other
+	// daemons.
 	fallbackMilterID = 65533
 
 	milterDialTimeout = 10 * time.Second
@@ -44,7 +45,8 @@ const (
 	maxMilterBackoff  = 30 * time.Second
 )
 
-// milterConfig is the template of milterFile. Its argument is the address of the node's API.
+// milterConfigTemplate is the format of the milter's configuration. Its argument is the address of
+// the node's API.
 const milterConfigTemplate = `# The agent on this node signs the mail of the mail server on this machine.
 # /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
 
@@ -75,7 +77,7 @@ func milterCredential() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(uidErr, gidErr)
 }
 
-// localAPI returns the address at which programs on this machine reach the node's API.
+// localAPIAddr returns the address at which programs on this machine reach the node's API.
 func localAPIAddr(c *nodeConfig) (netip.AddrPort, error) {
 	addrs := c.API.Listen.addrPorts()
 	if len(addrs) == 0 {
@@ -117,8 +119,9 @@ func writeMilterFiles(c *nodeConfig) error {
 	return nil
 }
 
-// ensureMilterToken creates the milter's token unless the node accepts the saved one, which it does
-// not after a revocation or the restore of an older backup. It reports whether it created one.
+// ensureMilterToken creates a token for the milter unless the node accepts the saved one, and
+// reports whether it did. The saved token stops working after a revocation or the restore of an
+// older backup.
 func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err error) {
 	socket := []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}
 	saved, err := os.ReadFile(milterTokenFile)
@@ -218,7 +221,7 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (cred *syscall.Credent
 	return cred, newToken, nil
 }
 
-// StartMilter gives the milter its files and its token, and starts it. The node must be running.
+// StartMilter writes the milter's files and token, and starts it. The node must be running.
 func (n *LocalNode) StartMilter(env *cmdenv.Env) error {
 	cred, newToken, err := setUpMilter(env.Ctx, env.Stderr)
 	if err != nil {
@@ -231,8 +234,9 @@ func (n *LocalNode) StartMilter(env *cmdenv.Env) error {
 	return startMilterService(env.Ctx, newToken)
 }
 
-// StartMilter is like [Running.StartMilter] for a node that has joined. If the node only renewed
-// its certificate, a milter with a valid token stays as it is: the operator may have disabled it.
+// StartMilter is like [LocalNode.StartMilter] for a node that has joined. If the node only renewed
+// its certificate, a milter with a valid token is left alone, because the operator may have
+// disabled it.
 func (j JoinedNode) StartMilter(env *cmdenv.Env) error {
 	_, newToken, err := setUpMilter(env.Ctx, env.Stderr)
 	if err != nil {
@@ -253,8 +257,8 @@ func runMilter(ctx context.Context, program string, cred *syscall.Credential, lo
 	cmd.Env = []string{} // root's environment may hold an admin token
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = milterStopTimeout
-	// Plain is not a file, so the milter gets a pipe instead of root's terminal. It also keeps
-	// escape sequences from reaching the terminal.
+	// A SanitizingWriter is not a file, so the milter gets a pipe instead of root's terminal. It
+	// also keeps escape sequences from reaching the terminal.
 	cmd.Stdout = cmdenv.SanitizingWriter{W: log}
 	cmd.Stderr = cmd.Stdout
 	return runConfined(cmd, cred)

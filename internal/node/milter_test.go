@@ -22,7 +22,7 @@ func TestSuperviseMilterBackoff(t *testing.T) {
 			got = append(got, int(time.Since(ended).Seconds()))
 			switch len(got) {
 			case 2:
-				return nil // A clean exit needs a restart too.
+				return nil // a clean exit needs a restart too
 			case 8:
 				time.Sleep(time.Hour)
 			case len(want):

@@ -11,7 +11,8 @@ import (
 	"authd/zone"
 )
 
-// late notes that an address of the API or the pages cannot be listened on yet.
+// reportListenError records that the API or the pages cannot listen on an address yet. A nil err
+// clears the problem.
 func (p *process) reportListenError(component string, err error) {
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		err = errors.Join(err, errors.New(component+".listen must be an address of this machine"))
@@ -19,11 +20,12 @@ func (p *process) reportListenError(component string, err error) {
 	p.problems.set(component, err)
 }
 
-// missingPoll is how often the node tries whether it could listen on an address that is missing.
+// listenRetryInterval is how often the node retries an address on which it could not listen.
 const listenRetryInterval = 10 * time.Second
 
-// openMissing notes on which addresses the node does not answer DNS. When one of them can be opened, the node reloads, and the new
-// process answers there too.
+// retryFailedListeners reports the DNS addresses that could not be opened, and polls them in the
+// background. When one becomes available, it triggers a reload so that the new process listens
+// there too.
 func (p *process) retryFailedListeners(ctx context.Context, failed []zone.FailedAddress) {
 	if len(failed) == 0 {
 		return
@@ -48,14 +50,14 @@ func (p *process) retryFailedListeners(ctx context.Context, failed []zone.Failed
 				}
 				select {
 				case p.handover.hangup <- syscall.SIGHUP:
-				default: // a reload begins anyway
+				default: // a reload is already pending
 				}
 			}
 		}
 	})
 }
 
-// isFree says whether the node could answer DNS on an address.
+// canListen reports whether address can be bound for both UDP and TCP.
 func canListen(ctx context.Context, address netip.AddrPort) bool {
 	var config net.ListenConfig
 	udp, err := config.ListenPacket(ctx, "udp", address.String())

@@ -15,27 +15,28 @@ import (
 	"text/template"
 )
 
-// ConfigFile is what authd writes of a node's configuration.
+// A ConfigFile holds the values from which authd generates a node's configuration file.
 type ConfigFile struct {
 	ID, DataDir, PIDFile               string
 	DNS, API, Pages                    []string
-	APICert, APIKey                    string // of the pages too
+	APICert, APIKey                    string // also used for the pages
 	PeerBind, Advertise                string
 	PeerCA, PeerCert, PeerKey          string
 	KEK                                string
-	KEKCommand                         []string // replaces KEK
+	KEKCommand                         []string // if set, KEK is ignored
 	BufferedPairs                      int
-	Members                            []MemberConfig // empty: added later
+	Members                            []MemberConfig // empty for a node that joins later
 	ClusterID, AdminTokenHash, Comment string
 	AuthorityFile, Brand               string
 	VerificationOff                    bool
-	DemoDNS, DemoTenant                string // empty: authd dev plays no customer's DNS
+	DemoDNS, DemoTenant                string // empty unless authd dev simulates customers' DNS
 }
 
-// PagesAbove: the port of a node's pages is that of its API and this.
+// PagesPortOffset is added to a node's API port to get the default port of its pages.
 const PagesPortOffset = 10
 
-// pagesBeside is where a node's pages listen whose API is at an address; none: there is no such port.
+// pagesListenAddrs returns the listen address of the pages for a node whose API is at api. It
+// returns nil if the port would be out of range.
 func pagesListenAddrs(api netip.AddrPort) []string {
 	if api.Port() > math.MaxUint16-PagesPortOffset {
 		return nil
@@ -43,7 +44,7 @@ func pagesListenAddrs(api netip.AddrPort) []string {
 	return []string{netip.AddrPortFrom(api.Addr(), api.Port()+PagesPortOffset).String()}
 }
 
-// Text is the file. Its comments say what an operator may want to change.
+// Render returns the file as TOML, with comments for the operator.
 func (f ConfigFile) Render() []byte {
 	quote := func(s string) string { return strconv.Quote(s) }
 	list := func(items []string) string {
@@ -56,7 +57,7 @@ func (f ConfigFile) Render() []byte {
 	t := template.Must(template.New("node").Funcs(template.FuncMap{"q": quote, "list": list}).Parse(configTemplate))
 	var b bytes.Buffer
 	if err := t.Execute(&b, f); err != nil {
-		panic(err) // the template above is wrong
+		panic(err) // a bug in configTemplate
 	}
 	return b.Bytes()
 }
@@ -135,14 +136,14 @@ members = [
 {{- end}}
 `
 
-// SecretFile writes a new file that only its owner may read. It never
-// overwrites: an existing file is fs.ErrExist.
+// CreateSecretFile writes a new file that only its owner can read. If the file exists, it returns
+// an error that wraps [fs.ErrExist].
 func CreateSecretFile(path string, content []byte) error {
 	return createFile(path, content, 0o600)
 }
 
-// newFile writes a file that must not exist yet, and syncs it. Its mode is that one,
-// whatever the umask, and it belongs to the owner of its directory.
+// createFile writes and syncs a file that must not exist yet. The file gets exactly the given mode,
+// regardless of the umask, and belongs to the owner of its directory.
 func createFile(path string, content []byte, mode fs.FileMode) (err error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
@@ -158,7 +159,8 @@ func createFile(path string, content []byte, mode fs.FileMode) (err error) {
 	return f.Sync()
 }
 
-// TokenHash is what the cluster keeps of a token: SHA-256 of its whole text.
+// TokenHash returns the hex SHA-256 hash of a token's text, which is all that the cluster stores of
+// it.
 func TokenHash(text string) string {
 	hash := sha256.Sum256([]byte(text))
 	return hex.EncodeToString(hash[:])

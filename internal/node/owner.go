@@ -9,11 +9,11 @@ import (
 	"syscall"
 )
 
-// A node runs as a user of its own, and root types commands beside it. If root's files stayed root's, the node
-// could not open them at its next start. So whatever a command writes belongs to the owner of its directory, or
-// of the file that it replaces.
+// A node runs as its own user, while operators run commands as root. The node could not open files
+// owned by root at its next start. Every file that a command writes is therefore given the owner of
+// its directory, or of the file that it replaces.
 
-// ownerOf is who a file or directory belongs to.
+// ownerOf returns the user and group that own a file.
 func ownerOf(info fs.FileInfo) (uid, gid int) {
 	s, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
@@ -22,7 +22,8 @@ func ownerOf(info fs.FileInfo) (uid, gid int) {
 	return int(s.Uid), int(s.Gid)
 }
 
-// giveLike gives a file to the owner of another file or directory. Only root can do that, and only root has to.
+// copyOwner gives path the owner of reference. It does nothing unless this process is root, the
+// only case in which that is possible or needed.
 func copyOwner(path, reference string) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -35,13 +36,14 @@ func copyOwner(path, reference string) error {
 	return os.Lchown(path, uid, gid)
 }
 
-// giveToOwner gives everything in a node's data directory to the directory's owner, also what an earlier
-// command left there.
+// chownTreeToDirOwner gives everything below dir the owner of dir, including files left by earlier
+// commands. It does nothing unless this process is root.
 func chownTreeToDirOwner(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	// The owner may change names meanwhile. No path leads out of a Root.
+	// The owner may replace paths with symbolic links during the walk. An os.Root keeps them from
+	// escaping dir.
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
@@ -69,7 +71,7 @@ func chownTreeToDirOwner(dir string) error {
 		return root.Lchown(path, uid, gid)
 	})
 	if errors.Is(err, fs.ErrNotExist) {
-		err = nil // a file that was removed meanwhile
+		err = nil // a file was removed during the walk
 	}
 	if err != nil {
 		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)

@@ -23,7 +23,8 @@ import (
 	"authd/internal/webui"
 )
 
-// startPages serves HTML, where the configuration says so, and at port 443.
+// startPages serves the console and setup pages on the configured addresses, and on port 443 once
+// there is a public certificate.
 func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Pages
 	shared := webui.Config{API: apiHandler.InProcessTransport, Logger: p.logger, Now: p.now, Catalog: apiHandler.Catalog()}
@@ -32,7 +33,8 @@ func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler)
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
 	if c.Login.Issuer != "" {
-		if provider, err := c.Login.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil { // else the log has it: see read
+		if provider, err := c.Login.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.now)); err == nil {
+			// readFiles has already reported any error.
 			config.Provider = provider
 		}
 	}
@@ -57,7 +59,7 @@ func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler)
 		GetPublicCertificate: p.publicCert.forHost, GetFallbackCertificate: p.identity.Certificate, LoopbackHostOnly: p.config.Bootstrap.VerificationOff,
 	}
 	if c.CertFile == p.config.Peer.CertFile {
-		listenConfig.GetCertificate = p.identity.Certificate // one certificate for both is renewed for both
+		listenConfig.GetCertificate = p.identity.Certificate // a shared certificate is renewed for both uses
 	}
 	if p.hasData {
 		listenConfig.OnListenRetry = func(err error) { p.reportListenError("pages", err) }
@@ -69,8 +71,8 @@ func (p *process) startPages(ctx context.Context, apiHandler *apiserver.Handler)
 	return err
 }
 
-// words reads what customers read. An error does not stop the node, because the next release may have other codes than the
-// platform's files.
+// loadCatalog loads the translated texts for customers. It returns a usable catalog even with an
+// error, because a new release may have other message codes than the operator's files.
 func (p *process) loadCatalog() (*i18n.Catalog, error) {
 	catalog, err := i18n.Load(p.config.Pages.TranslationsDir)
 	if err != nil {
@@ -79,9 +81,9 @@ func (p *process) loadCatalog() (*i18n.Catalog, error) {
 	return catalog, err
 }
 
-// behindProxies gives each request the address of who made it. Proxies add the address that they were asked
-// from to X-Forwarded-For. So its last part that is no proxy's is true, and whoever asked could write
-// anything before that.
+// trustProxies wraps pages so that RemoteAddr is the client's address for requests that come
+// through one of proxies. Each proxy appends its peer's address to X-Forwarded-For, so the last
+// entry that is not a proxy is reliable. The client can forge any earlier entry.
 func trustProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 	isProxy := func(a netip.Addr) bool {
 		return slices.ContainsFunc(proxies, func(prefix netip.Prefix) bool { return prefix.Contains(a) })
@@ -102,18 +104,19 @@ func trustProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 				break
 			}
 		}
-		forwarded := r.WithContext(r.Context()) // a copy
+		forwarded := r.WithContext(r.Context()) // shallow copy
 		forwarded.RemoteAddr = netip.AddrPortFrom(client, remote.Port()).String()
 		pages.ServeHTTP(w, forwarded)
 	})
 }
 
-// LoginFile, in a node's data directory, has a code that logs in to the node's console once, and the access
-// token that the code stands for. Only the node's own user and root can write or read it, and these have all
-// rights anyway.
+// LoginFile is the file in a node's data directory that holds a single-use console login code and
+// the access token for which it is exchanged. Only the node's user and root can access it, and they
+// already have full rights.
 const LoginFile = "login"
 
-// OfferLogin writes a node's [LoginFile]. An earlier code ends.
+// CreateLoginCode writes a new code for token to the [LoginFile] in defaultDataDir and returns it.
+// Any earlier code becomes invalid.
 func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
 	tmp := filepath.Join(dataDir, LoginFile+".new")
@@ -123,18 +126,19 @@ func CreateLoginCode(dataDir, token string) (code string, err error) {
 	return code, os.Rename(tmp, filepath.Join(dataDir, LoginFile))
 }
 
-// takeLogin gives the access token for a code, once.
+// redeemLoginCode returns the access token for code and invalidates the code.
 func redeemLoginCode(dataDir, code string) (token string, ok bool) {
 	path := filepath.Join(dataDir, LoginFile)
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return "", false // no code is offered
+		return "", false // there is no pending code
 	}
 	stored, token, ok := strings.Cut(string(text), " ")
 	if !ok || subtle.ConstantTimeCompare([]byte(stored), []byte(code)) != 1 {
 		return "", false
 	}
-	// Of two requests with the same code, one removes the file. All nodes of authd dev have a link to the same one.
+	// Of two concurrent requests, only one can remove the file. Remove the link's target, because
+	// the nodes of authd dev all link to one file.
 	if path, err = filepath.EvalSymlinks(path); err == nil {
 		err = os.Remove(path)
 	}

@@ -8,7 +8,7 @@ import (
 	"authd/internal/sso"
 )
 
-// check says why nobody can log in with such an account.
+// validate returns an error if single sign-on is configured but cannot work.
 func (c *loginConfig) validate() error {
 	if c.Issuer == "" {
 		return nil
@@ -25,7 +25,7 @@ func (c *loginConfig) validate() error {
 	return nil
 }
 
-// read makes a configuration of what the file says, and of the secret that it names.
+// ssoConfig builds the single sign-on configuration from c and its client secret file.
 func (c *loginConfig) ssoConfig() (sso.Config, error) {
 	if err := checkSecretFile("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
 		return sso.Config{}, err
@@ -40,7 +40,8 @@ func (c *loginConfig) ssoConfig() (sso.Config, error) {
 	}, nil
 }
 
-// open makes what logs people in with their accounts. Check has told why it cannot be made.
+// newProvider returns the single sign-on provider that c describes. [loginConfig.validate] reports
+// the same errors at startup.
 func (c *loginConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
 	config, err := c.ssoConfig()
 	if err != nil {

@@ -16,7 +16,7 @@ func (p *process) writePIDFile() error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
-	// By rename, so that a reader sees a whole number or nothing.
+	// Write and rename, so that a reader never sees a partial number.
 	tmp := path + ".new"
 	text := []byte(strconv.Itoa(os.Getpid()) + "\n")
 	if err := os.WriteFile(tmp, text, 0o644); err != nil {
@@ -31,8 +31,8 @@ func (p *process) writePIDFile() error {
 	return nil
 }
 
-// overwrite writes a number over another without taking room, which a full disk has
-// not: what the old one had more becomes white space.
+// overwriteInPlace replaces a file's contents without allocating disk space, so that it works on a
+// full disk. It pads shorter text with newlines.
 func overwriteInPlace(path string, text []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -48,7 +48,7 @@ func overwriteInPlace(path string, text []byte) error {
 	return err
 }
 
-// removePID removes the file unless a successor has written its own.
+// removePIDFile removes the PID file, unless a successor has replaced it.
 func (p *process) removePIDFile() error {
 	if p.config.PIDFile == "" {
 		return nil
@@ -59,7 +59,7 @@ func (p *process) removePIDFile() error {
 	return os.Remove(p.config.PIDFile)
 }
 
-// PIDIn reads what writePID wrote.
+// ReadPIDFile returns the process ID stored in the file at path.
 func ReadPIDFile(path string) (int, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

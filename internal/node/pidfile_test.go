@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The predecessor removes its own process id once it may end. Were the successor's
-// written only then, it would fall into the time between the check and the removal.
+// The predecessor removes its PID file as soon as it may exit. If the successor wrote its PID only
+// then, the write could fall between the predecessor's check and its removal.
 func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	dir := t.TempDir()
 	l, err := listenForSuccessor(dir)
@@ -46,7 +46,7 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 
 	p := &process{config: startConfig{nodeConfig: &nodeConfig{PIDFile: filepath.Join(dir, "pid")}}, logger: slog.New(slog.DiscardHandler)}
 	p.handover = &handoverState{lock: lock, predecessor: &predecessor{conn: successorEnd, exited: make(chan struct{})}}
-	// A pipe holds up the writing until it has a reader.
+	// A FIFO blocks the write until it has a reader.
 	pipe := p.config.PIDFile + ".new"
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
@@ -57,7 +57,8 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	defer p.tasks.Wait()
 	defer wg.Wait()
 	defer cancel()
-	defer func() { // where it failed the writer still waits
+	defer func() {
+		// If the test fails early, unblock the writer.
 		if f, err := os.OpenFile(pipe, os.O_RDWR, 0); err == nil {
 			t.Cleanup(func() { f.Close() })
 		}

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Harden keeps private keys out of core dumps and away from other processes of
-// the same user: no core file, no ptrace, no /proc/PID/mem.
+// HardenProcess keeps private keys out of core dumps and away from other processes of the same
+// user, by disabling core files, ptrace and /proc/PID/mem.
 func HardenProcess() error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("forbidding core dumps: %w", err)
@@ -24,7 +24,7 @@ func HardenProcess() error {
 	return nil
 }
 
-// runConfined runs c with the given credential, or as this user if it is nil. The process cannot
+// runConfined runs cmd with the given credential, or as this user if it is nil. The process cannot
 // gain privileges, and is killed when this one ends. It has its own session, because a process can
 // type commands into its controlling terminal (TIOCSTI).
 func runConfined(cmd *exec.Cmd, cred *syscall.Credential) error {
@@ -43,8 +43,8 @@ func runConfined(cmd *exec.Cmd, cred *syscall.Credential) error {
 	return <-done
 }
 
-// notify tells a service manager about a change of state, as sd_notify(3)
-// does; nothing where there is no service manager.
+// sdNotify sends a state change to the service manager, like sd_notify(3). It does nothing if there
+// is no service manager.
 func sdNotify(state string) error {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
@@ -61,11 +61,12 @@ func sdNotify(state string) error {
 	return nil
 }
 
-// onLinux is nil: nodes run here.
+// requireLinux returns nil on Linux and an error on other systems.
 func requireLinux() error { return nil }
 
-// handAddress is the address of a directory's socket, by way of an open
-// descriptor where the path does not fit into one (108 bytes, unix(7)).
+// handoverSocketAddr returns the address of the handover socket in dir. If the path is too long for
+// a socket address (108 bytes, see unix(7)), it goes through a descriptor of dir, which cleanup
+// closes.
 func handoverSocketAddr(dir string) (address *net.UnixAddr, cleanup func(), err error) {
 	const maxPathLen = 100
 	path := filepath.Join(dir, handoverSocketFile)

@@ -9,21 +9,23 @@ import (
 	"syscall"
 )
 
-// Harden does nothing: only authd dev runs nodes here, with keys that sign no real mail.
+// HardenProcess does nothing on this system, where only authd dev runs nodes and keys sign no real
+// mail.
 func HardenProcess() error { return nil }
 
 // runConfined returns an error, because only Linux runs the milter beside a node.
 func runConfined(*exec.Cmd, *syscall.Credential) error { return requireLinux() }
 
-// notify does nothing: there is no systemd.
+// sdNotify does nothing, because this system has no systemd.
 func sdNotify(string) error { return nil }
 
-// onLinux is why no node of a real cluster runs here.
+// requireLinux returns an error, because production nodes run only on Linux.
 func requireLinux() error {
 	return errors.New("nodes need Linux: on this machine, authd runs only to be tried: authd dev")
 }
 
-// handAddress: packets over Unix sockets are Linux's, so a node hands over to nobody. It restarts instead.
+// handoverSocketAddr returns [errors.ErrUnsupported]. The handover uses Linux's Unix packet
+// sockets, so on this system a node restarts instead.
 func handoverSocketAddr(string) (address *net.UnixAddr, cleanup func(), err error) {
 	return nil, nil, errors.ErrUnsupported
 }

@@ -2,13 +2,13 @@ package node
 
 import "runtime"
 
-// spareProcessors are how many goroutines run at once beyond the machine's processors.
-// Each counts for a quarter of a processor that a collection takes while it lasts.
+// extraProcs is how far GOMAXPROCS exceeds the number of processors. It is small because the
+// garbage collector uses a quarter of GOMAXPROCS while it runs.
 const extraProcs = 3
 
-// spread lets Go run more threads at once than the machine has processors. Then the kernel chooses
-// between them, and lets a DNS worker that wakes up go first. With Go's scheduler alone, the worker
-// could wait 10 ms for a goroutine that computes. spread returns the number of processors.
+// raiseGOMAXPROCS lets Go run more threads than there are processors, and returns the original
+// GOMAXPROCS. The kernel then schedules the threads and favors a DNS worker that wakes up. With
+// Go's scheduler alone, the worker could wait 10 ms behind a CPU-bound goroutine.
 func raiseGOMAXPROCS() (processors int) {
 	processors = runtime.GOMAXPROCS(0)
 	runtime.GOMAXPROCS(processors + extraProcs)

@@ -14,7 +14,8 @@ import (
 	"authd/internal/i18n"
 )
 
-// Recover is the last resort.
+// RecoverCmd implements "authd node recover", the last resort after a permanent loss of quorum. It
+// turns one surviving node into a new single-node cluster.
 type RecoverCmd struct {
 	Config   string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file. The node must be stopped."`
 	Reason   string `help:"What happened to the disks of the other nodes, for the audit. The command asks if you leave it out."`
@@ -40,6 +41,7 @@ Afterwards add new nodes with authd node add.
 `
 }
 
+// Run rewrites the node's data directory as a single-node cluster, after the operator confirms.
 func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
@@ -88,7 +90,8 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) (err error) {
 	return err
 }
 
-// nobodyLives refuses while anything of the old cluster can be reached from here.
+// checkOldClusterIsGone returns an error if any node or name server of the old cluster is
+// reachable.
 func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery, caFile string) error {
 	if len(r.LostMembers) == 0 {
 		return nil
@@ -113,7 +116,8 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery,
 	return nil
 }
 
-// agreed asks for what only the operator can know.
+// confirm asks the operator to state that the other nodes' disks are destroyed, and to confirm the
+// recovery.
 func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 	prompt := env.Prompter()
 	if c.Reason == "" && len(r.LostMembers) > 0 {

@@ -12,8 +12,9 @@ import (
 	"authd/keys"
 )
 
-// The recovery file has what no backup contains: the key that opens the backups, the key-encryption keys, and the cluster's CA. So one
-// file has to be kept in a safe place. Commands that want one of these keys in a file also take the recovery file.
+// The recovery file holds the secrets that no backup contains: the backup decryption key, the KEKs
+// and the cluster's CA. Operators thus have only one file to keep safe. Commands that read one of
+// these keys from a file also accept the recovery file.
 
 const recoveryFileHeader = `# The keys of your authd cluster. Keep this file in a safe place, and not with your backups: whoever has both can send mail
 # as all your customers. If all nodes are lost, put it at %s on a new machine, and type:
@@ -21,7 +22,7 @@ const recoveryFileHeader = `# The keys of your authd cluster. Keep this file in 
 
 `
 
-// packRecovery makes the recovery file from the files in a cluster's directory, unless it is there.
+// writeRecoveryFile combines the key files in dir into a recovery file at path, unless that exists.
 func writeRecoveryFile(dir, path string, withKEK bool) error {
 	text := fmt.Appendf(nil, recoveryFileHeader, path)
 	for _, name := range []string{"backup.key", "kek", "ca.pem", "ca.key"} {
@@ -42,8 +43,9 @@ func writeRecoveryFile(dir, path string, withKEK bool) error {
 	return nil
 }
 
-// unpackRecovery writes the files from which a recovery file was made, into a new directory. What an earlier attempt left there goes: the file may
-// have been wrong then. If there is no recovery file, it does nothing.
+// extractRecoveryFile splits the recovery file at path into key files in dir. It first empties dir,
+// because an earlier attempt may have used a bad recovery file. It does nothing if path does not
+// exist.
 func extractRecoveryFile(path, dir string, withKEK bool) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,7 +82,8 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 	return nil
 }
 
-// identityLines are the private keys of age in a file. A recovery file has other keys too.
+// ageIdentityLines returns the lines of text that hold age private keys, omitting the other keys in
+// a recovery file.
 func ageIdentityLines(text []byte) (lines []byte) {
 	for line := range bytes.Lines(text) {
 		if bytes.HasPrefix(line, []byte("AGE-SECRET-KEY-")) {

@@ -9,7 +9,7 @@ import (
 	"authd/keys"
 )
 
-// After the loss of a machine, the recovery file is all that is left of a cluster's keys.
+// After a machine is lost, the recovery file is the only copy of the cluster's keys.
 func TestRecoveryFileHasAllKeys(t *testing.T) {
 	old, next, recovery := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "next"), filepath.Join(t.TempDir(), "recovery.key")
 	files := ClusterFiles{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}

@@ -9,24 +9,25 @@ import (
 	"authd/cluster"
 )
 
-// A node that was removed from the cluster answers no DNS, because it gets no more changes. Its
-// process goes on running, so that /ready can say why, until somebody stops it or adds the node
-// again.
+// A node that was removed from the cluster stops answering DNS, because it no longer receives
+// changes. Its process keeps running, so that /ready can report the reason, until an operator stops
+// it or adds the node again.
 
-// removedPoll is how often a node checks whether it was removed.
+// removalPollInterval is how often a node checks whether it was removed.
 const removalPollInterval = time.Second
 
-// errReturned ends a process that closed its listeners: its supervisor starts another.
+// errRejoined ends a process that closed its DNS listeners, so that its supervisor starts a new
+// one.
 var errRejoined = errors.New("this node is a member of the cluster again: start it again, and it answers")
 
-// sayRemoved tells the log and /ready.
+// markRemoved logs that the node was removed, and makes /ready report reason.
 func (p *process) markRemoved(reason string) {
 	p.removalReason.Store(&reason)
 	p.logger.Error("this node was removed from the cluster and does not answer DNS", "why", reason)
 }
 
-// keepOut closes the DNS listeners once the node knows that it was removed, and ends the process
-// when it is a member again.
+// watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
+// process when it is a member again.
 func (p *process) watchRemoval(ctx context.Context) {
 	tick := time.NewTicker(removalPollInterval)
 	defer tick.Stop()
@@ -59,8 +60,8 @@ func (p *process) watchRemoval(ctx context.Context) {
 	}
 }
 
-// askPeers asks how far the others are. A node that they have removed waits here, without
-// answering, until it is one of them again.
+// queryPeerIndex returns the index that this node must apply to catch up with its peers. If they
+// have removed the node, it blocks until the node is a member again.
 func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
 	for {
 		index := p.node.QueryCatchUpIndex(ctx)

@@ -20,20 +20,22 @@ import (
 	"authd/zone/transfer"
 )
 
-// secondaries joins the node with package transfer, which copies zones to secondaries.
+// A transferSource provides a node's zones and TSIG keys to package transfer, and sends the
+// leader's NOTIFY messages and serial queries to secondaries.
 type transferSource struct {
 	node       *cluster.Node
 	logger     *slog.Logger
 	logLimiter cluster.LogLimiter
 
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards the fields below
 	keys map[string]cachedTSIGKey
 	// unsigned records the secondaries that answer queries without signing the replies, as the
-	// public servers of a DNS company usually do.
+	// public servers of a DNS provider usually do.
 	unsigned map[string]bool
 }
 
-// openedKey is a TSIG key with the sealed secret that it was in: to open one takes longer than to answer.
+// A cachedTSIGKey is a decrypted TSIG key with its ciphertext. Keys are cached because decrypting
+// one takes longer than answering a query.
 type cachedTSIGKey struct {
 	sealed []byte
 	key    transfer.Key
@@ -43,7 +45,7 @@ func newTransferSource(n *cluster.Node, logger *slog.Logger) *transferSource {
 	return &transferSource{node: n, logger: logger, keys: make(map[string]cachedTSIGKey), unsigned: make(map[string]bool)}
 }
 
-// Key gives the key that a secondary signs with.
+// Key returns the TSIG key with the given name. It implements [transfer.Source].
 func (s *transferSource) Key(name zone.Name) (transfer.Key, bool) {
 	if secondary, ok := secondaryByKeyName(s.node.State(), name); ok {
 		return s.tsigKey(secondary)
@@ -51,7 +53,7 @@ func (s *transferSource) Key(name zone.Name) (transfer.Key, bool) {
 	return transfer.Key{}, false
 }
 
-// secondaryOf is the secondary that signs with a key.
+// secondaryByKeyName returns the secondary whose TSIG key has the given name.
 func secondaryByKeyName(st state.State, key zone.Name) (*platform.Secondary, bool) {
 	if key.Parent() == zone.Root {
 		for secondary := range st.PlatformConfig().Secondaries() {
@@ -63,7 +65,8 @@ func secondaryByKeyName(st state.State, key zone.Name) (*platform.Secondary, boo
 	return nil, false
 }
 
-// key gives the key of a secondary. If it cannot be opened, the log says so.
+// tsigKey returns the TSIG key of secondary. If the key cannot be decrypted, it logs the error and
+// returns false.
 func (s *transferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, bool) {
 	secretName := platform.SecondarySecretName(secondary.Name)
 	sealed, ok := s.node.State().Nodes().Secret(secretName)
@@ -84,14 +87,16 @@ func (s *transferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, b
 	}
 	name, err := zone.Root.Child(secondary.TSIGKeyName())
 	if err != nil {
-		panic(err) // a secondary's name is short
+		panic(err) // a secondary's name always fits in a label
 	}
 	k := transfer.Key{Name: name, Secret: plaintext}
 	s.keys[secondary.Name] = cachedTSIGKey{sealed.Sealed, k}
 	return k, true
 }
 
-// Zone gives a zone as it is now. Each secondary gets the platform zones, and some get those of customers who delegated.
+// Zone returns the current contents of the zone apex for the secondary that uses key. Every
+// secondary gets the platform zones. Those that serve delegated domains also get these and their
+// catalog.
 func (s *transferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 	st := s.node.State()
 	if p, ok := st.PlatformConfig().ZoneByApex(apex); ok {
@@ -105,10 +110,11 @@ func (s *transferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 		return transfer.Zone{SOA: st.PlatformConfig().CatalogSOA(), Records: st.CatalogRecords(), ChangesSince: s.changesSince(st, apex)}, true
 	}
 	soa, records, ok := st.DelegatedZone(apex)
-	return transfer.Zone{SOA: soa, Records: slices.Values(records)}, ok // so small that differences spare nothing
+	return transfer.Zone{SOA: soa, Records: slices.Values(records)}, ok // too small to benefit from IXFR
 }
 
-// changes finds what changed in a platform zone, or in the catalog, since a serial.
+// changesSince returns a function that computes the changes to a platform zone or the catalog since
+// a serial, for IXFR.
 func (s *transferSource) changesSince(st state.State, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
 	return func(serial uint32) (c transfer.Changes, ok bool) {
 		old, ok := s.node.StateAtSerial(apex, serial)
@@ -130,8 +136,8 @@ func (s *transferSource) changesSince(st state.State, apex zone.Name) func(seria
 	}
 }
 
-// refused logs that somebody was refused, once a minute for each source. Strangers ask every name server for its
-// zones, so without secondaries nobody wants to know.
+// logRefusal logs a refused zone transfer, at most once a minute per source. Scanners try to
+// transfer zones from every name server, so it logs nothing if there are no secondaries.
 func (s *transferSource) logRefusal(from netip.Addr, reason string) {
 	if !s.hasSecondaries() {
 		return
@@ -148,7 +154,7 @@ func (s *transferSource) hasSecondaries() bool {
 	return false
 }
 
-// notify tells a secondary of a change in a zone, at each address where it hears of changes.
+// sendNotify sends a NOTIFY for the zone apex to each of the secondary's notify addresses.
 func (s *transferSource) sendNotify(ctx context.Context, secondary *platform.Secondary, apex zone.Name) error {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
@@ -157,7 +163,7 @@ func (s *transferSource) sendNotify(ctx context.Context, secondary *platform.Sec
 	st := s.node.State()
 	z, ok := s.Zone(apex, k.Name)
 	if !ok {
-		return nil // it is gone by now
+		return nil // the zone has been deleted
 	}
 	var primaries []netip.Addr
 	for server := range st.PlatformConfig().NameServers() {
@@ -174,7 +180,8 @@ func (s *transferSource) sendNotify(ctx context.Context, secondary *platform.Sec
 	return err
 }
 
-// tellAll tells all addresses at once, so that none waits for one that is silent.
+// notifyAll calls notify for all addresses concurrently, so that an unreachable one does not delay
+// the others.
 func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 	errs := make([]error, len(addresses))
 	var wg sync.WaitGroup
@@ -185,7 +192,7 @@ func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 	return errors.Join(errs...)
 }
 
-// serial asks a secondary for the serial of its copy of a zone.
+// querySerial asks the secondary at addr for its serial of the zone apex.
 func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name) (uint32, error) {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
@@ -196,14 +203,15 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 		serial, err := transfer.QuerySerial(ctx, server, k, apex)
 		return serial, classifyNoAnswer(addr, err, err)
 	}
-	// Each time anew: one lost reply says nothing.
-	const signedQueryTimeout = time.Second // so that there is time for the other way
+	// Always try a signed query first, because one lost reply does not show that the secondary
+	// lacks TSIG.
+	const signedQueryTimeout = time.Second // leaves time for the unsigned query
 	signedCtx, cancel := context.WithTimeout(ctx, signedQueryTimeout)
 	defer cancel()
 	serial, err := transfer.QuerySourceSerial(signedCtx, server, k, apex)
 	unsigned := false
 	if err != nil {
-		// Whoever can forge this answer can forge those about keys too: the leader asks for these without a signature.
+		// This is no weaker than the leader's queries for key records, which are also unsigned.
 		unsignedSerial, unsignedErr := transfer.QuerySourceSerialUnsigned(ctx, server, apex)
 		if unsignedErr == nil {
 			serial, unsigned, err = unsignedSerial, true, nil
@@ -217,7 +225,8 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 	return serial, err
 }
 
-// silentAt gives an error, or leader.ErrSilent in its place if nothing answered any of the attempts.
+// classifyNoAnswer returns an error that wraps [leader.ErrNoAnswer] if all attempts failed because
+// addr was unreachable. Otherwise it returns err.
 func classifyNoAnswer(addr netip.Addr, err error, attempts ...error) error {
 	lastReason := ""
 	for _, attempt := range attempts {

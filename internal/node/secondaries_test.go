@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// The silent address ends only after the other one was told.
+// The call for the unreachable address returns only after the other address was notified.
 func TestUnreachableAddressDoesNotDelayNotify(t *testing.T) {
 	unreachable, good := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 	notified := make(chan struct{})

@@ -29,15 +29,16 @@ import (
 	"authd/zone/transfer"
 )
 
-// Serve runs one node.
+// ServeCmd implements "authd serve", which runs one node.
 type ServeCmd struct {
 	Config string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file."`
 	Check  bool   `help:"Only check the file, the files that it names, and whether this program can read the node's data."`
-	// StaleOK is for the last node that is left, if its disk is damaged.
+	// StaleOK is meant for the last surviving node, if its disk is damaged.
 	StaleOK bool `name:"stale-ok" help:"Answer DNS even if the disk has lost changes. Use it only if no other node is left."`
-	// TakeOver is for supervisors; people send SIGHUP.
+	// TakeOver is meant for supervisors. Operators send SIGHUP instead.
 	TakeOver bool `help:"Take over from the process that runs this node, without losing a query."`
-	// AskFD is for authd dev, which keeps track of its children.
+	// SupervisorFD is used by authd dev, which starts successors itself to keep track of its
+	// children.
 	SupervisorFD int `name:"ask-fd" hidden:"" help:"Descriptor on which to ask for a successor."`
 }
 
@@ -59,17 +60,20 @@ Examples:
 `
 }
 
-// Bounds of starting and stopping.
+// Timeouts for starting and stopping.
 const (
-	defaultCatchUpTimeout = 10 * time.Second // for peers that are further than this node
-	// leaderPatience: while the node hears a leader, it waits this many times longer for missing data.
+	defaultCatchUpTimeout = 10 * time.Second // default of dns.catch_up
+	// maxIdleTimeoutsWithLeader is how many catch-up timeouts may pass without progress while the
+	// node has a leader. Without a leader it gives up after one.
 	maxIdleTimeoutsWithLeader = 30
-	leadershipTransferTimeout = 2 * time.Second  // for a leader to hand over
+	leadershipTransferTimeout = 2 * time.Second
 	drainTimeout              = 5 * time.Second  // for running requests and TCP exchanges
-	closeTimeout              = 10 * time.Second // for the stores
+	closeTimeout              = 10 * time.Second // for closing the stores
 	bootstrapPollInterval     = 100 * time.Millisecond
 )
 
+// Run runs the node until it is stopped or replaced. With --check it only validates the
+// configuration.
 func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if c.Check {
 		return c.runCheck(env)
@@ -111,38 +115,39 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	return p.run(ctx)
 }
 
-// whileOpen ends with its parent, or when a pipe closes. authd dev holds the other end of its nodes' standard input, so they stop
-// with it, also if it is killed.
+// cancelOnEOF returns a copy of ctx that is canceled when pipe is closed. authd dev holds the other
+// end of its nodes' standard input, so they stop even if it is killed.
 func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		_, _ = io.Copy(io.Discard, pipe) // an error ends the pipe too
+		_, _ = io.Copy(io.Discard, pipe) // treat an error like EOF
 		cancel()
 	}()
 	return ctx
 }
 
-// process is a running node. Its fields are in the order in which start opens them.
+// A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
 	config      startConfig
-	now         func() time.Time // the clock of all parts; a lab build may scale it
-	processors  int              // that the node may use
+	now         func() time.Time // the clock of all components; a lab build may scale it
+	processors  int              // number of processors that the node may use
 	logger      *slog.Logger
 	staleOK     bool
 	takeOver    bool
 	handover    *handoverState
-	cancelTasks context.CancelFunc // ends tasks
+	cancelTasks context.CancelFunc // stops the goroutines in tasks
 
-	// hasData: the node had data when it started. Then it answers DNS, whatever else is missing.
+	// hasData is set if the node had data at startup. It then serves DNS even if other components
+	// fail.
 	hasData     bool
 	problems    configProblems
-	needsReload bool // only a reload can bring back what was missing at the start
+	needsReload bool // a component failed at startup, and only a reload retries it
 
-	fileErrs   []error      // files that DNS does not need, and that cannot be read
+	fileErrs   []error      // errors in files that are not needed to serve DNS
 	kekCommand *commandKEKs // nil if the keys are in a file
 	keks       keys.KEKStore
 	identity   *cluster.Identity
-	prober     *dnsprobe.Prober // asks customers' own servers
+	prober     *dnsprobe.Prober // queries customers' name servers
 
 	generator      *keys.Generator // nil in a lab build
 	signatures     *keys.SigningService
@@ -150,15 +155,15 @@ type process struct {
 	leader         *leader.Leader
 	webhooks       *events.Webhooks
 	api            *listen.Server
-	pages          *listen.Server // nil: none
+	pages          *listen.Server // nil if not configured
 	publicCert     *publicCertCache
-	inbox          *inbox.Server // nil: none
+	inbox          *inbox.Server // nil if not configured
 	transferSource *transferSource
 	dns            atomic.Pointer[zone.Server] // nil until its listeners are open
-	tasks          sync.WaitGroup              // founding, cookies, collector
+	tasks          sync.WaitGroup              // background goroutines, such as bootstrap and tuneGC
 
-	removalReason atomic.Pointer[string] // why the node does not answer, where it was removed from the cluster
-	exitErr       chan error             // why the supervisor must start another process
+	removalReason atomic.Pointer[string] // non-nil while the node is removed from the cluster
+	exitErr       chan error             // receives an error that requires a restart by the supervisor
 }
 
 // run starts the node, serves until ctx is done, and stops it.
@@ -192,12 +197,12 @@ func (p *process) run(ctx context.Context) error {
 	return errors.Join(err, p.stop())
 }
 
-// serveUntil returns when the node shall stop, or when another process has taken over. An error
-// means that the supervisor should start a new process.
+// waitForShutdown returns when the node should stop or a successor has taken over. An error means
+// that the supervisor should start a new process.
 func (p *process) waitForShutdown(ctx context.Context) error {
 	select {
 	case <-p.handover.completed:
-		return nil // the service is not stopping: nobody is told
+		return nil // the service continues, so do not send STOPPING=1
 	case err := <-p.exitErr:
 		return err
 	case <-ctx.Done():
@@ -209,8 +214,9 @@ func (p *process) waitForShutdown(ctx context.Context) error {
 	return nil
 }
 
-// start builds the state from this node's own disk, then starts Raft and the API. DNS comes last,
-// when the node has caught up with its peers. Until then, the API says what the node waits for.
+// start loads the state from this node's disk, then starts Raft and the API. It starts DNS last,
+// once the node has caught up with its peers. Until then the API reports what the node is waiting
+// for.
 func (p *process) start(ctx context.Context) error {
 	p.tasks.Go(func() { tuneGC(ctx, func() bool { return p.dns.Load() == nil }) })
 	keks, source, err := p.prepare()
@@ -221,12 +227,13 @@ func (p *process) start(ctx context.Context) error {
 	if err := p.startKEKCommand(ctx); err != nil {
 		return err
 	}
-	// The configuration is checked by now. From here on, the old process gives up the data directory.
+	// The configuration is now known to work, so it is safe to make the old process give up the
+	// data directory.
 	if err := p.acquireDataDir(ctx); err != nil {
 		return err
 	}
 	if p.node, err = p.openNode(keks, source); err != nil {
-		return err // it says which node, and what
+		return err // already names the node and the operation
 	}
 	guardKEKs(keks, p.node.State)
 	p.problems.setPublisher(p.node.SetConfigurationProblem)
@@ -251,7 +258,7 @@ func (p *process) start(ctx context.Context) error {
 	if err := p.catchUp(ctx); err != nil {
 		return err
 	}
-	// Before the cluster has its first state there is nothing to answer, and no token is known.
+	// Until the cluster is bootstrapped, it has no names to serve and no valid token.
 	select {
 	case <-bootstrapped:
 	default:
@@ -267,8 +274,9 @@ func (p *process) start(ctx context.Context) error {
 	return p.startDNS(ctx)
 }
 
-// checkDemoIsLocal returns an error if the replicated data come from authd dev, which does not verify
-// domains, and other machines can reach the node. Lab builds may switch verification off anywhere.
+// checkDemoIsLocal returns an error if the replicated data come from authd dev, which does not
+// verify domains, and other machines can reach the node. Lab builds may switch verification off
+// anywhere.
 func (p *process) checkDemoIsLocal() error {
 	addr, isPublic := p.config.publicListener()
 	if !isPublic || isLabBuild || !p.node.State().Settings().VerificationDisabled {
@@ -278,8 +286,8 @@ func (p *process) checkDemoIsLocal() error {
 		addr, p.config.DataDir)
 }
 
-// prepare opens what a node needs besides its data directory, which an old process may still have
-// locked.
+// prepare opens everything that the node needs except its data directory, which an old process may
+// still have locked.
 func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
 	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
 		return nil, nil, err
@@ -288,7 +296,7 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 		return nil, nil, err
 	}
 	if p.takeOver && len(p.fileErrs) > 0 {
-		return nil, nil, errors.Join(p.fileErrs...) // the old process has them in memory
+		return nil, nil, errors.Join(p.fileErrs...) // the old process still has these files in memory
 	}
 	if err := p.config.loadErr; err != nil {
 		p.fileErrs = append(p.fileErrs, invalidConfigError(err))
@@ -303,8 +311,9 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 	return keks, source, nil
 }
 
-// read reads the files that the configuration names, and changes nothing. Customers' mail needs the node's
-// DNS answers. So what these do not need goes to lacks, and is no error.
+// readFiles reads the files that the configuration names, and writes nothing. Customers' mail
+// depends on DNS answers, so errors in files that DNS does not need are added to p.fileErrs instead
+// of being returned.
 func (p *process) readFiles() (keks keys.KEKStore, err error) {
 	if len(p.config.Keys.KEKCommand) > 0 {
 		p.kekCommand = newCommandKEKs(p.config.runKEKCommand)
@@ -340,7 +349,8 @@ func (p *process) readFiles() (keks keys.KEKStore, err error) {
 	return keks, nil
 }
 
-// readIdentity reads the files for the node link. Without them, a node that has data answers with it, and gets no changes.
+// readIdentity reads the TLS files for peer connections. If they are unusable, a node that has data
+// still serves it but receives no changes.
 func (p *process) readIdentity() (err error) {
 	c := cluster.IdentityConfig{
 		ID: p.config.ID, CAFile: p.config.Peer.CAFile, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile,
@@ -359,8 +369,8 @@ func (p *process) readIdentity() (err error) {
 	return err
 }
 
-// startDNS opens the DNS listeners. If there is an old process, it takes over that one's sockets,
-// and then lets it end.
+// startDNS opens the DNS listeners. During a handover it adopts the predecessor's sockets and then
+// lets the predecessor exit.
 func (p *process) startDNS(ctx context.Context) error {
 	if err := p.node.CheckRelease(); err != nil {
 		return err
@@ -395,8 +405,8 @@ func (p *process) startDNS(ctx context.Context) error {
 	p.node.Serving.SetDNSAddress(p.config.DNS.peerAddress(dns.Addresses()[0]))
 	p.node.Serving.SetListening(true)
 	p.finishTakeOver(ctx)
-	// Reading the state left as much garbage as state. An idle node would keep it for long, because it
-	// allocates nothing, so the collector does not run.
+	// Loading the state left about as much garbage as live data. An idle node allocates nothing, so
+	// the collector would not run for a long time.
 	p.tasks.Go(debug.FreeOSMemory)
 	return nil
 }
@@ -430,10 +440,9 @@ func (p *process) nsid() string {
 
 // catchUp waits until this node may answer DNS.
 //
-// If the disk has lost changes that the node had answered with, it waits until it has them again,
-// without limit. After that, it tries to get as far as its peers. If no data arrive for some time,
-// it answers with what it has: old answers are better than none. While it hears a leader, it waits
-// longer.
+// If the disk has lost changes that the node had already served, it waits without limit to get them
+// back. It then tries to reach its peers' index. If no data arrives for a while, it gives up,
+// because old answers are better than none. It waits longer while it has a leader.
 func (p *process) catchUp(ctx context.Context) error {
 	p.logger.Info("asking peers how far they are", "here", p.node.State().Index())
 	peerIndex, err := p.queryPeerIndex(ctx)
@@ -443,7 +452,8 @@ func (p *process) catchUp(ctx context.Context) error {
 	if err := p.node.CheckRelease(); err != nil {
 		return err
 	}
-	// Peers may have said that the cluster was recovered without this node. Then it must not answer.
+	// Peers may have reported that the cluster was recovered without this node, which must then not
+	// answer.
 	if err := cluster.CheckSuperseded(p.config.DataDir); err != nil {
 		return err
 	}
@@ -466,8 +476,8 @@ func (p *process) catchUp(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		// While data arrive, the node waits: without them, it would say that existing names do not
-		// exist. A leader may need long to send a large snapshot.
+		// Keep waiting while data arrives, or the node would deny that existing names exist. A
+		// leader may take a long time to send a large snapshot.
 		progress, busy := p.node.CatchUpProgress()
 		if idleTimeouts++; progress != before || busy {
 			idleTimeouts = 0
@@ -480,9 +490,10 @@ func (p *process) catchUp(ctx context.Context) error {
 	}
 }
 
-// stop closes what start opened. DNS ends last: it needs nobody.
+// stop closes everything that start opened. It closes DNS last, because DNS depends on nothing
+// else.
 func (p *process) stop() error {
-	released := p.handover.released.Load() // somebody else has the data directory
+	released := p.handover.released.Load() // a successor owns the data directory
 	errs := []error{p.releaseNode()}
 	if dns := p.dns.Load(); dns != nil {
 		drainCtx, cancel := context.WithTimeout(context.Background(), drainTimeout)
@@ -499,7 +510,8 @@ func (p *process) stop() error {
 		errs = append(errs, p.signatures.Close())
 	}
 	errs = append(errs, p.removePIDFile())
-	if p.handover.lock != nil && !released { // root may have started this process by hand
+	if p.handover.lock != nil && !released {
+		// An operator may have started this process as root.
 		errs = append(errs, chownTreeToDirOwner(p.config.DataDir))
 	}
 	errs = append(errs, p.handover.Close())

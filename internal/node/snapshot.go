@@ -22,8 +22,8 @@ func summarizeSnapshot(st state.State) string {
 		st.Settings().ClusterID, st.Index(), timestamp, i18n.FormatCount(st.DomainCount(), "domain"), i18n.FormatCount(st.Accounts().TenantCount(), "tenant"))
 }
 
-// describeSnapshot is what an operator compares before he restores: how much there
-// is, how far counters got, and the ends of the two chains of hashes.
+// describeSnapshot returns the details that an operator compares before a restore: object counts,
+// serials, the hash of the last audit event, and the state's checksum.
 func describeSnapshot(st state.State) string {
 	var b strings.Builder
 	states, stages := map[state.DomainState]int{}, map[string]int{}
@@ -59,6 +59,8 @@ func describeSnapshot(st state.State) string {
 	return b.String()
 }
 
+// InspectBackupCmd implements "authd backup check", which verifies a backup and describes its
+// contents.
 type InspectBackupCmd struct {
 	IdentityFlag
 	File       string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
@@ -76,6 +78,8 @@ old, the exit status is 1. So a cron job on the machine that has the private key
 `
 }
 
+// Run prints a description of the backup. It fails if the backup is damaged, too old, or not
+// decrypted by the given KEK.
 func (c *InspectBackupCmd) Run(env *cmdenv.Env) error {
 	backup, err := c.FindBackup(c.File)
 	if err != nil {
@@ -106,7 +110,7 @@ func (c *InspectBackupCmd) Run(env *cmdenv.Env) error {
 	return nil
 }
 
-// openKEKs returns the key-encryption keys to try and a name for their source, or nil if the
+// openKEKs returns the KEKs to try and a name for their source. It returns a nil store if the
 // command line names none.
 func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
 	if c.KEKCommand != "" {
@@ -123,8 +127,8 @@ func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, s
 	return store, file, nil
 }
 
-// opens checks that a store of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
-// what that proves.
+// verifyKEKs checks that store has all needed KEK versions and decrypts the keys in st. It returns
+// a phrase that describes what was verified.
 func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {

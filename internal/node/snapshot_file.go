@@ -19,18 +19,19 @@ import (
 	"authd/keys"
 )
 
-// Backups may be encrypted to a public key of age, whose private key is on no node and not on the machine that saves
-// them. So a thief of that machine, or of the store with the backups, does not even learn the customers' names. The
-// program age opens the files too.
+// Backups can be encrypted to an age public key whose private key is neither on a node nor on the
+// machine that saves them. An attacker who steals that machine or the backup store then learns
+// nothing, not even the customers' names. The age program can also decrypt the files.
 
-// ageTitle begins each file that age has encrypted.
+// ageMagic is the prefix of every age-encrypted file.
 const ageMagic = "age-encryption.org/"
 
-// Recipients reads public keys of age.
+// ParseRecipients parses age public keys.
 func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
-		if err != nil { // not with the text: it may be the private key
+		if err != nil {
+			// Do not quote the text, which may be a private key.
 			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
 		}
 		list = append(list, parsed...)
@@ -38,7 +39,8 @@ func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	return list, nil
 }
 
-// recipientIn gives the public key of the first private key in a file. If there is no such file, it makes one.
+// ensureBackupRecipient returns the public key of the first age private key in the file at path. If
+// the file does not exist, it creates one with a new key.
 func ensureBackupRecipient(path string) (fmt.Stringer, error) {
 	identities, err := readAgeIdentities(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -64,14 +66,15 @@ func readAgeIdentities(path string) ([]age.Identity, error) {
 	}
 	defer clear(text)
 	list, err := age.ParseIdentities(bytes.NewReader(ageIdentityLines(text)))
-	if err != nil { // not with err, which may have a part of the key
+	if err != nil {
+		// Do not include err, which may contain part of the key.
 		return nil, fmt.Errorf("%s has no age private key, which begins with AGE-SECRET-KEY-", path)
 	}
 	return list, nil
 }
 
-// SaveSnapshot writes a snapshot to a new file, and reads it again to see that it is whole. With recipients, it is
-// encrypted to them. A file under the final name is whole.
+// SaveSnapshot writes snapshot to path, encrypted to recipients if there are any. It reads the file
+// back to verify it before renaming it to path, so a file under that name is always complete.
 func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (size int64, summary string, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".authd-snapshot-*")
 	if err != nil {
@@ -104,7 +107,8 @@ func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (
 	return info.Size(), summary, nil
 }
 
-// encrypt encrypts to recipients. What it returns opens this one file, without their private keys.
+// encryptBackup encrypts src to recipients. It returns an identity that decrypts only this file,
+// without the recipients' private keys.
 func encryptBackup(w io.Writer, src io.Reader, recipients []age.Recipient) ([]age.Identity, error) {
 	var fileKey []byte
 	var wrapped []age.Recipient
@@ -119,7 +123,7 @@ func encryptBackup(w io.Writer, src io.Reader, recipients []age.Recipient) ([]ag
 	return []age.Identity{age.NewInjectedFileKeyIdentity(fileKey)}, errors.Join(err, out.Close())
 }
 
-// seeing is a recipient that remembers the key of the file.
+// A fileKeyRecorder is an [age.Recipient] that records the file key that it wraps.
 type fileKeyRecorder struct {
 	age.Recipient
 	fileKey *[]byte
@@ -134,12 +138,13 @@ func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza
 	return wrapped, nil, err
 }
 
-// Identity is the flag of commands that read backups.
+// IdentityFlag is the --identity flag of commands that read backups.
 type IdentityFlag struct {
 	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the private key of age that opens an encrypted backup."`
 }
 
-// recovery is the file with the private key if it is a recovery file, which has key-encryption keys too; empty: it is not.
+// recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.
+// Otherwise it returns "".
 func (flag IdentityFlag) recoveryFilePath() string {
 	text, err := os.ReadFile(flag.Identity)
 	defer clear(text)
@@ -149,13 +154,14 @@ func (flag IdentityFlag) recoveryFilePath() string {
 	return flag.Identity
 }
 
-// Backup is a file with a snapshot, which may be encrypted.
+// A Backup is a snapshot file, which may be encrypted.
 type Backup struct {
 	Path       string
 	identities []age.Identity
 }
 
-// Backup is the backup in a file, or the newest *.snapshot in a folder. The private key is read, if one was given.
+// FindBackup returns the backup at path or, if path is a directory, the newest *.snapshot file in
+// it. It also reads the private key if the flag is set.
 func (flag IdentityFlag) FindBackup(path string) (*Backup, error) {
 	info, err := os.Stat(path)
 	if err == nil && info.IsDir() {
@@ -173,7 +179,7 @@ func (flag IdentityFlag) FindBackup(path string) (*Backup, error) {
 	return b, nil
 }
 
-// Open gives the snapshot as it was before it was encrypted.
+// Open returns a reader of the snapshot, decrypting it if necessary.
 func (b *Backup) Open() (io.ReadCloser, error) {
 	f, err := os.Open(b.Path)
 	if err != nil {
@@ -207,7 +213,7 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	return plain, nil
 }
 
-// read reads the whole snapshot, which checks it.
+// readState reads and verifies the whole snapshot.
 func (b *Backup) readState() (state.State, error) {
 	in, err := b.Open()
 	if err != nil {
@@ -221,7 +227,7 @@ func (b *Backup) readState() (state.State, error) {
 	return st, nil
 }
 
-// Summary reads the whole snapshot and says in a line what it holds.
+// Summary reads the whole snapshot and returns a one-line description of it.
 func (b *Backup) Summary() (string, error) {
 	st, err := b.readState()
 	if err != nil {
@@ -230,7 +236,7 @@ func (b *Backup) Summary() (string, error) {
 	return summarizeSnapshot(st), nil
 }
 
-// newestIn is the backup in a folder that was written last.
+// newestBackup returns the path of the most recently modified *.snapshot file in dir.
 func newestBackup(dir string) (newest string, err error) {
 	files, err := os.ReadDir(dir)
 	if err != nil {

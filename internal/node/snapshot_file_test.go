@@ -16,7 +16,7 @@ import (
 	"authd/zone/zonetest"
 )
 
-// keyPair makes a pair of age and the file with its private key.
+// newAgeKey generates an age key pair, and returns the public key and a file with the private key.
 func newAgeKey(t *testing.T) (public, file string) {
 	t.Helper()
 	pair, err := age.GenerateX25519Identity()
@@ -35,7 +35,7 @@ func writeFile(t *testing.T, name, text string) string {
 	return path
 }
 
-// saved saves the test's image, encrypted to public keys.
+// saveEncrypted saves the test snapshot, encrypted to the given public keys.
 func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byte) {
 	t.Helper()
 	recipients, err := ParseRecipients(public)
@@ -54,7 +54,7 @@ func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byt
 	return path, encrypted
 }
 
-// inspect runs the command.
+// runInspect runs c and returns its output.
 func runInspect(c InspectBackupCmd) (string, error) {
 	var out bytes.Buffer
 	err := c.Run(&cmdenv.Env{Stdout: &out})
@@ -126,7 +126,7 @@ func encryptText(t *testing.T, public, text string) string {
 	return out.String()
 }
 
-// A new cluster goes on with the key of the old one, if the operator puts it there.
+// A new cluster reuses the old cluster's backup key if the operator provides it.
 func TestBackupKeyIsCreatedOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup.key")
 	created, err := ensureBackupRecipient(path)
@@ -148,7 +148,8 @@ func TestBackupKeyIsCreatedOnce(t *testing.T) {
 	}
 }
 
-// Who mixes up the two keys does not find the private one in a log, and an empty setting does not leave a backup readable.
+// A private key given by mistake must not appear in the error, and an empty value must not result
+// in an unencrypted backup.
 func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {
 	pair, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -179,7 +180,8 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 	}
 }
 
-// What a cron job runs checks the last backup, and fails if that is too old.
+// Given a directory, as in a cron job, the command checks the newest backup and fails if it is too
+// old.
 func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := runInspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {

@@ -46,8 +46,8 @@ func TestDescribeSnapshot(t *testing.T) {
 	}
 }
 
-// A file that is cut short, flipped anywhere, or not ours is refused with the
-// reason, whichever byte it is.
+// A file that is truncated or corrupted at any byte, or is not a snapshot, is rejected with a
+// useful error.
 func TestDamagedSnapshotIsRejected(t *testing.T) {
 	good := testSnapshot(t)
 	dir := t.TempDir()

@@ -18,33 +18,34 @@ import (
 	"authd/internal/apiserver/listen"
 )
 
-// handover replaces this process by a new one without losing a query. That happens at SIGHUP, for
-// an upgrade or a restart, and when the node is fenced off, because only a new process can join the
-// cluster again.
+// handoverState tracks the replacement of this process by a new one, without losing a query. That
+// happens on SIGHUP, for an upgrade or restart, and when the node is fenced, because only a new
+// process can rejoin the cluster.
 type handoverState struct {
-	configPath     string         // the node's file, for the successor's command line
-	supervisorPipe *os.File       // asks whoever started us; nil: we start it ourselves
-	hangup         chan os.Signal // SIGHUP, from the beginning: it must not end us
+	configPath     string         // passed on the successor's command line
+	supervisorPipe *os.File       // if set, the supervisor starts successors on request
+	hangup         chan os.Signal // registered early, so that SIGHUP never kills the process
 
 	listener      *net.UnixListener
 	lock          *os.File
-	predecessor   *predecessor  // until we serve; nil: a first start
-	successorConn *net.UnixConn // the successor that serves
+	predecessor   *predecessor  // nil unless this process took over from another
+	successorConn *net.UnixConn // set once a successor serves
 
-	released            atomic.Bool   // log, link and API are given up
-	successorFailed     chan struct{} // a successor ended before it served
-	isSuccessorStarting atomic.Bool   // a successor is being started
-	isHandingOver       atomic.Bool   // a successor is taking over
+	released            atomic.Bool   // the log, peer connections and API are closed
+	successorFailed     chan struct{} // signals that a successor exited before serving
+	isSuccessorStarting atomic.Bool   // a successor has been started and has not exited
+	isHandingOver       atomic.Bool   // handOver is running
 	completed           chan struct{} // closed when a successor serves
 	wg                  sync.WaitGroup
 }
 
 const (
-	minSuccessorBackoff = time.Second // before another is started, doubled up to
+	minSuccessorBackoff = time.Second // doubles after each attempt
 	maxSuccessorBackoff = time.Minute
 
-	// tooOldTime is how long a process whose program is too old still answers DNS. It is time for a
-	// newer program, if one is installed, to take over without losing a query.
+	// outdatedGracePeriod is how long a process keeps answering DNS after it finds that its release
+	// is too old for the cluster's data. It gives a newer installed release time to take over
+	// without losing a query.
 	outdatedGracePeriod = 30 * time.Second
 )
 
@@ -58,8 +59,8 @@ func newHandoverState(configPath string, supervisorFD int) *handoverState {
 	return h
 }
 
-// Close gives up the directory, and tells a successor that nothing is answered from
-// here any more.
+// Close releases the data directory. It also closes the connection to the successor, which tells it
+// that this process has stopped answering.
 func (h *handoverState) Close() error {
 	signal.Stop(h.hangup)
 	var errs []error
@@ -75,8 +76,8 @@ func (h *handoverState) Close() error {
 	return errors.Join(errs...)
 }
 
-// claim makes the data directory this process's own: taken over from the one
-// that runs the node where that is wanted, else by its lock.
+// acquireDataDir makes this process the owner of the data directory. With --take-over it gets the
+// lock from the running process, if there is one. Otherwise it locks the directory itself.
 func (p *process) acquireDataDir(ctx context.Context) error {
 	var err error
 	if p.takeOver {
@@ -98,27 +99,28 @@ func (p *process) acquireDataDir(ctx context.Context) error {
 	return nil
 }
 
-// sign writes down which process the node is, for people and supervisors. A node
-// answers without it, on a full disk too.
+// recordPID writes this process's PID to the lock and PID files, for operators and supervisors. It
+// only logs errors, because the node must serve even on a full disk.
 func (p *process) recordPID() {
 	if err := errors.Join(writeLockPID(p.handover.lock), p.writePIDFile()); err != nil {
 		p.logger.Error("writing down which process this node is", "error", err)
 	}
 }
 
-// installed ends a take-over: this process answers, its predecessor may end.
+// finishTakeOver tells the predecessor, if there is one, that this process is serving and it may
+// exit.
 func (p *process) finishTakeOver(ctx context.Context) {
 	prev := p.handover.predecessor
 	if prev == nil {
 		return
 	}
 	prev.sockets = nil // zone.Listen closed them
-	// This comes before the old process may end. When it ends, it removes the pid file if that
-	// still names the old process, and could otherwise remove ours.
+	// Record the PID first. On exit, the predecessor removes the PID file if it still has the old
+	// PID, and could otherwise remove the new one.
 	p.recordPID()
 	err := prev.confirmServing()
 	if err != nil {
-		// It ended by itself, or is stuck: both ways we serve.
+		// The predecessor has exited or is stuck. Either way, this process serves.
 		p.logger.Warn("predecessor not told that it may end", "pid", prev.pid, "error", err)
 	}
 	p.tasks.Go(func() {
@@ -128,8 +130,8 @@ func (p *process) finishTakeOver(ctx context.Context) {
 	})
 }
 
-// succeed starts what brings a successor and what lets it take over; both end
-// with ctx.
+// enableReloads starts the goroutines that launch successors and hand over to them. They run until
+// ctx is done.
 func (p *process) enableReloads(ctx context.Context) error {
 	var err error
 	if p.handover.listener, err = listenForSuccessor(p.config.DataDir); errors.Is(err, errors.ErrUnsupported) {
@@ -146,12 +148,12 @@ func (p *process) enableReloads(ctx context.Context) error {
 	return nil
 }
 
-// takeSuccessors hands over to whoever asks, one at a time, until one serves.
+// acceptSuccessors hands over to processes that connect, one at a time, until one of them serves.
 func (p *process) acceptSuccessors(ctx context.Context) {
 	for {
 		conn, err := p.handover.listener.AcceptUnix()
 		if err != nil {
-			return // closed
+			return // the listener was closed
 		}
 		stop := context.AfterFunc(ctx, func() { conn.Close() })
 		p.handover.isHandingOver.Store(true)
@@ -159,8 +161,8 @@ func (p *process) acceptSuccessors(ctx context.Context) {
 		p.handover.isHandingOver.Store(false)
 		stop()
 		if err == nil {
-			// Left open: that it closes tells the successor that nothing is answered
-			// from here any more.
+			// Keep the connection open. Closing it tells the successor that this process has
+			// stopped answering.
 			p.handover.successorConn = conn
 			close(p.handover.completed)
 			return
@@ -177,7 +179,7 @@ func (p *process) acceptSuccessors(ctx context.Context) {
 	}
 }
 
-// handOver gives the node to a successor and returns once that one serves.
+// handOver passes the node to the successor on conn, and returns once the successor serves.
 func (p *process) handOver(conn *net.UnixConn) error {
 	conn.SetReadDeadline(time.Now().Add(drainTimeout))
 	m, file, err := receiveHandoverMessage(conn)
@@ -195,7 +197,8 @@ func (p *process) handOver(conn *net.UnixConn) error {
 		reason := fmt.Sprintf("hand-over %q of version %d is not supported: stop this process and start the other", m.Kind, m.Version)
 		return errors.Join(errors.New(reason), sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
-	// A process that has left the cluster needs any successor, or its DNS answers grow stale.
+	// A process that has left the cluster accepts any successor, because its DNS answers would
+	// otherwise grow stale.
 	if err := checkSuccessorKEKs(p.node.State(), p.keks, m.KEKs); err != nil && m.KEKs != nil && !p.needsSuccessor() {
 		return errors.Join(err, sendHandoverMessage(conn, handoverMessage{Kind: msgRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
 	}
@@ -225,7 +228,7 @@ func (p *process) handOver(conn *net.UnixConn) error {
 	if m.Kind != msgServing {
 		return fmt.Errorf("it said %q before it served", m.Kind)
 	}
-	// systemd follows the successor from now on (sd_notify(3)).
+	// Make systemd track the successor from now on (sd_notify(3)).
 	if err := sdNotify(fmt.Sprintf("MAINPID=%d", m.PID)); err != nil {
 		p.logger.Warn("service manager not told", "error", err)
 	}
@@ -233,11 +236,13 @@ func (p *process) handOver(conn *net.UnixConn) error {
 	return nil
 }
 
-// awaitServing waits until the new process answers. When the new process is ready, this one stops
-// reading the sockets. If the new process then takes too long, this one reads them again, and both
-// answer.
+// awaitServing waits until the successor answers DNS. Once the successor is ready, this process
+// stops reading the sockets. If the successor then takes too long, this process resumes reading,
+// and both answer.
 func (p *process) awaitServing(conn *net.UnixConn) (m handoverMessage, err error) {
-	conn.SetReadDeadline(time.Time{}) // a large state takes its time; should it end, so does the connection
+	// Loading a large state is slow, so there is no deadline. If the successor exits, the
+	// connection closes.
+	conn.SetReadDeadline(time.Time{})
 	if m, _, err = receiveHandoverMessage(conn); err != nil || m.Kind != msgReady {
 		return m, err
 	}
@@ -263,12 +268,14 @@ func (p *process) awaitServing(conn *net.UnixConn) (m handoverMessage, err error
 	return m, err
 }
 
-// wantSuccessors asks for a new process at SIGHUP. It asks again and again while only a new process
-// can help: if the node is fenced off, or if a new process took over the data directory and died.
+// startSuccessorsAsNeeded starts a successor on SIGHUP. It also starts successors repeatedly, with
+// backoff, while only a new process can help: when the node is fenced, or when a successor took
+// over the data directory and died.
 //
-// If this program is too old for the cluster's data, and no newer one takes over, this process ends. Its
-// answers would grow old forever, while other nodes have the right ones. The supervisor then starts
-// what is installed, which says what to install, or answers.
+// If this release is too old for the cluster's data and no newer one takes over, it ends the
+// process, whose answers would otherwise stay stale forever while other nodes serve current ones.
+// The supervisor then starts the installed program, which either serves or reports which release to
+// install.
 func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 	fenced := p.node.Fenced()
 	backoff := minSuccessorBackoff
@@ -282,7 +289,7 @@ func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 		case <-p.handover.hangup:
 			backoff = minSuccessorBackoff
 			if !p.needsSuccessor() && p.runConfigCheck(ctx) != nil {
-				continue // the check "configuration" says why
+				continue // the "configuration" health check reports the error
 			}
 		case <-fenced:
 			fenced = nil
@@ -324,8 +331,8 @@ func (p *process) needsSuccessor() bool {
 	}
 }
 
-// startSuccessor starts this program anew, or asks the supervisor to. It does
-// nothing while a successor is on its way.
+// startSuccessor starts a new process of the installed program, or asks the supervisor to. It
+// starts none while an earlier successor is still running.
 func (p *process) startSuccessor() error {
 	if p.handover.supervisorPipe != nil {
 		_, err := p.handover.supervisorPipe.Write([]byte{'\n'})
@@ -334,7 +341,7 @@ func (p *process) startSuccessor() error {
 	if !p.handover.isSuccessorStarting.CompareAndSwap(false, true) {
 		return nil
 	}
-	// The path, not the file that runs: an upgrade has put another one there.
+	// Run the program by its path, where an upgrade may have installed a new file.
 	program, err := os.Executable()
 	if err != nil {
 		p.handover.isSuccessorStarting.Store(false)
@@ -349,7 +356,7 @@ func (p *process) startSuccessor() error {
 	p.logger.Info("successor started", "pid", cmd.Process.Pid)
 	p.problems.set("reload", nil)
 	go func() {
-		// Its end after it took over is not seen here: this process is gone by then.
+		// Wait returns only if the successor failed. After a handover, this process exits first.
 		err := cmd.Wait()
 		p.handover.isSuccessorStarting.Store(false)
 		p.reportProblem("reload", fmt.Errorf("the last reload failed, and this node runs as before: the new process ended before it took over (%v): see the log", err))
@@ -361,13 +368,13 @@ func (p *process) startSuccessor() error {
 	return nil
 }
 
-// release stops everything but DNS. First the node hands over leadership, so that the cluster can go on
-// writing. Then running requests end, and the log and the node link close.
+// releaseNode stops everything except DNS. It first transfers leadership, so that the cluster can
+// keep accepting writes. It then drains requests and closes the log and the peer connections.
 func (p *process) releaseNode() error {
 	if p.handover.released.Swap(true) {
 		return nil
 	}
-	ctx := context.Background() // the one that ended is why we stop
+	ctx := context.Background() // the process's own context may already be done
 	var errs []error
 	if p.node != nil && p.node.Leader() == p.config.ID {
 		transferCtx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)

@@ -18,18 +18,20 @@ import (
 	"authd/internal/leader"
 )
 
-// publicCertificate is the certificate that a CA issued for all nodes.
+// A publicCertCache holds the decrypted form of the publicly trusted certificate that all nodes
+// share.
 type publicCertCache struct {
 	node   *cluster.Node
 	logger *slog.Logger
 
-	mu      sync.Mutex // guards what follows
-	sealed  []byte     // what current was read from
+	mu      sync.Mutex // guards the fields below
+	sealed  []byte     // the ciphertext from which current was decrypted
 	current *tls.Certificate
-	failed  bool // sealed could not be opened; the key-encryption key may still arrive
+	failed  bool // decryption failed; retried because the KEK may still arrive
 }
 
-// get gives the certificate for a host. nil: it is for others, or there is none.
+// forHost returns the certificate if there is one and it is valid for host. Otherwise it returns
+// nil.
 func (cache *publicCertCache) forHost(host string) *tls.Certificate {
 	if c := cache.load(); c != nil && c.Leaf.VerifyHostname(host) == nil {
 		return c
@@ -37,7 +39,7 @@ func (cache *publicCertCache) forHost(host string) *tls.Certificate {
 	return nil
 }
 
-// any gives the certificate; nil: there is none.
+// load returns the current certificate, or nil if there is none.
 func (cache *publicCertCache) load() *tls.Certificate {
 	secret, _ := cache.node.State().Nodes().Secret(leader.CertificateSecretName)
 	cache.mu.Lock()
@@ -76,12 +78,12 @@ func (cache *publicCertCache) decrypt() (*tls.Certificate, error) {
 
 const (
 	httpsPort = 443
-	// webPoll is how often a node without a public certificate sees whether there is one.
+	// publicCertPollInterval is how often a node without a public certificate checks for one.
 	publicCertPollInterval = time.Second
 )
 
-// serveWeb answers at port 443 as soon as there is a public certificate: the API by its name, and the pages by all others. If another program has
-// the port, such as a proxy, it keeps it.
+// serveHTTPS serves the API and the pages on port 443, once there is a public certificate and until
+// ctx is done. If another program, such as a proxy, has the port, it returns.
 func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages http.Handler) {
 	for p.publicCert.load() == nil {
 		select {
@@ -109,7 +111,8 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 	}
 }
 
-// webHandler has the API at api.P, and the pages at setup.P and all other names.
+// A hostRouter sends requests whose host name begins with "api." to the API, and all others to the
+// pages.
 type hostRouter struct {
 	*apiserver.Handler
 	pages http.Handler

@@ -8,7 +8,8 @@ import (
 	"authd/internal/webhook"
 )
 
-// newWebhooks gives this node what sends events, when it leads, and test messages.
+// newWebhooks returns the node's webhook sender, which sends test messages and, on the leader,
+// delivers events.
 func (p *process) newWebhooks() *events.Webhooks {
 	allow := p.config.Webhooks.Allow
 	if p.config.Bootstrap.VerificationOff {
