@@ -24,7 +24,7 @@ func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateReq
 	}
 	accountKey, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed[:])
 	if err != nil {
-		return result, fmt.Errorf("making the key of the account at the CA: %w", err)
+		return result, fmt.Errorf("derive ACME account key: %w", err)
 	}
 	client := &acme.Client{Key: accountKey, DirectoryURL: r.CA, UserAgent: "authd/" + buildinfo.String()}
 	result.Chain, result.Key, err = orderCertificate(ctx, client, r)
@@ -38,7 +38,7 @@ func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateReq
 // the key in PKCS #8 form.
 func orderCertificate(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (chain [][]byte, key []byte, err error) {
 	if _, err := ca.Register(ctx, &acme.Account{}, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
-		return nil, nil, fmt.Errorf("opening an account at the CA: %w", err)
+		return nil, nil, fmt.Errorf("register ACME account: %w", err)
 	}
 	var hosts []string
 	for _, n := range r.Names {
@@ -46,13 +46,13 @@ func orderCertificate(ctx context.Context, ca *acme.Client, r leader.Certificate
 	}
 	order, err := ca.AuthorizeOrder(ctx, acme.DomainIDs(hosts...))
 	if err != nil {
-		return nil, nil, fmt.Errorf("ordering a certificate: %w", err)
+		return nil, nil, fmt.Errorf("create ACME order: %w", err)
 	}
 	if err := completeChallenges(ctx, ca, order, r); err != nil {
 		return nil, nil, err
 	}
 	if order, err = ca.WaitOrder(ctx, order.URI); err != nil {
-		return nil, nil, fmt.Errorf("waiting for the CA: %w", err)
+		return nil, nil, fmt.Errorf("wait for ACME order: %w", err)
 	}
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -63,7 +63,7 @@ func orderCertificate(ctx context.Context, ca *acme.Client, r leader.Certificate
 		return nil, nil, err
 	}
 	if chain, _, err = ca.CreateCertFromOrder(ctx, order, csr, true); err != nil {
-		return nil, nil, fmt.Errorf("getting the certificate from the CA: %w", err)
+		return nil, nil, fmt.Errorf("finalize ACME order: %w", err)
 	}
 	key, err = x509.MarshalPKCS8PrivateKey(private)
 	return chain, key, err
@@ -76,7 +76,7 @@ func completeChallenges(ctx context.Context, ca *acme.Client, order *acme.Order,
 	for _, url := range order.AuthzURLs {
 		authz, err := ca.GetAuthorization(ctx, url)
 		if err != nil {
-			return fmt.Errorf("asking the CA what it wants to see: %w", err)
+			return fmt.Errorf("get ACME authorization: %w", err)
 		}
 		for _, c := range authz.Challenges {
 			if authz.Status != acme.StatusValid && c.Type == "dns-01" {
@@ -95,10 +95,10 @@ func completeChallenges(ctx context.Context, ca *acme.Client, order *acme.Order,
 	}
 	for url, c := range pending {
 		if _, err := ca.Accept(ctx, c); err != nil {
-			return fmt.Errorf("asking the CA to look: %w", err)
+			return fmt.Errorf("accept ACME challenge: %w", err)
 		}
 		if _, err := ca.WaitAuthorization(ctx, url); err != nil {
-			return fmt.Errorf("the CA did not accept the proof: %w", err)
+			return fmt.Errorf("CA rejected the ACME challenge: %w", err)
 		}
 	}
 	return nil

@@ -17,7 +17,7 @@ const backupMarkerFile = "backup-saved"
 func (m *backupMarker) RecordBackup(at time.Time, kek uint16) error {
 	file := filepath.Join(m.dir, backupMarkerFile)
 	if err := os.WriteFile(file+".new", fmt.Appendln(nil, at.Unix(), kek), 0o600); err != nil {
-		return fmt.Errorf("noting a backup: %w", err)
+		return fmt.Errorf("record backup time: %w", err)
 	}
 	return os.Rename(file+".new", file)
 }

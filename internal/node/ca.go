@@ -39,20 +39,20 @@ func OpenCA(dir, clusterName string) (*CA, error) {
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
 	if errors.Is(err, os.ErrNotExist) {
 		if err := createCA(certPath, keyPath, clusterName); err != nil {
-			return nil, fmt.Errorf("making a CA: %w", err)
+			return nil, fmt.Errorf("create CA: %w", err)
 		}
 		pair, err = tls.LoadX509KeyPair(certPath, keyPath)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("opening the CA: %w", err)
+		return nil, fmt.Errorf("open CA: %w", err)
 	}
 	key, ok := pair.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok || !pair.Leaf.IsCA {
-		return nil, fmt.Errorf("opening the CA: %s is not an authd CA", certPath)
+		return nil, fmt.Errorf("open CA: %s is not an authd CA", certPath)
 	}
 	text, err := os.ReadFile(certPath)
 	if err != nil {
-		return nil, fmt.Errorf("opening the CA: %w", err)
+		return nil, fmt.Errorf("open CA: %w", err)
 	}
 	return &CA{cert: pair.Leaf, key: key, pem: text}, nil
 }
@@ -86,18 +86,18 @@ func (ca *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string)
 	if _, err := tls.LoadX509KeyPair(certPath, keyPath); err == nil {
 		return nil
 	} else if !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("certificate of %s: %w", id, err)
+		return fmt.Errorf("load certificate of %s: %w", id, err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return fmt.Errorf("certificate of %s: %w", id, err)
+		return fmt.Errorf("generate key of %s: %w", id, err)
 	}
 	der, err := cluster.IssueCertificate(ca.cert, ca.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLifetime))
 	if err != nil {
 		return err // already names the node
 	}
 	if err := writeKeyPair(certPath, keyPath, der, key); err != nil {
-		return fmt.Errorf("certificate of %s: %w", id, err)
+		return fmt.Errorf("write certificate of %s: %w", id, err)
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func (ca *CA) WriteSealed(path string, keks keys.KEKStore) error {
 func readSealedCA(path string) (sealed nodes.CA, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return sealed, fmt.Errorf("reading bootstrap.authority_file: %w", err)
+		return sealed, fmt.Errorf("read bootstrap.authority_file: %w", err)
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch block.Type {
@@ -155,7 +155,7 @@ func readSealedCA(path string) (sealed nodes.CA, err error) {
 		}
 	}
 	if len(sealed.Certificate) == 0 || len(sealed.SealedKey) == 0 {
-		return sealed, fmt.Errorf("reading bootstrap.authority_file: %s holds no certificate with its sealed key: take it from the directory of authd start --files", path)
+		return sealed, fmt.Errorf("read bootstrap.authority_file: %s lacks the certificate or its sealed key: copy it from the directory of authd start --files", path)
 	}
 	return sealed, nil
 }

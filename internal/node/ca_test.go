@@ -63,26 +63,26 @@ func TestPeersVerifyEachOtherByNodeID(t *testing.T) {
 	dir := t.TempDir()
 	node1, node2 := newPeerTLSConfig(t, dir, "node-1"), newPeerTLSConfig(t, dir, "node-2")
 	if s, c := handshake(t, node1, node2, "node-1"); s != nil || c != nil {
-		t.Errorf("node-2 to node-1: server %v, client %v", s, c)
+		t.Errorf("handshake from node-2 to node-1: server error %v, client error %v, want none", s, c)
 	}
 	if _, c := handshake(t, node1, node2, "node-3"); c == nil {
-		t.Error("node-1 passed for node-3")
+		t.Error("client accepted node-1's certificate for node-3, want an error")
 	}
 }
 
 func TestPeerFromAnotherCAIsRejected(t *testing.T) {
 	ours, theirs := newPeerTLSConfig(t, t.TempDir(), "node-1"), newPeerTLSConfig(t, t.TempDir(), "node-1")
 	if s, c := handshake(t, ours, theirs, "node-1"); s == nil && c == nil {
-		t.Error("a certificate of another CA was taken")
+		t.Error("handshake between different CAs succeeded, want an error")
 	}
 	foreign := theirs.Clone()
 	foreign.RootCAs = ours.RootCAs // it trusts us, but we must not trust it
 	if s, _ := handshake(t, ours, foreign, "node-1"); s == nil {
-		t.Error("a client with a certificate of another CA was taken")
+		t.Error("server accepted a client certificate from another CA, want an error")
 	}
 	foreign.GetClientCertificate = nil
 	if s, _ := handshake(t, ours, foreign, "node-1"); s == nil {
-		t.Error("a client without a certificate was taken")
+		t.Error("server accepted a client without a certificate, want an error")
 	}
 }
 
@@ -94,6 +94,6 @@ func TestOpenCARecoversFromInterruptedWrite(t *testing.T) {
 	newPeerTLSConfig(t, dir, "node-1")
 	info, err := os.Stat(filepath.Join(dir, "node-1.key"))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the key's mode is %v (%v)", info.Mode(), err)
+		t.Errorf("mode of the node's key = %v (error %v), want 0600", info.Mode(), err)
 	}
 }

@@ -163,7 +163,7 @@ func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, err
 		return nil, err
 	}
 	if err := c.resolvePaths(filepath.Dir(configPath)); err != nil {
-		return nil, fmt.Errorf("reading configuration: %w", err)
+		return nil, fmt.Errorf("resolve configuration paths: %w", err)
 	}
 	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)

@@ -160,7 +160,7 @@ func (c *nodeConfig) checkBootstrap() error {
 			return err
 		}
 		if seen[m.ID] {
-			return fmt.Errorf("%s.id: %q is there twice", key, m.ID)
+			return fmt.Errorf("%s.id: duplicate ID %q", key, m.ID)
 		}
 		seen[m.ID] = true
 		includesSelf = includesSelf || m.ID == c.ID
@@ -177,13 +177,13 @@ func (c *nodeConfig) checkBootstrap() error {
 		return errors.New("bootstrap.cluster_id: missing beside bootstrap.members")
 	}
 	if b.DemoDNS.IsValid() && (!b.VerificationOff || !b.DemoDNS.Addr().IsLoopback() || b.DemoDNS.Port() == 0) {
-		return fmt.Errorf("bootstrap.demo_dns: %s is not for this node: only authd dev plays a customer's DNS, on loopback; leave the key out", b.DemoDNS)
+		return fmt.Errorf("bootstrap.demo_dns: %s is not for this node: only authd dev simulates a customer's DNS, on loopback; remove the key", b.DemoDNS)
 	}
 	if !b.VerificationOff {
 		return nil
 	}
 	if a, ok := c.publicListener(); ok {
-		return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that others can reach must prove its domains", a)
+		return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that other machines can reach must verify its domains", a)
 	}
 	return nil
 }

@@ -59,13 +59,13 @@ func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
 	}
 	dir := filepath.Dir(file)
 	if want := filepath.Join(dir, "data"); c.DataDir != want {
-		t.Errorf("data_dir is %s, not %s", c.DataDir, want)
+		t.Errorf("DataDir = %s, want %s", c.DataDir, want)
 	}
 	if want := filepath.Join(dir, "kek"); c.Keys.KEKFile != want {
-		t.Errorf("kek_file is %s, not %s", c.Keys.KEKFile, want)
+		t.Errorf("KEKFile = %s, want %s", c.Keys.KEKFile, want)
 	}
 	if c.PIDFile != "" {
-		t.Errorf("pid_file is %s, and was not set", c.PIDFile)
+		t.Errorf("PIDFile = %s, want it to stay empty", c.PIDFile)
 	}
 }
 
@@ -74,61 +74,61 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		edits []string
 		want  string // FILE is replaced by the file's path
 	}{
-		"unknown key":           {[]string{"[dns]\n", "[dns]\nlistne = []\n"}, `FILE:9:1: unknown key "dns.listne"`},
-		"unknown table":         {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"}, `FILE:8:2: unknown key "dsn"`},
-		"syntax":                {[]string{"[dns]\n", "[dns\n"}, "FILE:8:5: "},
-		"wrong type":            {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"}, `FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
-		"no list":               {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
-		"not an address":        {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
-		"not a duration":        {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
-		"not a size":            {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
-		"missing key":           {[]string{`id       = "node-1"`, ""}, "id: missing"},
-		"missing list":          {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
-		"bad id":                {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
-		"plain HTTP off loop":   {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not loopback"},
-		"half a pair":           {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: give both"},
-		"not among members":     {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
-		"bad token hash":        {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
-		"no cluster id":         {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
-		"unproven in public":    {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
-		"unproven pages":        {[]string{"[link]\n", "[pages]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[link]\n", "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:443"},
-		"pages in the open":     {[]string{"[link]\n", "[pages]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[link]\n"}, "pages.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set pages.cert_file"},
-		"half a pair for pages": {[]string{"[link]\n", "[pages]\nkey_file = \"key.pem\"\n[link]\n"}, "pages.cert_file and pages.key_file: give both"},
-		"proxy without length":  {[]string{"[link]\n", "[pages]\nproxies = [\"192.0.2.1\"]\n[link]\n"}, "pages.proxies: "},
-		"the demo in public":    {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
-		"a customer to play":    {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
-		"a customer elsewhere":  {[]string{"[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
-		"link without a host":   {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `link.listen: ":7301" is not host:port`},
-		"too much stock":        {[]string{"[keys]\n", "[keys]\nstock = 501\n"}, "keys.stock: 501 is not between 1 and 500"},
-		"no stock":              {[]string{"[keys]\n", "[keys]\nstock = 0\n"}, "keys.stock: 0 is not between 1 and 500"},
-		"too many workers":      {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
-		"negative rate":         {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomain = -1\n[dns]\n"}, "dns.rate_limit.nxdomain: -1 is not between 0 and"},
-		"bits behind a prefix":  {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
-		"unknown log level":     {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
-		"unknown log format":    {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
-		"secret is not there":   {[]string{`"key.pem"`, `"key2.pem"`}, "link.key_file: "},
-		"negative catch-up":     {[]string{"[dns]\n", "[dns]\ncatch_up = \"-1s\"\n"}, "dns.catch_up: -1s is negative"},
-		"negative timeout":      {[]string{"[dns]\n", "[verify]\ntimeout = \"-1s\"\n[dns]\n"}, "verify.timeout: -1s is negative"},
-		"signed name":           {[]string{"[dns]\n", "[verify]\nsigned = \"a..test\"\n[dns]\n"}, "verify.signed: parsing name \"a..test\""},
-		"member twice":          {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: "node-1" is there twice`},
-		"half a token hash":     {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
-		"id that ends in a -":   {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
-		"long id":               {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
-		"audit for an hour":     {[]string{"[dns]\n", "[audit]\nkeep = \"1h\"\n[dns]\n"}, "audit.keep: 1h0m0s is less than a day"},
-		"negative audit":        {[]string{"[dns]\n", "[audit]\nkeep = \"-48h\"\n[dns]\n"}, "audit.keep: -48h0m0s is less than a day"},
-		"days that are none":    {[]string{"[dns]\n", "[audit]\nkeep = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
-		"days without end":      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
-		"days without a unit":   {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
-		"audit of a file":       {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
+		"unknown key":                        {[]string{"[dns]\n", "[dns]\nlistne = []\n"}, `FILE:9:1: unknown key "dns.listne"`},
+		"unknown table":                      {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"}, `FILE:8:2: unknown key "dsn"`},
+		"syntax":                             {[]string{"[dns]\n", "[dns\n"}, "FILE:8:5: "},
+		"wrong type":                         {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"}, `FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
+		"string instead of list":             {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
+		"not an address":                     {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
+		"not a duration":                     {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
+		"not a size":                         {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
+		"missing key":                        {[]string{`id       = "node-1"`, ""}, "id: missing"},
+		"missing list":                       {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
+		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
+		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not loopback"},
+		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: give both"},
+		"not among members":                  {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
+		"bad token hash":                     {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"no cluster id":                      {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
+		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
+		"verification off with public pages": {[]string{"[link]\n", "[pages]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[link]\n", "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:443"},
+		"pages without TLS":                  {[]string{"[link]\n", "[pages]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[link]\n"}, "pages.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set pages.cert_file"},
+		"pages key without certificate":      {[]string{"[link]\n", "[pages]\nkey_file = \"key.pem\"\n[link]\n"}, "pages.cert_file and pages.key_file: give both"},
+		"proxy without length":               {[]string{"[link]\n", "[pages]\nproxies = [\"192.0.2.1\"]\n[link]\n"}, "pages.proxies: "},
+		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
+		"demo DNS with verification on":      {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
+		"demo DNS off loopback":              {[]string{"[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
+		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `link.listen: ":7301" is not host:port`},
+		"too much stock":                     {[]string{"[keys]\n", "[keys]\nstock = 501\n"}, "keys.stock: 501 is not between 1 and 500"},
+		"no stock":                           {[]string{"[keys]\n", "[keys]\nstock = 0\n"}, "keys.stock: 0 is not between 1 and 500"},
+		"too many workers":                   {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
+		"negative rate":                      {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomain = -1\n[dns]\n"}, "dns.rate_limit.nxdomain: -1 is not between 0 and"},
+		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
+		"unknown log level":                  {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
+		"unknown log format":                 {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
+		"missing key file":                   {[]string{`"key.pem"`, `"key2.pem"`}, "link.key_file: "},
+		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up = \"-1s\"\n"}, "dns.catch_up: -1s is negative"},
+		"negative timeout":                   {[]string{"[dns]\n", "[verify]\ntimeout = \"-1s\"\n[dns]\n"}, "verify.timeout: -1s is negative"},
+		"signed name":                        {[]string{"[dns]\n", "[verify]\nsigned = \"a..test\"\n[dns]\n"}, "verify.signed: parsing name \"a..test\""},
+		"duplicate member":                   {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: duplicate ID "node-1"`},
+		"short token hash":                   {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
+		"long id":                            {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
+		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nkeep = \"1h\"\n[dns]\n"}, "audit.keep: 1h0m0s is less than a day"},
+		"negative audit retention":           {[]string{"[dns]\n", "[audit]\nkeep = \"-48h\"\n[dns]\n"}, "audit.keep: -48h0m0s is less than a day"},
+		"fractional days":                    {[]string{"[dns]\n", "[audit]\nkeep = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
+		"too many days":                      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
+		"days without a unit":                {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
+		"audit size too small":               {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := writeTestConfig(t, c.edits...)
 			_, err := LoadConfig(file)
 			if err == nil {
-				t.Fatal("the file was taken")
+				t.Fatal("LoadConfig() succeeded, want an error")
 			}
 			if want := strings.ReplaceAll(c.want, "FILE", file); !strings.Contains(err.Error(), want) {
-				t.Errorf("error\n  %v\nhas no\n  %s", err, want)
+				t.Errorf("LoadConfig() error:\n  %v\nwant it to contain:\n  %s", err, want)
 			}
 		})
 	}
@@ -141,7 +141,7 @@ func TestConfigSignedZone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := c.Verify.signedZone().String(); got != want {
-			t.Errorf("%q is %q, want %q", text, got, want)
+			t.Errorf("signedZone() for %q = %q, want %q", text, got, want)
 		}
 	}
 }
@@ -149,16 +149,16 @@ func TestConfigSignedZone(t *testing.T) {
 func TestConfigAuditRetention(t *testing.T) {
 	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
 	if err != nil || time.Duration(c.Audit.Retention) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
-		t.Errorf("%+v, %v", c, err)
+		t.Errorf("LoadConfig() = %+v, %v, want an audit retention of 400 days and 20 GiB", c, err)
 	}
 	if c, err = LoadConfig(writeTestConfig(t)); err != nil || c.Audit != (auditConfig{}) {
-		t.Errorf("something is removed though nobody asked: %+v, %v", c, err)
+		t.Errorf("LoadConfig() without [audit] = %+v, %v, want no audit limits", c, err)
 	}
 }
 
 func TestConfigMayBeginWithAByteOrderMark(t *testing.T) {
 	if _, err := LoadConfig(writeTestConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
-		t.Error(err)
+		t.Errorf("LoadConfig() with a byte order mark: %v", err)
 	}
 }
 
@@ -188,7 +188,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
 		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
-		t.Errorf("got\n%s, want\n%s", got, want)
+		t.Errorf("parsed addresses:\n%swant:\n%s", got, want)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 		}
 		err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard})
 		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") || !strings.Contains(err.Error(), "chmod 600") {
-			t.Errorf("%s with mode 0604: %v", name, err)
+			t.Errorf("serve --check with %s in mode 0604 = %v, want an error with the mode and the remedy", name, err)
 		}
 	}
 }
@@ -217,19 +217,19 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	keks, err := p.readFiles()
 	if err != nil || len(p.fileErrs) != 3 || !strings.Contains(p.fileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.fileErrs[1].Error(), "api.cert_file") ||
 		!strings.Contains(p.fileErrs[2].Error(), "pages.login.client_secret_file") {
-		t.Fatalf("lacks %v, %v", p.fileErrs, err)
+		t.Fatalf("readFiles() recorded %v and returned %v, want errors for the KEK, API certificate and client secret, and nil", p.fileErrs, err)
 	}
 	if versions := keks.Versions(); len(versions) != 0 {
-		t.Errorf("it holds %v", versions)
+		t.Errorf("KEK versions without a file = %v, want none", versions)
 	}
 	if err := keys.CreateKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	if versions := keks.Versions(); len(versions) != 1 {
-		t.Errorf("the file is there, and it holds %v", versions)
+		t.Errorf("KEK versions after creating the file = %v, want one", versions)
 	}
 	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepare(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
-		t.Errorf("taking over: %v", err)
+		t.Errorf("prepare() for a takeover = %v, want an error about api.cert_file", err)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
-		t.Errorf("with --check: %v", err)
+		t.Errorf("serve --check = %v, want an error about de.json", err)
 	}
 	c, err := LoadConfig(file)
 	if err != nil {
@@ -252,7 +252,7 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
 	if _, err := p.readFiles(); err != nil || strings.Contains(fmt.Sprint(p.fileErrs), "words") {
-		t.Errorf("it does not start, or does not take over: %v, %v", err, p.fileErrs)
+		t.Errorf("readFiles() returned %v and recorded %v, want no error about translations", err, p.fileErrs)
 	}
 }
 
@@ -272,7 +272,7 @@ func TestConfigRejectsWorldWritablePaths(t *testing.T) {
 		}
 		_, err := LoadConfig(file)
 		if err == nil || !strings.Contains(err.Error(), key+": everybody on this machine can write") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("LoadConfig() with world-writable %s = %v, want a permissions error", name, err)
 		}
 	}
 }
@@ -289,7 +289,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUpTimeout {
-		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
+		t.Errorf("example's dns.catch_up = %s, want the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	}
 	var walk func(typ reflect.Type, table string) // table is a prefix such as "" or "dns."
 	walk = func(typ reflect.Type, table string) {
@@ -298,7 +298,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 			key := f.Tag.Get("toml")
 			switch {
 			case key == "":
-				t.Errorf("field %s of %s has no key", f.Name, typ.Name())
+				t.Errorf("field %s of %s has no toml tag", f.Name, typ.Name())
 			case f.Type.Kind() == reflect.Struct && f.Type != reflect.TypeFor[netip.AddrPort]():
 				if !strings.Contains(string(text), "\n["+table+key+"]\n") {
 					t.Errorf("%s has no table [%s%s]", example, table, key)
@@ -319,7 +319,7 @@ func TestEmptyExemptListOverridesLoopbackDefault(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := c.DNS.RateLimit.Exempt == nil; got != want {
-			t.Errorf("%q: loopback exempt %t, want %t", text, got, want)
+			t.Errorf("parseConfig(%q): loopback exempt = %t, want %t", text, got, want)
 		}
 	}
 }
@@ -332,10 +332,10 @@ func FuzzParseConfig(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		c, err := parseConfig("node.toml", text)
 		if (c == nil) == (err == nil) {
-			t.Fatalf("configuration %v with error %v", c, err)
+			t.Fatalf("parseConfig() = %v, %v, want exactly one to be nil", c, err)
 		}
 		if err != nil && !strings.HasPrefix(err.Error(), "node.toml:") {
-			t.Fatalf("an error without the file: %v", err)
+			t.Fatalf("parseConfig() error = %v, want it to begin with the file name", err)
 		}
 	})
 }
@@ -344,13 +344,13 @@ func TestByteSizes(t *testing.T) {
 	for text, want := range map[string]byteSize{"": 0, "17B": 17, "2KiB": 2048, "512MiB": 512 << 20, "3GiB": 3 << 30} {
 		var s byteSize
 		if err := s.UnmarshalText([]byte(text)); err != nil || s != want {
-			t.Errorf("%q is %d (%v), not %d", text, s, err, want)
+			t.Errorf("UnmarshalText(%q) = %d, %v, want %d", text, s, err, want)
 		}
 	}
 	for _, text := range []string{"3", "3GB", "-1B", "9999999999GiB", "GiB", "1.5GiB"} {
 		var s byteSize
 		if err := s.UnmarshalText([]byte(text)); err == nil {
-			t.Errorf("%q was taken as %d", text, s)
+			t.Errorf("UnmarshalText(%q) = %d, want an error", text, s)
 		}
 	}
 }

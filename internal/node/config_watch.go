@@ -86,7 +86,7 @@ func (cp *configProblems) publishLocked() {
 // reportProblem logs err and records it as the problem of component. A nil err clears the problem.
 func (p *process) reportProblem(component string, err error) {
 	if err != nil {
-		p.logger.Error("this node answers DNS, and cannot do all else that it should", "error", err)
+		p.logger.Error("node is degraded but still serves DNS", "error", err)
 	}
 	p.problems.set(component, err)
 }

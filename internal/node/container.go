@@ -32,7 +32,7 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 	child := exec.Command(program, os.Args[1:]...)
 	child.Stdout, child.Stderr = cmdenv.RawWriter(env.Stdout), cmdenv.RawWriter(env.Stderr)
 	if err := child.Start(); err != nil {
-		return fmt.Errorf("starting the node: %w", err)
+		return fmt.Errorf("start node: %w", err)
 	}
 	exits := make(chan processExit)
 	go reapChildren(exits)
@@ -44,7 +44,7 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 			// Signal all other processes, as systemd does, because two run the node during a
 			// reload.
 			if err := unix.Kill(-1, unix.SIGTERM); err != nil && !errors.Is(err, unix.ESRCH) {
-				return fmt.Errorf("stopping the node: %w", err)
+				return fmt.Errorf("stop node: %w", err)
 			}
 		case <-hangup:
 			// The serving process writes its PID to the lock file.
@@ -53,7 +53,7 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 				pid = child.Process.Pid
 			}
 			if err := unix.Kill(pid, unix.SIGHUP); err != nil && !errors.Is(err, unix.ESRCH) {
-				return fmt.Errorf("passing on a signal: %w", err)
+				return fmt.Errorf("forward SIGHUP: %w", err)
 			}
 		case e := <-exits:
 			childRunning = childRunning && e.pid != child.Process.Pid
@@ -61,7 +61,7 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 				continue
 			}
 			if e.status != 0 {
-				return fmt.Errorf("the node's process ended: %s", e)
+				return fmt.Errorf("node process exited: %s", e)
 			}
 			return nil
 		}

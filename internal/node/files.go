@@ -208,7 +208,7 @@ func (c *ClusterFiles) loadOrCreateManifest() (manifest clusterManifest, isNew b
 func (c *ClusterFiles) writeBackupFiles() error {
 	recipient, err := ensureBackupRecipient(filepath.Join(c.Dir, "backup.key"))
 	if err != nil {
-		return fmt.Errorf("making the key for backups: %w", err)
+		return fmt.Errorf("create backup key: %w", err)
 	}
 	var nodes []string
 	for _, id := range c.nodeIDs() {
@@ -258,7 +258,7 @@ func (c *ClusterFiles) checkManifest(manifest clusterManifest) error {
 func EnsureKEKFile(path string) (keys.KEKStore, error) {
 	if !fileExists(path) {
 		if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
-			return nil, fmt.Errorf("making the key-encryption key: %w", err)
+			return nil, fmt.Errorf("create key-encryption key: %w", err)
 		}
 	}
 	return keys.OpenKEKFile(path)

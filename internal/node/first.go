@@ -78,10 +78,10 @@ func InstalledKEKFile() string {
 // CheckCanInstall returns an error unless this process runs as root on Linux.
 func CheckCanInstall() error {
 	if runtime.GOOS != "linux" {
-		return errors.New("a node needs Linux, and this is not Linux: to try authd here, type authd dev")
+		return errors.New("a node requires Linux: to try authd on this machine, run authd dev")
 	}
 	if os.Geteuid() != 0 {
-		return errors.New("this needs root, because DNS has port 53: type it again with sudo")
+		return errors.New("root is required to listen on port 53: run the command again with sudo")
 	}
 	return nil
 }
@@ -139,7 +139,7 @@ func primaryAddress() (netip.Addr, error) {
 func interfaceAddresses() (addrs []netip.Addr, err error) {
 	list, err := net.InterfaceAddrs()
 	if err != nil {
-		return nil, fmt.Errorf("looking for this machine's address: %w", err)
+		return nil, fmt.Errorf("list interface addresses: %w", err)
 	}
 	for _, a := range list {
 		if prefix, err := netip.ParsePrefix(a.String()); err == nil && prefix.Addr().IsGlobalUnicast() {

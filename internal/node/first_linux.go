@@ -18,7 +18,7 @@ func availableDNSAddrs(local netip.Addr) ([]string, error) {
 	}
 	addr := netip.AddrPortFrom(local, dnsPort)
 	if !canListen(ctx, addr) {
-		return nil, fmt.Errorf("port 53 of %s is taken by %s: stop that program, or let it listen on 127.0.0.1 alone. Then type the same again", local, describeUDPListener(dnsPort))
+		return nil, fmt.Errorf("port 53 of %s is in use by %s: stop that program, or make it listen only on 127.0.0.1, and run the command again", local, describeUDPListener(dnsPort))
 	}
 	return []string{addr.String()}, nil
 }

@@ -52,7 +52,7 @@ func StartLocalNode(env *cmdenv.Env) (*LocalNode, error) {
 	}
 	program, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("starting this node: %w", err)
+		return nil, fmt.Errorf("start node: %w", err)
 	}
 	ctx, stop := context.WithCancel(env.Ctx)
 	n := &LocalNode{stop: stop, startMilter: make(chan *syscall.Credential, 1), done: make(chan struct{})}
@@ -125,7 +125,7 @@ func (n *LocalNode) Wait() error {
 // enableUnit starts a systemd unit and enables it at boot.
 func enableUnit(ctx context.Context, unit string) error {
 	if out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", unit).CombinedOutput(); err != nil {
-		return fmt.Errorf("starting %s: %w\n%s\nThe log says why: journalctl -u %s", unit, err, out, strings.TrimSuffix(unit, ".service"))
+		return fmt.Errorf("start %s: %w\n%s\nFor details, run: journalctl -u %s", unit, err, out, strings.TrimSuffix(unit, ".service"))
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func EnableBackups(ctx context.Context, newToken func() (string, error)) error {
 		return err
 	}
 	if out, err := exec.CommandContext(ctx, "systemctl", "start", backupServiceUnit).CombinedOutput(); err != nil {
-		return fmt.Errorf("saving the first backup: %w\n%s\nThe log says why: journalctl -u %s", err, out, strings.TrimSuffix(backupServiceUnit, ".service"))
+		return fmt.Errorf("save first backup: %w\n%s\nFor details, run: journalctl -u %s", err, out, strings.TrimSuffix(backupServiceUnit, ".service"))
 	}
 	return nil
 }

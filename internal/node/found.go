@@ -47,7 +47,7 @@ func (p *process) bootstrap(ctx context.Context) {
 		}
 		hash, err := hex.DecodeString(b.AdminTokenHash)
 		if err != nil {
-			p.logger.Error("founding the cluster", "error", err)
+			p.logger.Error("bootstrap: invalid admin token hash", "error", err)
 			return
 		}
 		copy(token.Hash[:], hash)
@@ -56,7 +56,7 @@ func (p *process) bootstrap(ctx context.Context) {
 	if b.AuthorityFile != "" {
 		ca, err := readSealedCA(b.AuthorityFile)
 		if err != nil {
-			p.logger.Error("founding the cluster: certificates will not be renewed", "error", err)
+			p.logger.Error("bootstrap: cannot read the CA, so certificates will not be renewed", "error", err)
 		} else {
 			commands = append(commands, nodes.SetCA{CA: ca})
 		}
@@ -90,7 +90,7 @@ func (p *process) bootstrap(ctx context.Context) {
 func (p *process) rootSecretCommands() []state.Command {
 	c, err := p.bootstrapKeyring().NewRootSecret(rand.Reader)
 	if err != nil {
-		p.logger.Error("founding the cluster: backups have no seal yet", "error", err)
+		p.logger.Error("bootstrap: cannot create the root secret, so backups are not sealed yet", "error", err)
 		return nil
 	}
 	return []state.Command{c}
@@ -126,13 +126,13 @@ func (k bootstrapKeyring) NewRootSecret(random io.Reader) (nodes.PutSecret, erro
 func (p *process) proposeBootstrap(ctx context.Context, commands ...state.Command) {
 	results, _, err := p.node.Propose(ctx, cluster.Actor{ID: "bootstrap"}, commands...)
 	if err != nil {
-		p.logger.Warn("founding the cluster, trying again", "error", err)
+		p.logger.Warn("bootstrap proposal failed; retrying", "error", err)
 		return
 	}
 	for _, r := range results {
 		if r.Rejection != nil && r.Rejection.Kind != apply.KindConflict {
 			// A conflict means that another leader bootstrapped the cluster first.
-			p.logger.Error("founding the cluster", "error", r.Rejection)
+			p.logger.Error("bootstrap command rejected", "error", r.Rejection)
 		}
 	}
 }

@@ -93,7 +93,7 @@ var errDataDirLocked = errors.New("stop it first")
 // file releases the lock.
 func lockDataDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making data directory: %w", err)
+		return nil, fmt.Errorf("create data directory: %w", err)
 	}
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if errors.Is(err, unix.EROFS) {
@@ -101,7 +101,7 @@ func lockDataDir(dir string) (*os.File, error) {
 			"Linux does that to a disk with errors: see dmesg. Mount it again for writing, or replace the disk: docs/runbook.md says how", dir)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("locking data directory: %w", err)
+		return nil, fmt.Errorf("lock data directory: %w", err)
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
@@ -110,7 +110,7 @@ func lockDataDir(dir string) (*os.File, error) {
 	}
 	defer f.Close()
 	if !errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, fmt.Errorf("locking data directory: %w", err)
+		return nil, fmt.Errorf("lock data directory: %w", err)
 	}
 	holder := "another process"
 	text := make([]byte, lockFileSize)
@@ -125,7 +125,7 @@ func lockDataDir(dir string) (*os.File, error) {
 // because a truncated file could not be rewritten on a full disk.
 func writeLockPID(f *os.File) error {
 	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockFileSize-1, os.Getpid()); err != nil {
-		return fmt.Errorf("signing the lock on the data directory: %w", err)
+		return fmt.Errorf("write PID to lock file: %w", err)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func requestHandover(ctx context.Context, dir string, keks map[uint16]uint64) (*
 	// be fenced at once.
 	if free, err := freeDiskSpace(dir); err == nil && free < minHandoverDiskSpace {
 		conn.Close()
-		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, %d are needed: make room, then it is tried again", free, dir, minHandoverDiskSpace)
+		return nil, fmt.Errorf("taking over: %d bytes are free on the disk of %s, but %d are needed: free some space, and the handover will be retried", free, dir, minHandoverDiskSpace)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -192,7 +192,7 @@ func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
 	for range maxHandoverMessages {
 		m, file, err := receiveHandoverMessage(p.conn)
 		if err != nil {
-			return fmt.Errorf("the running process did not let go: %w", err)
+			return fmt.Errorf("wait for the running process to release the node: %w", err)
 		}
 		switch {
 		case m.Kind == msgSocket && file != nil:
@@ -215,7 +215,7 @@ func (p *predecessor) receiveResources(keks map[uint16]uint64) error {
 			return nil
 		}
 	}
-	return errors.New("the running process does not exit")
+	return errors.New("too many handover messages from the running process")
 }
 
 // requestPause asks the predecessor to stop reading the DNS sockets, so that it cannot send an
@@ -230,7 +230,7 @@ func (p *predecessor) requestPause() error {
 		file.Close()
 	}
 	if err == nil && m.Kind != msgPaused {
-		err = fmt.Errorf("it said %q", m.Kind)
+		err = fmt.Errorf("unexpected handover message %q", m.Kind)
 	}
 	return err
 }
@@ -331,7 +331,7 @@ func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, 
 		if file != nil {
 			file.Close()
 		}
-		return m, nil, fmt.Errorf("reading hand-over: %w", err)
+		return m, nil, fmt.Errorf("decode handover message: %w", err)
 	}
 	return m, file, nil
 }
@@ -342,7 +342,7 @@ func parseFileRights(rights []byte) (*os.File, error) {
 	}
 	messages, err := unix.ParseSocketControlMessage(rights)
 	if err != nil {
-		return nil, fmt.Errorf("reading hand-over: %w", err)
+		return nil, fmt.Errorf("parse handover control message: %w", err)
 	}
 	for i := range messages {
 		fds, err := unix.ParseUnixRights(&messages[i])

@@ -25,6 +25,6 @@ func TestHandoverSocketSupportsLongPaths(t *testing.T) {
 		}
 	}()
 	if _, err := requestHandover(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
-		t.Errorf("error %v", err)
+		t.Errorf("requestHandover() = %v, want the refusal of process 7", err)
 	}
 }

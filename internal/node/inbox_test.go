@@ -19,13 +19,13 @@ func TestDuplicateReportIsSavedOnce(t *testing.T) {
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
 	if err != nil || len(files) != 2 || !strings.HasSuffix(files[0], ".eml") || !strings.HasSuffix(files[1], ".eml") {
-		t.Errorf("%v, %v", files, err)
+		t.Errorf("saved files = %v, %v, want two .eml files", files, err)
 	}
 	if err := store.save([]byte("x"), 1<<62); err == nil || !strings.Contains(err.Error(), "free space there") {
-		t.Errorf("the disk is short: %v", err)
+		t.Errorf("save() below the disk reserve = %v, want an error about free space", err)
 	}
 	if err := (&reportStore{dir: files[0]}).save([]byte("x"), 0); err == nil {
-		t.Error("a report was saved below a file")
+		t.Error("save() with a file as the directory succeeded, want an error")
 	}
 }
 
@@ -40,16 +40,16 @@ func TestSavedReportsAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := store.save([]byte("the last"), 0); err != nil {
-		t.Error(err)
+		t.Errorf("save() of the last report that fits: %v", err)
 	}
 	if err := store.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "remove those that you have read") {
-		t.Errorf("the directory is full: %v", err)
+		t.Errorf("save() in a full directory = %v, want an error about the limit", err)
 	}
 	if err := os.Remove(big); err != nil {
 		t.Fatal(err)
 	}
 	store.countedAt = time.Now().Add(-recountInterval)
 	if err := store.save([]byte("one more"), 0); err != nil {
-		t.Errorf("there is room again: %v", err)
+		t.Errorf("save() after removing a report = %v, want nil", err)
 	}
 }

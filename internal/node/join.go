@@ -280,7 +280,7 @@ func (j JoinedNode) StartService(env *cmdenv.Env) error {
 	}
 	interrupted := err != nil && (env.Ctx.Err() != nil || cmd.ProcessState != nil && cmd.ProcessState.ExitCode() < 0) // Ctrl-C also reaches systemctl
 	if err != nil && !interrupted {
-		return fmt.Errorf("systemctl %s: %w; its log says why: journalctl -u authd-dns", strings.Join(args, " "), err)
+		return fmt.Errorf("systemctl %s: %w; for details, run: journalctl -u authd-dns", strings.Join(args, " "), err)
 	}
 	if interrupted {
 		return context.Canceled

@@ -27,11 +27,11 @@ func TestJoinWarnsIfCertificateOmitsAPIAddress(t *testing.T) {
 		config.Peer.CertFile = "cert.pem"
 		warning := certificateMismatchWarning(joined, config)
 		if wantWarning != strings.HasSuffix(warning, "authd node add 192.0.2.14 --api "+api+"\n") || !wantWarning && warning != "" {
-			t.Errorf("at %q: %q", api, warning)
+			t.Errorf("warning for an API at %q = %q, want a warning = %t", api, warning, wantWarning)
 		}
 		config.API.CertFile = "api.pem"
 		if warning := certificateMismatchWarning(joined, config); warning != "" {
-			t.Errorf("with a certificate of its own at %q: %q", api, warning)
+			t.Errorf("warning for an API at %q with its own certificate = %q, want none", api, warning)
 		}
 	}
 }

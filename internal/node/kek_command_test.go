@@ -89,7 +89,7 @@ func TestKEKCommandRetriesWithBackoff(t *testing.T) {
 				t.Errorf("before run %d, has keys = %t, want %t", run, got, want)
 			}
 			if err := k.CommandError(); (err == nil) != (run == successfulRun+1) {
-				t.Errorf("before run %d, CommandError() = %v", run, err)
+				t.Errorf("before run %d, CommandError() = %v, want nil only after the successful run", run, err)
 			}
 			switch run {
 			case successfulRun:

@@ -40,7 +40,7 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 	st, _, _ = st.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}}}})
 
 	if _, err := verifyKEKs(st, []uint16{1, 3}, parse(wrong+third), "kek"); err == nil {
-		t.Error("opens() with a wrong key for the root secret = nil, want an error")
+		t.Error("verifyKEKs() with a wrong key for the root secret = nil, want an error")
 	}
 
 	for _, tt := range []struct {

@@ -61,7 +61,7 @@ func newSkewedClock(path string) (func() time.Time, error) {
 	// requires knowing the layout of time.Time, so verify it first.
 	now := time.Now()
 	if later := shiftWallClock(now, 3600); later.Sub(now) != 0 || later.Round(0).Sub(now.Round(0)) != time.Hour {
-		return nil, errors.New("setting the clock wrong: time.Time is laid out otherwise")
+		return nil, errors.New("skew clock: unexpected layout of time.Time")
 	}
 	var skew atomic.Int64
 	read := func() {
@@ -104,7 +104,7 @@ func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 		source, _ := keys.NewLabSource(seed)
 		return source, nil
 	}
-	logger.Warn("this is a lab build: its keys keep nothing secret")
+	logger.Warn("this is a lab build: its keys are insecure")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("reading %s: %w", labPrimesEnv, err)
@@ -113,7 +113,7 @@ func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 	for line := range bytes.FieldsSeq(text) {
 		p, ok := new(big.Int).SetString(string(line), 16)
 		if !ok {
-			return nil, fmt.Errorf("reading %s: %s holds what is no number", labPrimesEnv, path)
+			return nil, fmt.Errorf("reading %s: %s contains an invalid number", labPrimesEnv, path)
 		}
 		primes = append(primes, p)
 	}

@@ -13,9 +13,9 @@ func TestReleaseBuildIgnoresLabEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_LAB_CLOCK", "/nowhere")
 	t.Setenv("AUTHD_LAB_PRIMES", "/nowhere")
 	if now, err := newClock(); err != nil || time.Since(now()).Abs() > time.Minute {
-		t.Errorf("this build can have its time scaled: %v", err)
+		t.Errorf("newClock() is not the real clock (error %v), want lab settings ignored", err)
 	}
 	if source, err := newLabKeySource(slog.Default()); source != nil || err != nil {
-		t.Errorf("this build makes keys of a lab: %v", err)
+		t.Errorf("newLabKeySource() = %v, %v, want nil, nil", source, err)
 	}
 }

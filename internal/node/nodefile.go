@@ -62,7 +62,7 @@ func (f ConfigFile) Render() []byte {
 	return b.Bytes()
 }
 
-const configTemplate = `# {{.Note}}
+const configTemplate = `# {{.Comment}}
 # What this machine decides alone. Relative paths are relative to this file; an
 # unknown key is an error. deploy/authd.toml documents every key.
 
@@ -92,13 +92,13 @@ key_file  = {{q .APIKey}}
 {{- end}}
 
 [link]
-listen    = {{q .Link}}
+listen    = {{q .PeerBind}}
 {{- if .Advertise}}
 advertise = {{q .Advertise}}
 {{- end}}
-ca_file   = {{q .LinkCA}}
-cert_file = {{q .LinkCert}}
-key_file  = {{q .LinkKey}}
+ca_file   = {{q .PeerCA}}
+cert_file = {{q .PeerCert}}
+key_file  = {{q .PeerKey}}
 
 [keys]
 {{- if .KEKCommand}}
@@ -106,8 +106,8 @@ kek_command = {{list .KEKCommand}}
 {{- else}}
 kek_file = {{q .KEK}}
 {{- end}}
-{{- if .Stock}}
-stock    = {{.Stock}}
+{{- if .BufferedPairs}}
+stock = {{.BufferedPairs}}
 {{- end}}
 {{- if .Members}}
 
@@ -115,8 +115,8 @@ stock    = {{.Stock}}
 [bootstrap]
 cluster_id       = {{q .ClusterID}}
 admin_token_hash = {{q .AdminTokenHash}}
-{{- if .Authority}}
-authority_file   = {{q .Authority}}
+{{- if .AuthorityFile}}
+authority_file = {{q .AuthorityFile}}
 {{- end}}
 {{- if .Brand}}
 brand            = {{q .Brand}}

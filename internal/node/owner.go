@@ -46,12 +46,12 @@ func chownTreeToDirOwner(dir string) error {
 	// escaping dir.
 	root, err := os.OpenRoot(dir)
 	if err != nil {
-		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
+		return fmt.Errorf("change owner of files in %s: %w", dir, err)
 	}
 	defer root.Close()
 	dirInfo, err := root.Stat(".")
 	if err != nil {
-		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
+		return fmt.Errorf("change owner of files in %s: %w", dir, err)
 	}
 	uid, gid := ownerOf(dirInfo)
 	err = fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
@@ -74,7 +74,7 @@ func chownTreeToDirOwner(dir string) error {
 		err = nil // a file was removed during the walk
 	}
 	if err != nil {
-		return fmt.Errorf("giving files to the owner of %s: %w", dir, err)
+		return fmt.Errorf("change owner of files in %s: %w", dir, err)
 	}
 	return nil
 }

@@ -121,7 +121,7 @@ func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
 	tmp := filepath.Join(dataDir, LoginFile+".new")
 	if err := os.WriteFile(tmp, []byte(code+" "+token), 0o600); err != nil {
-		return "", fmt.Errorf("writing the code for a log-in: %w", err)
+		return "", fmt.Errorf("write login code: %w", err)
 	}
 	return code, os.Rename(tmp, filepath.Join(dataDir, LoginFile))
 }

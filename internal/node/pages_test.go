@@ -17,17 +17,17 @@ func TestTrustProxiesFindsClientAddress(t *testing.T) {
 		forwardedFor []string
 		want         string
 	}{
-		"no proxy":          {"198.51.100.7:5000", []string{"203.0.113.9"}, "198.51.100.7:5000"},
-		"a proxy":           {"192.0.2.1:5000", []string{"198.51.100.7"}, "198.51.100.7:5000"},
-		"mapped":            {"[::ffff:192.0.2.1]:5000", []string{"2001:db8::7"}, "[2001:db8::7]:5000"},
-		"forged before":     {"192.0.2.1:5000", []string{"203.0.113.9, 198.51.100.7"}, "198.51.100.7:5000"},
-		"forged apart":      {"192.0.2.1:5000", []string{"203.0.113.9", "198.51.100.7"}, "198.51.100.7:5000"},
-		"two proxies":       {"[::1]:5000", []string{"203.0.113.9, 198.51.100.7, 192.0.2.1"}, "198.51.100.7:5000"},
-		"nothing said":      {"192.0.2.1:5000", nil, "192.0.2.1:5000"},
-		"no address":        {"192.0.2.1:5000", []string{"198.51.100.7, <script>"}, "192.0.2.1:5000"},
-		"with a port":       {"192.0.2.1:5000", []string{"198.51.100.7:80"}, "192.0.2.1:5000"},
-		"none but proxies":  {"192.0.2.1:5000", []string{"192.0.2.2"}, "192.0.2.2:5000"},
-		"the local machine": {"@", []string{"198.51.100.7"}, "@"},
+		"no proxy":      {"198.51.100.7:5000", []string{"203.0.113.9"}, "198.51.100.7:5000"},
+		"a proxy":       {"192.0.2.1:5000", []string{"198.51.100.7"}, "198.51.100.7:5000"},
+		"mapped":        {"[::ffff:192.0.2.1]:5000", []string{"2001:db8::7"}, "[2001:db8::7]:5000"},
+		"forged entry":  {"192.0.2.1:5000", []string{"203.0.113.9, 198.51.100.7"}, "198.51.100.7:5000"},
+		"forged header": {"192.0.2.1:5000", []string{"203.0.113.9", "198.51.100.7"}, "198.51.100.7:5000"},
+		"two proxies":   {"[::1]:5000", []string{"203.0.113.9, 198.51.100.7, 192.0.2.1"}, "198.51.100.7:5000"},
+		"no header":     {"192.0.2.1:5000", nil, "192.0.2.1:5000"},
+		"invalid entry": {"192.0.2.1:5000", []string{"198.51.100.7, <script>"}, "192.0.2.1:5000"},
+		"with a port":   {"192.0.2.1:5000", []string{"198.51.100.7:80"}, "192.0.2.1:5000"},
+		"only proxies":  {"192.0.2.1:5000", []string{"192.0.2.2"}, "192.0.2.2:5000"},
+		"Unix socket":   {"@", []string{"198.51.100.7"}, "@"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)
@@ -35,7 +35,7 @@ func TestTrustProxiesFindsClientAddress(t *testing.T) {
 			got := ""
 			trustProxies(proxies, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr })).ServeHTTP(httptest.NewRecorder(), r)
 			if got != c.want {
-				t.Errorf("%s, who says %q, is taken for %s; want %s", c.remoteAddr, c.forwardedFor, got, c.want)
+				t.Errorf("RemoteAddr for %s with X-Forwarded-For %q = %s, want %s", c.remoteAddr, c.forwardedFor, got, c.want)
 			}
 		})
 	}
@@ -44,7 +44,7 @@ func TestTrustProxiesFindsClientAddress(t *testing.T) {
 func TestLoginCodeWorksOnce(t *testing.T) {
 	dir := t.TempDir()
 	if _, ok := redeemLoginCode(dir, ""); ok {
-		t.Error("a log-in without a code")
+		t.Error("redeemLoginCode() succeeded without a pending code")
 	}
 	old, err := CreateLoginCode(dir, "authd_old")
 	if err != nil {
@@ -55,18 +55,18 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(filepath.Join(dir, LoginFile)); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the file with the token: %v, %v", info, err)
+		t.Errorf("Stat(login file) = %v, %v, want mode 0600", info, err)
 	}
 	for _, badCode := range []string{"", old, code[1:], code + " authd_new"} {
 		if token, ok := redeemLoginCode(dir, badCode); ok {
-			t.Errorf("%q logs in with %s", badCode, token)
+			t.Errorf("redeemLoginCode(%q) = %s, want failure", badCode, token)
 		}
 	}
 	if token, ok := redeemLoginCode(dir, code); !ok || token != "authd_new" {
-		t.Errorf("the code gives %q, %t", token, ok)
+		t.Errorf("redeemLoginCode() = %q, %t, want authd_new, true", token, ok)
 	}
 	if _, ok := redeemLoginCode(dir, code); ok {
-		t.Error("the code works a second time")
+		t.Error("redeemLoginCode() succeeded a second time")
 	}
 	node1, node2 := t.TempDir(), t.TempDir()
 	for _, node := range []string{node1, node2} {
@@ -78,10 +78,10 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if token, ok := redeemLoginCode(node1, code); !ok || token != "authd_shared" {
-		t.Errorf("at one of two nodes, the code gives %q, %t", token, ok)
+		t.Errorf("redeemLoginCode() through a link = %q, %t, want authd_shared, true", token, ok)
 	}
 	if _, ok := redeemLoginCode(node2, code); ok {
-		t.Error("the code works once at each node")
+		t.Error("redeemLoginCode() succeeded again at the second node")
 	}
 }
 
@@ -92,7 +92,7 @@ func TestLoginConfigValidation(t *testing.T) {
 	}
 	valid := loginConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, Address: "https://console.acme.test/", Groups: map[string]string{"a": "read"}}
 	if err := valid.validate(); err != nil {
-		t.Error(err)
+		t.Errorf("validate() of a valid configuration: %v", err)
 	}
 	for want, change := range map[string]func(*loginConfig){
 		"client_secret_file": func(c *loginConfig) { c.ClientSecretFile += ".gone" },
@@ -102,7 +102,7 @@ func TestLoginConfigValidation(t *testing.T) {
 		c := valid
 		change(&c)
 		if err := c.validate(); err == nil || !strings.Contains(err.Error(), "pages.login") || !strings.Contains(err.Error(), want) {
-			t.Errorf("want an error of pages.login with %q: %v", want, err)
+			t.Errorf("validate() = %v, want an error about pages.login containing %q", err, want)
 		}
 	}
 }

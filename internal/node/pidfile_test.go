@@ -65,7 +65,7 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	}()
 	predecessorEnd.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if m, _, err := receiveHandoverMessage(predecessorEnd); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("told %q (%v) before the successor was written down", m.Kind, err)
+		t.Fatalf("received %q (%v) before the PID file was written, want a timeout", m.Kind, err)
 	}
 	reader, err := os.Open(pipe)
 	if err != nil {
@@ -77,9 +77,9 @@ func TestPIDFileIsWrittenBeforePredecessorExits(t *testing.T) {
 	}
 	predecessorEnd.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if m, _, err := receiveHandoverMessage(predecessorEnd); err != nil || m.Kind != msgServing {
-		t.Fatalf("told %q, %v; want %q", m.Kind, err, msgServing)
+		t.Fatalf("received %q, %v, want %q", m.Kind, err, msgServing)
 	}
 	if _, err := os.Stat(p.config.PIDFile); err != nil {
-		t.Error(err)
+		t.Errorf("Stat(PID file): %v", err)
 	}
 }

@@ -21,7 +21,7 @@ func sdNotify(string) error { return nil }
 
 // requireLinux returns an error, because production nodes run only on Linux.
 func requireLinux() error {
-	return errors.New("nodes need Linux: on this machine, authd runs only to be tried: authd dev")
+	return errors.New("a node requires Linux: to try authd on this machine, run authd dev")
 }
 
 // handoverSocketAddr returns [errors.ErrUnsupported]. The handover uses Linux's Unix packet

@@ -72,7 +72,7 @@ func extractRecoveryFile(path, dir string, withKEK bool) error {
 	}
 	for name, part := range parts {
 		if len(part) == 0 {
-			return fmt.Errorf("%s is not a whole recovery file: copy it again, or move it away to begin with new keys. "+
+			return fmt.Errorf("%s is not a complete recovery file: copy it again, or move it away to start with new keys. "+
 				"If a program prints the cluster's key-encryption key, give --kek-command", path)
 		}
 		if err := CreateSecretFile(filepath.Join(dir, name), part); err != nil {

@@ -17,7 +17,7 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := extractRecoveryFile(recovery, next, true); err != nil {
-		t.Fatalf("without a recovery file: %v", err)
+		t.Fatalf("extractRecoveryFile() without a recovery file = %v, want nil", err)
 	}
 	if err := writeRecoveryFile(old, recovery, true); err != nil {
 		t.Fatal(err)
@@ -31,22 +31,22 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := os.ReadFile(filepath.Join(next, name)); err != nil || !bytes.Equal(want, got) {
-			t.Errorf("%s is another one: %v", name, err)
+			t.Errorf("extracted %s differs from the original (error %v)", name, err)
 		}
 	}
 	files.Dir = next
 	if _, _, err := files.writeAll(t.Context()); err != nil {
-		t.Errorf("a new node with the old keys: %v", err)
+		t.Errorf("writeAll() with the extracted keys: %v", err)
 	}
 	first, err := ensureBackupRecipient(filepath.Join(old, "backup.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if recipient, err := ensureBackupRecipient(recovery); err != nil || recipient.String() != first.String() {
-		t.Errorf("the recovery file does not open the backups: %v", err)
+		t.Errorf("recovery file has a different backup key (error %v)", err)
 	}
 	if _, err := keys.OpenKEKFile(recovery); err != nil {
-		t.Errorf("the recovery file is no key-encryption key: %v", err)
+		t.Errorf("OpenKEKFile(recovery file): %v", err)
 	}
 	text, err := os.ReadFile(recovery)
 	if err != nil {
@@ -56,12 +56,12 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := extractRecoveryFile(recovery, next, true); err == nil {
-		t.Error("half a recovery file is taken")
+		t.Error("extractRecoveryFile() of a truncated file succeeded, want an error")
 	}
 	if err := os.WriteFile(recovery, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := extractRecoveryFile(recovery, next, true); err != nil {
-		t.Errorf("the whole file, after half of it was refused: %v", err)
+		t.Errorf("extractRecoveryFile() of the complete file after a failed attempt: %v", err)
 	}
 }

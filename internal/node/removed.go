@@ -18,7 +18,7 @@ const removalPollInterval = time.Second
 
 // errRejoined ends a process that closed its DNS listeners, so that its supervisor starts a new
 // one.
-var errRejoined = errors.New("this node is a member of the cluster again: start it again, and it answers")
+var errRejoined = errors.New("this node is a member of the cluster again: restart it to resume answering DNS")
 
 // markRemoved logs that the node was removed, and makes /ready report reason.
 func (p *process) markRemoved(reason string) {
@@ -73,7 +73,7 @@ func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
 			return index, nil
 		}
 		if p.handover.predecessor != nil {
-			return 0, errors.New("this node was removed from the cluster, and its predecessor knows more: stop it for good, or add it again")
+			return 0, errors.New("this node was removed from the cluster, and its predecessor has newer data: stop it permanently, or add it again")
 		}
 		if p.removalReason.Load() == nil {
 			p.markRemoved("the other nodes say so: add it again, or stop it for good")
@@ -82,7 +82,7 @@ func (p *process) queryPeerIndex(ctx context.Context) (uint64, error) {
 			select {
 			case <-time.After(removalPollInterval):
 			case <-p.node.Fenced():
-				return 0, cmp.Or(p.node.CheckRelease(), errors.New("this process was fenced off before it could answer: see its log"))
+				return 0, cmp.Or(p.node.CheckRelease(), errors.New("this process was fenced before it could answer DNS: see its log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

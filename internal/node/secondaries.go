@@ -81,7 +81,7 @@ func (s *transferSource) tsigKey(secondary *platform.Secondary) (transfer.Key, b
 	plaintext, err := s.node.Keyring.OpenSecret(secretName)
 	if err != nil {
 		if _, ok := s.logLimiter.Allow("key " + secondary.Name); ok {
-			s.logger.Error("TSIG key of a secondary cannot be decrypted: it gets no zones from this node", "secondary", secondary.Name, "error", err)
+			s.logger.Error("cannot decrypt TSIG key; this node serves no zone transfers to the secondary", "secondary", secondary.Name, "error", err)
 		}
 		return transfer.Key{}, false
 	}
@@ -216,7 +216,7 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 		if unsignedErr == nil {
 			serial, unsigned, err = unsignedSerial, true, nil
 		} else {
-			err = classifyNoAnswer(addr, fmt.Errorf("%w. Without a signature: %w", err, unsignedErr), err, unsignedErr)
+			err = classifyNoAnswer(addr, fmt.Errorf("%w; unsigned query: %w", err, unsignedErr), err, unsignedErr)
 		}
 	}
 	s.mu.Lock()

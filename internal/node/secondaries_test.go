@@ -20,6 +20,6 @@ func TestUnreachableAddressDoesNotDelayNotify(t *testing.T) {
 		return nil
 	})
 	if err == nil || !strings.Contains(err.Error(), "no reply") {
-		t.Errorf("the silent one is not told of: %v", err)
+		t.Errorf("notifyAll() = %v, want the unreachable address's error", err)
 	}
 }

@@ -106,7 +106,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	}
 	if !p.hasData && !config.Bootstrap.VerificationOff && hasBootstrapMarker(c.Config) {
 		p.config.Bootstrap = bootstrapConfig{}
-		logger.Warn("this node has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
+		logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd start --restore BACKUP")
 	}
 	ctx := env.Ctx
 	if c.SupervisorFD > 0 {
@@ -180,7 +180,7 @@ func (p *process) run(ctx context.Context) error {
 	if err == nil {
 		p.logger.Info("ready", "dns", p.config.DNS.Listen, "api", p.config.API.Listen)
 		if err := sdNotify("READY=1"); err != nil {
-			p.logger.Warn("service manager not told", "error", err)
+			p.logger.Warn("cannot notify the service manager", "error", err)
 		}
 		p.tasks.Go(func() { p.watchRemoval(taskCtx) })
 		p.tasks.Go(func() { p.watchConfig(taskCtx) })
@@ -209,7 +209,7 @@ func (p *process) waitForShutdown(ctx context.Context) error {
 	}
 	p.logger.Info("stopping")
 	if err := sdNotify("STOPPING=1"); err != nil {
-		p.logger.Warn("service manager not told", "error", err)
+		p.logger.Warn("cannot notify the service manager", "error", err)
 	}
 	return nil
 }
@@ -262,7 +262,7 @@ func (p *process) start(ctx context.Context) error {
 	select {
 	case <-bootstrapped:
 	default:
-		p.logger.Info("waiting until a majority of the founding nodes is up")
+		p.logger.Info("waiting for a majority of the bootstrap members")
 		<-bootstrapped
 	}
 	if err := ctx.Err(); err != nil {
@@ -303,10 +303,10 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 	}
 	p.reportProblem("file", errors.Join(p.fileErrs...))
 	if source, err = p.startChildProcesses(); err != nil {
-		return nil, nil, fmt.Errorf("starting the key generator: %w", err)
+		return nil, nil, fmt.Errorf("start key generator: %w", err)
 	}
 	if err := os.MkdirAll(p.config.DataDir, 0o700); err != nil {
-		return nil, nil, fmt.Errorf("making data directory: %w", err)
+		return nil, nil, fmt.Errorf("create data directory: %w", err)
 	}
 	return keks, source, nil
 }
@@ -344,7 +344,7 @@ func (p *process) readFiles() (keks keys.KEKStore, err error) {
 		Resolvers: p.config.Verify.Resolvers.addrPorts(), Timeout: time.Duration(p.config.Verify.Timeout), ServerPort: p.config.Verify.ServerPort, AllowedNetworks: p.config.allowedNetworks(),
 		DNSSECTestName: p.config.Verify.signedZone(), Stub: demoStub(p.config.Bootstrap.DemoDNS),
 	}); err != nil {
-		return nil, fmt.Errorf("preparing verification: %w", err)
+		return nil, fmt.Errorf("configure DNS checks: %w", err)
 	}
 	return keks, nil
 }
@@ -379,11 +379,11 @@ func (p *process) startDNS(ctx context.Context) error {
 	if p.handover.predecessor != nil {
 		select {
 		case <-p.node.Fenced():
-			return errors.New("this process is fenced off too: its predecessor, which knows more, keeps answering")
+			return errors.New("this process is also fenced: its predecessor has newer data and keeps answering")
 		default:
 		}
 		if err := p.handover.predecessor.requestPause(); err != nil {
-			p.logger.Warn("predecessor goes on reading beside this process", "pid", p.handover.predecessor.pid, "error", err)
+			p.logger.Warn("predecessor did not pause; both processes read the DNS sockets", "pid", p.handover.predecessor.pid, "error", err)
 		}
 		inherited = p.handover.predecessor.sockets
 	}
@@ -444,7 +444,7 @@ func (p *process) nsid() string {
 // back. It then tries to reach its peers' index. If no data arrives for a while, it gives up,
 // because old answers are better than none. It waits longer while it has a leader.
 func (p *process) catchUp(ctx context.Context) error {
-	p.logger.Info("asking peers how far they are", "here", p.node.State().Index())
+	p.logger.Info("asking peers for their applied index", "here", p.node.State().Index())
 	peerIndex, err := p.queryPeerIndex(ctx)
 	if err != nil {
 		return err
@@ -458,7 +458,7 @@ func (p *process) catchUp(ctx context.Context) error {
 		return err
 	}
 	if minIndex := p.node.MinServingIndex(); !p.staleOK && p.node.State().Index() < minIndex {
-		p.logger.Warn("the disk holds less than was answered from it: waiting for the cluster",
+		p.logger.Warn("disk has lost changes that were already served; waiting for the cluster",
 			"here", p.node.State().Index(), "needed", minIndex)
 		if err := p.node.WaitApplied(ctx, minIndex); err != nil {
 			return err
@@ -483,7 +483,7 @@ func (p *process) catchUp(ctx context.Context) error {
 			idleTimeouts = 0
 		}
 		if idleTimeouts >= maxIdleTimeoutsWithLeader || idleTimeouts > 0 && p.node.Leader() == "" {
-			p.logger.Warn("peers are further on, and nothing comes: serving what is here", "error", err)
+			p.logger.Warn("peers are ahead but send no data; serving the local state", "error", err)
 			return nil
 		}
 		before = progress

@@ -99,7 +99,7 @@ func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)
 	}
 	if summary, err = written.Summary(); err != nil {
-		return 0, "", fmt.Errorf("saving snapshot: what arrived is damaged: %w", err)
+		return 0, "", fmt.Errorf("saving snapshot: received data is damaged: %w", err)
 	}
 	if err = os.Rename(f.Name(), path); err != nil {
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)

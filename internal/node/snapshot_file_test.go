@@ -45,11 +45,11 @@ func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byt
 	path = filepath.Join(t.TempDir(), "x.snapshot")
 	size, summary, err := SaveSnapshot(bytes.NewReader(testSnapshot(t)), path, recipients)
 	if err != nil || !strings.Contains(summary, "1 tenant") {
-		t.Fatal(summary, err)
+		t.Fatalf("SaveSnapshot() = %q, %v, want a summary with 1 tenant", summary, err)
 	}
 	encrypted, err = os.ReadFile(path)
 	if err != nil || int64(len(encrypted)) != size || bytes.Contains(encrypted, []byte("Acme")) {
-		t.Fatalf("%d bytes, said %d, %v:\n%q", len(encrypted), size, err, encrypted)
+		t.Fatalf("read %d bytes of a reported %d (error %v), want equal sizes and no plaintext:\n%q", len(encrypted), size, err, encrypted)
 	}
 	return path, encrypted
 }
@@ -68,10 +68,10 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
 		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
-			t.Errorf("%s, %v", out, err)
+			t.Errorf("backup check = %s, %v, want a complete backup of cluster test", out, err)
 		}
 		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
-			t.Errorf("age gives %d bytes, %v", len(out), err)
+			t.Errorf("age --decrypt = %d bytes, %v, want the test snapshot", len(out), err)
 		}
 	}
 	hybrid, err := age.GenerateHybridIdentity()
@@ -80,7 +80,7 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	}
 	path, _ = saveEncrypted(t, hybrid.Recipient().String())
 	if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
-		t.Errorf("a key against quantum computers: %s, %v", out, err)
+		t.Errorf("backup check with a post-quantum key = %s, %v, want success", out, err)
 	}
 }
 
@@ -93,22 +93,22 @@ func TestBackupDecryptionErrors(t *testing.T) {
 	for _, tt := range []struct{ name, file, key, wantErr string }{
 		{"no key", string(encrypted), "", "--identity"},
 		{"another key", string(encrypted), other, "a key other than"},
-		{"a key that is none", string(encrypted), writeFile(t, "public", public), "has no age private key"},
-		{"a header without an end", huge, key, "beginning is damaged"},
+		{"a public key as identity", string(encrypted), writeFile(t, "public", public), "has no age private key"},
+		{"an unterminated header", huge, key, "beginning is damaged"},
 		{"many recipients", ageMagic + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
 		{"another version", ageMagic + "v9\n", key, "beginning is damaged"},
 		{"not encrypted, and no backup", "hello\n", key, "no snapshot"},
 		{"encrypted, and no backup", encryptText(t, public, "hello\n"), key, "no snapshot"},
-		{"bytes behind the end", string(encrypted) + "x", key, "reading snapshot"},
+		{"trailing bytes", string(encrypted) + "x", key, "reading snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", tt.file)
 		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
-			t.Errorf("%s: %s, %v", tt.name, out, err)
+			t.Errorf("%s: backup check = %s, %v, want an error containing %q", tt.name, out, err, tt.wantErr)
 		}
 	}
 	for n := range encrypted {
 		if out, err := runInspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), IdentityFlag: IdentityFlag{key}}); err == nil {
-			t.Errorf("cut at %d of %d (payload at %d): %s", n, len(encrypted), payload, out)
+			t.Errorf("backup check of a file truncated at %d of %d (payload at %d) = %s, want an error", n, len(encrypted), payload, out)
 		}
 	}
 }
@@ -134,17 +134,17 @@ func TestBackupKeyIsCreatedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := ensureBackupRecipient(path); err != nil || again.String() != created.String() {
-		t.Errorf("%s, and then %s, %v", created, again, err)
+		t.Errorf("ensureBackupRecipient() = %s, then %s, %v, want the same key", created, again, err)
 	}
 	hybrid, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", hybrid.String())); err != nil || public.String() != hybrid.Recipient().String() {
-		t.Errorf("%s, %v", public, err)
+		t.Errorf("ensureBackupRecipient(hybrid key) = %s, %v, want its public key", public, err)
 	}
 	if public, err := ensureBackupRecipient(writeFile(t, "backup.key", "")); err == nil {
-		t.Errorf("an empty file: %s", public)
+		t.Errorf("ensureBackupRecipient(empty file) = %s, want an error", public)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {
 	}
 	for _, text := range []string{pair.String(), "", " ", "age1", "ssh-ed25519 AAAA"} {
 		if recipients, err := ParseRecipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
-			t.Errorf("%q: %v, %v", text, recipients, err)
+			t.Errorf("ParseRecipients(%q) = %v, %v, want an error without the private key", text, recipients, err)
 		}
 	}
 }
@@ -171,12 +171,12 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 			t.Fatal(err)
 		}
 		snapshot := testSnapshot(t)
-		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "what arrived is damaged") {
-			t.Errorf("saved: %v", err)
+		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "received data is damaged") {
+			t.Errorf("SaveSnapshot(truncated snapshot) = %v, want an error about damaged data", err)
 		}
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
-		t.Errorf("left behind: %v, %v", entries, err)
+		t.Errorf("ReadDir() after failed saves = %v, %v, want no files", entries, err)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := runInspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
-		t.Errorf("an empty folder: %v", err)
+		t.Errorf("backup check of an empty directory = %v, want an error about no backup", err)
 	}
 	now := time.Now()
 	for i, name := range []string{"b.snapshot", "c.snapshot", "a.snapshot", "later.txt"} {
@@ -203,13 +203,13 @@ func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	}
 	out, err := runInspect(InspectBackupCmd{File: dir})
 	if err != nil || !strings.Contains(out, "a.snapshot: whole") || !strings.Contains(out, "\nsaved: ") {
-		t.Errorf("%s, %v", out, err)
+		t.Errorf("backup check = %s, %v, want a.snapshot and its age", out, err)
 	}
 	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
-		t.Errorf("a backup of 2023: %s, %v", out, err)
+		t.Errorf("backup check --max-age 30h of a backup from 2023 = %s, %v, want an error", out, err)
 	}
 	backupAge := time.Since(time.Unix(1_700_000_000, 0))
 	if out, err := runInspect(InspectBackupCmd{File: dir, MaxAge: backupAge + time.Hour}); err != nil {
-		t.Errorf("one that is new enough: %s, %v", out, err)
+		t.Errorf("backup check within --max-age = %s, %v, want success", out, err)
 	}
 }

@@ -19,7 +19,7 @@ func testSnapshot(t *testing.T) []byte {
 	})
 	for _, r := range results {
 		if r.Rejection != nil {
-			t.Fatal(r.Rejection)
+			t.Fatalf("Apply() rejected a command: %v", r.Rejection)
 		}
 	}
 	var buf bytes.Buffer
@@ -41,7 +41,7 @@ func TestDescribeSnapshot(t *testing.T) {
 	out := summarizeSnapshot(st) + "\n" + describeSnapshot(st)
 	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant", "domains: 0 verified", "keys: 0", "changes: 2, the last one has hash ", "sum: "} {
 		if !strings.Contains(out, want) {
-			t.Errorf("no %q in\n%s", want, out)
+			t.Errorf("description lacks %q:\n%s", want, out)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 		}
 		_, err := (&Backup{Path: path}).readState()
 		if err != nil && !strings.Contains(err.Error(), path) {
-			t.Errorf("the error does not name the file: %v", err)
+			t.Errorf("readState() error = %v, want it to name the file", err)
 		}
 		return err
 	}
@@ -67,18 +67,18 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 	}
 	for i := range good {
 		if err := read(good[:i]); err == nil || !strings.Contains(err.Error(), "cut short") {
-			t.Errorf("cut at %d of %d: %v", i, len(good), err)
+			t.Errorf("readState() truncated at %d of %d = %v, want an error about truncation", i, len(good), err)
 		}
 		flipped := bytes.Clone(good)
 		flipped[i] ^= 0x10
 		if err := read(flipped); err == nil {
-			t.Errorf("flipped at %d: taken", i)
+			t.Errorf("readState() with a bit flipped at %d succeeded, want an error", i)
 		}
 	}
 	if err := read([]byte("-----BEGIN CERTIFICATE-----\nMIIB")); err == nil || !strings.Contains(err.Error(), "no snapshot") {
-		t.Errorf("a foreign file: %v", err)
+		t.Errorf("readState() of a PEM file = %v, want an error that it is not a snapshot", err)
 	}
 	if err := read(append(bytes.Clone(good), 'x')); err == nil {
-		t.Error("bytes behind the end were taken")
+		t.Error("readState() with trailing bytes succeeded, want an error")
 	}
 }

@@ -103,7 +103,7 @@ func (p *process) acquireDataDir(ctx context.Context) error {
 // only logs errors, because the node must serve even on a full disk.
 func (p *process) recordPID() {
 	if err := errors.Join(writeLockPID(p.handover.lock), p.writePIDFile()); err != nil {
-		p.logger.Error("writing down which process this node is", "error", err)
+		p.logger.Error("cannot record the node's PID", "error", err)
 	}
 }
 
@@ -121,7 +121,7 @@ func (p *process) finishTakeOver(ctx context.Context) {
 	err := prev.confirmServing()
 	if err != nil {
 		// The predecessor has exited or is stuck. Either way, this process serves.
-		p.logger.Warn("predecessor not told that it may end", "pid", prev.pid, "error", err)
+		p.logger.Warn("cannot tell the predecessor to exit", "pid", prev.pid, "error", err)
 	}
 	p.tasks.Go(func() {
 		if prev.waitForExit(ctx) {
@@ -171,7 +171,7 @@ func (p *process) acceptSuccessors(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		p.logger.Error("a successor did not take over: this process continues", "error", err)
+		p.logger.Error("handover failed; this process continues", "error", err)
 		select {
 		case p.handover.successorFailed <- struct{}{}:
 		default:
@@ -217,20 +217,20 @@ func (p *process) handOver(conn *net.UnixConn) error {
 		return err
 	}
 	if err := p.releaseNode(); err != nil {
-		p.logger.Warn("letting go of the node", "error", err)
+		p.logger.Warn("cannot release the node cleanly", "error", err)
 	}
 	if err := sendHandoverMessage(conn, handoverMessage{Kind: msgReleased, PID: os.Getpid()}, nil); err != nil {
 		return err
 	}
 	if m, err = p.awaitServing(conn); err != nil {
-		return fmt.Errorf("before it served: %w", err)
+		return fmt.Errorf("wait for the successor to serve: %w", err)
 	}
 	if m.Kind != msgServing {
-		return fmt.Errorf("it said %q before it served", m.Kind)
+		return fmt.Errorf("unexpected handover message %q from the successor", m.Kind)
 	}
 	// Make systemd track the successor from now on (sd_notify(3)).
 	if err := sdNotify(fmt.Sprintf("MAINPID=%d", m.PID)); err != nil {
-		p.logger.Warn("service manager not told", "error", err)
+		p.logger.Warn("cannot notify the service manager", "error", err)
 	}
 	p.logger.Info("handed over", "to", m.PID)
 	return nil
@@ -250,7 +250,7 @@ func (p *process) awaitServing(conn *net.UnixConn) (m handoverMessage, err error
 	ctx, cancel := context.WithTimeout(context.Background(), pauseTimeout)
 	defer cancel()
 	if err := dns.Pause(ctx); err != nil {
-		p.logger.Warn("handing over", "error", err)
+		p.logger.Warn("cannot pause the DNS server for the handover", "error", err)
 	}
 	err = sendHandoverMessage(conn, handoverMessage{Kind: msgPaused, PID: os.Getpid()}, nil)
 	if err == nil {
@@ -312,7 +312,7 @@ func (p *process) startSuccessorsAsNeeded(ctx context.Context) {
 		case <-retry:
 		}
 		if err := p.startSuccessor(); err != nil {
-			p.logger.Error("asking for a successor", "error", err)
+			p.logger.Error("cannot start a successor", "error", err)
 		}
 		retry = nil
 		if p.needsSuccessor() {

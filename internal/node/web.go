@@ -100,14 +100,14 @@ func (p *process) serveHTTPS(ctx context.Context, api *apiserver.Handler, pages 
 		Name: "the pages and the API", Addrs: addrs, CertFile: p.config.Peer.CertFile, KeyFile: p.config.Peer.KeyFile, GetCertificate: p.identity.Certificate, GetPublicCertificate: p.publicCert.forHost, Handler: hostRouter{api, pages}, Logger: p.logger,
 	})
 	if err != nil {
-		p.logger.Info("port 443 is not used", "reason", err)
+		p.logger.Info("not listening on port 443", "reason", err)
 		return
 	}
 	<-ctx.Done()
 	drainCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
 	defer cancel()
 	if err := server.Close(drainCtx); err != nil {
-		p.logger.Info("requests at port 443 were cut", "error", err)
+		p.logger.Info("requests on port 443 were interrupted by shutdown", "error", err)
 	}
 }
 
