@@ -8,23 +8,25 @@ import (
 )
 
 // functions are available in the templates, in addition to those of package webui.
-var functions = template.FuncMap{
-	"help":  help,
-	"mails": mails,
+var templateFuncs = template.FuncMap{
+	"help":  helpURL,
+	"mails": isEmailAddress,
 }
 
 // help is where questions go: an e-mail address, or that of a page.
-func help(to string) string {
-	if mails(to) {
-		return "mailto:" + to
+func helpURL(contact string) string {
+	if isEmailAddress(contact) {
+		return "mailto:" + contact
 	}
-	return to
+	return contact
 }
 
-func mails(to string) bool { return strings.Contains(to, "@") && !strings.Contains(to, "/") }
+func isEmailAddress(contact string) bool {
+	return strings.Contains(contact, "@") && !strings.Contains(contact, "/")
+}
 
 // written is a name as people write it. DNS has "xn--bcher-kva.example" for "bücher.example".
-func written(name string) string {
+func unicodeName(name string) string {
 	if text, err := idna.Display.ToUnicode(name); err == nil {
 		return text
 	}

@@ -29,7 +29,7 @@ func New(c webui.Config) (*Handler, error) {
 	if err := c.Validate(); err != nil {
 		return nil, fmt.Errorf("create set-up page: %w", err)
 	}
-	templates, err := webui.ParseTemplates(templateFiles, functions)
+	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {
 		return nil, fmt.Errorf("create set-up page: %w", err)
 	}

@@ -18,12 +18,12 @@ import (
 type languageLink struct{ Tag, Name, URL string }
 
 // spoken is a page in the language that a customer reads.
-func (h *Handler) spoken(r *http.Request, brand api.Appearance, data any) page {
-	a := readAsked(r.URL.Query())
+func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page {
+	params := parsePageParams(r.URL.Query())
 	p := page{Page: webui.Page{Language: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
 	for _, l := range h.config.Catalog.Languages {
-		a.Language = l.Tag
-		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupAddress(r, a)})
+		params.Language = l.Tag
+		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupPath(r, params)})
 	}
 	return p
 }
@@ -50,26 +50,26 @@ func (p page) TimeAgo(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.RelativeTime(p.Now, t)
 	}
-	return p.moment(t, p.Now.Sub(t), "", "just-now")
+	return p.timeElement(t, p.Now.Sub(t), "", "just-now")
 }
 
 func (p page) TimeUntil(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.Countdown(p.Now, t)
 	}
-	return p.moment(t, t.Sub(p.Now), "down", "in-a-moment")
+	return p.timeElement(t, t.Sub(p.Now), "down", "in-a-moment")
 }
 
-func (p page) moment(t time.Time, d time.Duration, counts, now string) template.HTML {
-	text := template.HTMLEscapeString(p.T(now))
+func (p page) timeElement(t time.Time, d time.Duration, direction, nowCode string) template.HTML {
+	text := template.HTMLEscapeString(p.T(nowCode))
 	if d >= time.Second {
-		text = unit(d)
+		text = formatShortDuration(d)
 	}
-	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-counts="` + counts + `">` + text + `</time>`)
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-counts="` + direction + `">` + text + `</time>`)
 }
 
 // unit is a duration in its largest unit, as all languages write it.
-func unit(d time.Duration) string {
+func formatShortDuration(d time.Duration) string {
 	for _, u := range []struct {
 		length time.Duration
 		name   string
@@ -82,7 +82,7 @@ func unit(d time.Duration) string {
 }
 
 // sentences are advice in the customer's language.
-func sentences(l *i18n.Language, texts []string, data []api.AdviceData) (list []string) {
+func translateAdvice(l *i18n.Language, texts []string, data []api.AdviceData) (list []string) {
 	for i, text := range texts {
 		m := i18n.Message{Text: text}
 		if i < len(data) {

@@ -16,7 +16,7 @@ import (
 )
 
 // speaks opens a page as a browser that speaks a language.
-func speaks(h http.Handler, path, language string) *httptest.ResponseRecorder {
+func getInLanguage(h http.Handler, path, language string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodGet, path, nil)
 	r.Header.Set("Accept-Language", language)
 	w := httptest.NewRecorder()
@@ -25,7 +25,7 @@ func speaks(h http.Handler, path, language string) *httptest.ResponseRecorder {
 }
 
 // TestEachPageIsInEachLanguage finds sentences that stay English, and values that nobody fills in.
-func TestEachPageIsInEachLanguage(t *testing.T) {
+func TestEveryPageIsFullyTranslated(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -33,20 +33,20 @@ func TestEachPageIsInEachLanguage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	place := regexp.MustCompile(`\{[a-z]+\}`)
-	for name, state := range states() {
+	placeholder := regexp.MustCompile(`\{[a-z]+\}`)
+	for name, state := range pageStates() {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
-		english := sentencesIn(webuitest.Parse(t, speaks(h, "/s/secret"+state.query, "en").Body.String()))
+		english := pageSentences(webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, "en").Body.String()))
 		for _, l := range c.Languages[1:] {
-			root := webuitest.Parse(t, speaks(h, "/s/secret"+state.query, l.Tag).Body.String())
-			checkPage(t, root)
+			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, l.Tag).Body.String())
+			checkPageInvariants(t, root)
 			if got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Html })[0], "lang"); got != l.Tag {
 				t.Errorf("%s says that it is in %q, want %q", name, got, l.Tag)
 			}
-			if left := place.FindString(webuitest.Text(root)); left != "" {
-				t.Errorf("%s in %s has no value for %s", name, l.Tag, left)
+			if unfilled := placeholder.FindString(webuitest.Text(root)); unfilled != "" {
+				t.Errorf("%s in %s has no value for %s", name, l.Tag, unfilled)
 			}
-			for _, s := range sentencesIn(root) {
+			for _, s := range pageSentences(root) {
 				if slices.Contains(english, s) {
 					t.Errorf("%s in %s is English: %s", name, l.Tag, s)
 				}
@@ -56,7 +56,7 @@ func TestEachPageIsInEachLanguage(t *testing.T) {
 }
 
 // sentencesIn are the texts of a page that are no names, and no words of the platform's own.
-func sentencesIn(root *html.Node) (list []string) {
+func pageSentences(root *html.Node) (list []string) {
 	for n := range root.Descendants() {
 		text := strings.Join(strings.Fields(n.Data), " ")
 		if n.Type == html.TextNode && strings.Count(text, " ") > 1 && !strings.HasPrefix(text, "Terraform") && !strings.Contains(text, "v=") {
@@ -66,9 +66,9 @@ func sentencesIn(root *html.Node) (list []string) {
 	return list
 }
 
-func TestALanguageThatSomebodyChoseStays(t *testing.T) {
-	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": aliasing()}})
-	root := webuitest.Parse(t, speaks(h, "/s/secret?language=de", "fr").Body.String())
+func TestChosenLanguageIsPreserved(t *testing.T) {
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": cnameSetup()}})
+	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
 	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {
 		t.Errorf("the page says:\n%s", text)
@@ -81,10 +81,10 @@ func TestALanguageThatSomebodyChoseStays(t *testing.T) {
 	if !strings.Contains(text, "%2Fs%2Fsecret%3Flanguage%3Dde") {
 		t.Errorf("the e-mail to a colleague forgets the language:\n%s", text)
 	}
-	if back := speaks(h, "/s/secret/back?language=de", "fr").Header().Get("Location"); back != "/s/secret?returned&language=de" {
-		t.Errorf("the provider sends the customer back to %s", back)
+	if location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location"); location != "/s/secret?returned&language=de" {
+		t.Errorf("the provider sends the customer back to %s", location)
 	}
-	if steps := speaks(h, "/s/secret/steps.txt?language=ja", "").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
+	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja", "").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
 		t.Errorf("the plain text is:\n%s", steps)
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // asksToDelete finds the verbs with which each language asks somebody to delete something.
-var asksToDelete = map[string]*regexp.Regexp{
+var deletionVerbs = map[string]*regexp.Regexp{
 	"en":    regexp.MustCompile(`(?i)\b(delete|remove|erase|clear)\b`),
 	"de":    regexp.MustCompile(`(?i)\b(lösch|entfern)`),
 	"es":    regexp.MustCompile(`(?i)\b(elimin|suprim|borr[ae]|quite|retire)`),
@@ -25,33 +25,33 @@ var asksToDelete = map[string]*regexp.Regexp{
 }
 
 // sentences are those of a language, by their codes.
-func sentencesOf(t *testing.T, language string) (all map[string]string) {
+func readTemplates(t *testing.T, language string) (templates map[string]string) {
 	t.Helper()
 	text, err := os.ReadFile("../i18n/" + language + ".json")
 	if err == nil {
-		err = json.Unmarshal(text, &all)
+		err = json.Unmarshal(text, &templates)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return all
+	return templates
 }
 
 // A new sentence that asks to delete something must be in the list in internal/i18n/proof.go: then nobody reads it before their domain is proven.
-func TestSentencesThatAskToDeleteAreKnown(t *testing.T) {
-	asks := map[string]bool{}
-	for language, verbs := range asksToDelete {
-		for code, text := range sentencesOf(t, language) {
+func TestDeletionCodesAreComplete(t *testing.T) {
+	hasVerb := map[string]bool{}
+	for language, verbs := range deletionVerbs {
+		for code, text := range readTemplates(t, language) {
 			if !verbs.MatchString(text) {
 				continue
 			}
-			if asks[code] = true; !i18n.AdvisesDeletingRecord(code) {
+			if hasVerb[code] = true; !i18n.AdvisesDeletingRecord(code) {
 				t.Errorf("%s.json: %q asks to delete something: say it without, or add the code to internal/i18n/proof.go: %q", language, code, text)
 			}
 		}
 	}
-	for code := range sentencesOf(t, "en") {
-		if i18n.AdvisesDeletingRecord(code) && !asks[code] {
+	for code := range readTemplates(t, "en") {
+		if i18n.AdvisesDeletingRecord(code) && !hasVerb[code] {
 			t.Errorf("%q asks nobody to delete anything", code)
 		}
 	}
@@ -59,12 +59,12 @@ func TestSentencesThatAskToDeleteAreKnown(t *testing.T) {
 
 // Anybody can claim a name, and send its owner to the set-up page. So nobody is asked to delete anything before the domain was proven, in
 // any language, on the page, in the steps, in the zone file, or in Terraform.
-func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
+func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	unproven := map[string]*api.Setup{"all that authd may say": withEachSentence(t)}
-	for name, s := range states() {
+	unproven := map[string]*api.Setup{"all that authd may say": setupWithAllAdvice(t)}
+	for name, s := range pageStates() {
 		if s.Domain.State == "pending" {
 			unproven[name] = s.Setup
 		}
@@ -74,7 +74,7 @@ func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
 	}
 	for name, s := range unproven {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
-		for language, verbs := range asksToDelete {
+		for language, verbs := range deletionVerbs {
 			for _, path := range []string{"?", "?paste&", "?returned&", "/steps.txt?", "/steps.txt?paste&", "/steps.txt?format=zone&", "/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
 				w := webuitest.Browse(h, "/s/secret"+path+"language="+language, nil)
 				text := w.Body.String()
@@ -84,8 +84,8 @@ func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
 				if w.Code != 200 || !strings.Contains(text, "Initech") {
 					t.Errorf("%s, %s%s: %d, and it doesn't say which account asks: %s", name, path, language, w.Code, text)
 				}
-				if at := verbs.FindStringIndex(text); at != nil {
-					t.Errorf("%s, %s%s asks to delete something: …%s…", name, path, language, text[max(0, at[0]-100):min(len(text), at[1]+100)])
+				if loc := verbs.FindStringIndex(text); loc != nil {
+					t.Errorf("%s, %s%s asks to delete something: …%s…", name, path, language, text[max(0, loc[0]-100):min(len(text), loc[1]+100)])
 				}
 			}
 		}
@@ -93,21 +93,21 @@ func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
 }
 
 // withEachSentence has each sentence that a claim's owner may read as advice about a record, and as a note.
-func withEachSentence(t *testing.T) *api.Setup {
+func setupWithAllAdvice(t *testing.T) *api.Setup {
 	t.Helper()
-	s := aliasing()
+	s := cnameSetup()
 	s.Domain.State, s.CanSend, s.Preflight = "pending", false, &api.Preflight{NamesBelow: "some"}
 	record := s.Domain.Records[3]
-	for _, code := range slices.Sorted(maps.Keys(sentencesOf(t, "en"))) {
+	for _, code := range slices.Sorted(maps.Keys(readTemplates(t, "en"))) {
 		if i18n.AdvisesDeletingRecord(code) {
 			continue
 		}
 		m := i18n.NewMessage(code)
 		r := record
 		r.Fix, r.Status = "other", "wrong"
-		advise(&r, m)
+		setAdvice(&r, m)
 		s.Domain.Records = append(s.Domain.Records, r)
-		note(&s.Domain, m)
+		addNote(&s.Domain, m)
 		s.Preflight.Notes = append(s.Preflight.Notes, m.Text)
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: code})
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // setupRecord is a row of a set-up page: what to copy, and what DNS has now.
-type setupRecord struct {
+type recordRow struct {
 	Number            int
 	Type              string
 	Priority          string // of an MX record, for which panels have a field of its own
@@ -28,18 +28,18 @@ type setupRecord struct {
 }
 
 // addRecords fills the table.
-func (v *setupView) addRecords() {
+func (v *setupView) addRecordRows() {
 	var records []api.Record
 	for _, r := range v.Domain.Records {
-		if !v.shows(&r) {
+		if !v.showsRecord(&r) {
 			continue
 		}
-		row := setupRecord{Number: len(v.Records) + 1, Type: r.Type, Name: r.Host, Value: r.Value, Purpose: r.Purpose}
-		if w := written(row.Name); w != row.Name {
+		row := recordRow{Number: len(v.Records) + 1, Type: r.Type, Name: r.Host, Value: r.Value, Purpose: r.Purpose}
+		if w := unicodeName(row.Name); w != row.Name {
 			row.UnicodeName = w
 		}
 		switch {
-		case r.Type == "CNAME" && (v.Mode == wayPaste || r.HasTXTKey && !r.SafeToRemove):
+		case r.Type == "CNAME" && (v.Mode == modeTXTKeys || r.HasTXTKey && !r.SafeToRemove):
 			row.Type, row.Value = "TXT", r.TXTValue
 			if strings.Contains(r.QuotedTXTValue, `" "`) {
 				row.QuotedValue = r.QuotedTXTValue
@@ -58,10 +58,10 @@ func (v *setupView) addRecords() {
 		if r.AdviceData != nil && r.AdviceData.Code == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
 			row.Value += "." // this panel needs it
 		}
-		v.judge(&row, &r)
+		v.setStatus(&row, &r)
 		v.Records, records = append(v.Records, row), append(records, r)
 	}
-	v.advise(records)
+	v.addAdvice(records)
 	for _, r := range v.Records {
 		switch r.Class {
 		case "good":
@@ -75,110 +75,110 @@ func (v *setupView) addRecords() {
 }
 
 // isWildcard reports whether the row is *._domainkey.
-func (r setupRecord) isWildcard() bool { return r.Purpose == "wildcard" }
+func (r recordRow) isWildcard() bool { return r.Purpose == "wildcard" }
 
 // isAdded reports whether the record is in DNS or on its way there.
-func (r setupRecord) isAdded() bool { return r.Class == "good" || r.StatusCode == onItsWay }
+func (r recordRow) isAdded() bool { return r.Class == "good" || r.StatusCode == statusPropagating }
 
 // mistake is one that several records have.
-type mistake struct{ Class, Problem, Remedy string }
+type sharedProblem struct{ Class, Problem, Remedy string }
 
 // advise says what is wrong. Who makes a mistake with one record mostly makes it with all, and should read of it once.
-func (v *setupView) advise(records []api.Record) {
-	const many = "many-" // begins the codes of what is said of several records
-	type kind struct{ code, zone string }
-	of := func(r *api.Record) kind { return kind{r.AdviceData.Code, r.AdviceData.Values["zone"]} }
-	count, shown := map[kind]int{}, map[string]bool{}
-	wanted := func(i int) bool {
+func (v *setupView) addAdvice(records []api.Record) {
+	const pluralPrefix = "many-" // begins the codes of what is said of several records
+	type problemKey struct{ code, zone string }
+	keyOf := func(r *api.Record) problemKey { return problemKey{r.AdviceData.Code, r.AdviceData.Values["zone"]} }
+	count, shown := map[problemKey]int{}, map[string]bool{}
+	needsAdvice := func(i int) bool {
 		return slices.Contains([]string{"bad", "warn", "off"}, v.Records[i].Class) && records[i].Advice != ""
 	}
 	for i := range records {
-		if r := &records[i]; wanted(i) && r.AdviceData != nil && v.words.Template(many+r.AdviceData.Code) != "" {
-			count[of(r)]++
+		if r := &records[i]; needsAdvice(i) && r.AdviceData != nil && v.lang.Template(pluralPrefix+r.AdviceData.Code) != "" {
+			count[keyOf(r)]++
 		}
 	}
 	for i := range records {
 		r := &records[i]
 		switch {
-		case !wanted(i) || shown[r.Advice]:
-		case r.AdviceData != nil && count[of(r)] > 1:
-			one := of(r)
-			if !shown[many+one.code+one.zone] {
-				values := map[string]string{"count": strconv.Itoa(count[one]), "zone": one.zone, "provider": r.AdviceData.Values["provider"]}
-				wrong, remedy := v.words.FormatParts(i18n.Message{Code: many + one.code, Values: values})
-				v.SharedProblems = append(v.SharedProblems, mistake{v.Records[i].Class, wrong, remedy})
+		case !needsAdvice(i) || shown[r.Advice]:
+		case r.AdviceData != nil && count[keyOf(r)] > 1:
+			key := keyOf(r)
+			if !shown[pluralPrefix+key.code+key.zone] {
+				values := map[string]string{"count": strconv.Itoa(count[key]), "zone": key.zone, "provider": r.AdviceData.Values["provider"]}
+				problem, remedy := v.lang.FormatParts(i18n.Message{Code: pluralPrefix + key.code, Values: values})
+				v.SharedProblems = append(v.SharedProblems, sharedProblem{v.Records[i].Class, problem, remedy})
 			}
-			shown[many+one.code+one.zone] = true
+			shown[pluralPrefix+key.code+key.zone] = true
 		default:
-			v.Records[i].advise(r, v.words)
+			v.Records[i].setAdvice(r, v.lang)
 			shown[r.Advice] = true
 		}
 	}
 }
 
 // shows says whether the customer adds a record in the way they chose.
-func (v *setupView) shows(r *api.Record) bool {
-	copied := r.OnlyForTXTKeys() // in place of an alias for the bounce host
-	if v.Mode != wayPaste {
-		return !copied
+func (v *setupView) showsRecord(r *api.Record) bool {
+	onlyForTXT := r.OnlyForTXTKeys() // in place of an alias for the bounce host
+	if v.Mode != modeTXTKeys {
+		return !onlyForTXT
 	}
-	return copied || r.Type != "CNAME" || r.TXTValue != ""
+	return onlyForTXT || r.Type != "CNAME" || r.TXTValue != ""
 }
 
 // judge says in words what DNS has in place of a record. Where nobody could be asked, it never says that
 // nothing is there.
-func (v *setupView) judge(row *setupRecord, r *api.Record) {
+func (v *setupView) setStatus(row *recordRow, r *api.Record) {
 	status := r.Status
 	if r.OnlyForTXTKeys() {
 		status = v.Domain.BounceStatus()
 	}
-	now := ""
+	observed := ""
 	if r.Answer != "" {
-		now = v.words.Text("dns-answer", "text", webui.TruncateValue(r.Answer))
+		observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.Answer))
 	}
 	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.At != nil
-	state := func(class, words, now string) { row.Class, row.StatusCode, row.Observed = class, words, now }
+	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
 	case r.SafeToRemove && r.Fix != "type":
-		state("off", "is-old", "")
+		set("off", "is-old", "")
 	case status == "found" && !r.SafeToRemove:
-		state("good", "is-found", "")
+		set("good", "is-found", "")
 	case r.Fix == "wait":
-		state("wait", onItsWay, v.words.Text("dns-some"))
+		set("wait", statusPropagating, v.lang.Text("dns-some"))
 	case r.Fix == "name":
-		state("bad", "is-name", "")
+		set("bad", "is-name", "")
 	case r.Fix == "value":
-		state("bad", "is-value", now)
+		set("bad", "is-value", observed)
 	case r.Fix == "type":
-		state("bad", "is-type", now)
-	case r.Fix == "other" && r.AdviceData != nil && r.AdviceData.Code == addThere:
-		state("bad", isMissing, now)
+		set("bad", "is-type", observed)
+	case r.Fix == "other" && r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone:
+		set("bad", statusMissing, observed)
 	case r.Fix == "other":
-		state("bad", inItsWay, now)
+		set("bad", statusConflict, observed)
 	case status == "unknown" && !checked:
-		state("wait", "is-new", "")
+		set("wait", "is-new", "")
 	case status == "unknown":
-		state("warn", "is-silent", v.words.Text("dns-silent"))
+		set("warn", "is-silent", v.lang.Text("dns-silent"))
 	case status == "wrong" && r.Fix == "":
-		state("bad", "is-wrong", now)
+		set("bad", "is-wrong", observed)
 	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
-		state("wait", onItsWay, now)
+		set("wait", statusPropagating, observed)
 	default:
-		state("wait", isMissing, now)
+		set("wait", statusMissing, observed)
 	}
 }
 
 const (
-	onItsWay = "is-on-its-way" // the customer has nothing left to do
-	inItsWay = "is-in-the-way"
+	statusPropagating = "is-on-its-way" // the customer has nothing left to do
+	statusConflict    = "is-in-the-way"
 
-	isMissing = "is-missing"
+	statusMissing = "is-missing"
 
-	addThere = "record-add-there" // the advice for a record that belongs into the settings of another zone
+	adviceAddInOtherZone = "record-add-there" // the advice for a record that belongs into the settings of another zone
 )
 
 // advise says what is wrong, what to do, and which text to copy at the end.
-func (row *setupRecord) advise(r *api.Record, l *i18n.Language) {
+func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
 	m := i18n.Message{Text: r.Advice}
 	if r.AdviceData != nil {
 		m.Code, m.Values = r.AdviceData.Code, maps.Clone(r.AdviceData.Values)
@@ -192,15 +192,15 @@ func (row *setupRecord) advise(r *api.Record, l *i18n.Language) {
 		text = &row.Problem
 	}
 	for _, name := range []string{"value", "name"} {
-		if right := m.Values[name]; right != "" && strings.HasSuffix(*text, right) {
-			*text, row.CopyText = strings.TrimSuffix(*text, right), right
+		if copyText := m.Values[name]; copyText != "" && strings.HasSuffix(*text, copyText) {
+			*text, row.CopyText = strings.TrimSuffix(*text, copyText), copyText
 			return
 		}
 	}
 }
 
 // inTheWay is a record that would end.
-type inTheWay struct {
+type conflictRow struct {
 	Type, Name, Value string
 	EffectCode        string // code of what would happen
 	FullName          string // the whole name
@@ -208,12 +208,12 @@ type inTheWay struct {
 
 // hidden are the records that a delegation would end: from the pre-flight, or from the last DNS check, which may be
 // newer. Name servers are no such record: they are judged like ours. A name that nobody could guess counts too.
-func hidden(s *api.Setup, l *i18n.Language) (list []inTheWay) {
+func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 	var existing []api.ExistingRecord
 	if s.Preflight != nil {
 		existing = s.Preflight.ConflictingRecords
 	}
-	if r := s.Domain.Records; len(existing) == 0 && len(r) > 0 && taken(&r[0]) {
+	if r := s.Domain.Records; len(existing) == 0 && len(r) > 0 && isNameInUse(&r[0]) {
 		existing = []api.ExistingRecord{{Name: r[0].Name, Records: strings.Split(r[0].Answer, ", ")}}
 	}
 	for _, e := range existing {
@@ -222,29 +222,29 @@ func hidden(s *api.Setup, l *i18n.Language) (list []inTheWay) {
 			name = short
 		}
 		for _, text := range e.Records {
-			kind, value, _ := strings.Cut(text, " ")
-			one := inTheWay{Type: kind, Name: name, Value: webui.TruncateValue(strings.TrimSuffix(value, ".")), FullName: written(e.Name)}
-			switch kind {
+			rrType, value, _ := strings.Cut(text, " ")
+			row := conflictRow{Type: rrType, Name: name, Value: webui.TruncateValue(strings.TrimSuffix(value, ".")), FullName: unicodeName(e.Name)}
+			switch rrType {
 			case "NS":
 				continue
 			case "MX":
-				one.EffectCode = "then-mail"
+				row.EffectCode = "then-mail"
 			case "A", "AAAA", "CNAME":
-				one.EffectCode = "then-site"
+				row.EffectCode = "then-site"
 			default:
-				one.EffectCode = "then-other"
+				row.EffectCode = "then-other"
 			}
-			list = append(list, one)
+			list = append(list, row)
 		}
 	}
 	if p := s.Preflight; p != nil && p.NamesBelow == "some" && len(list) == 0 {
-		list = append(list, inTheWay{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "then-other"})
+		list = append(list, conflictRow{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "then-other"})
 	}
 	return list
 }
 
 // taken says whether the last DNS check found something else at a record's name that somebody may need.
-func taken(r *api.Record) bool {
+func isNameInUse(r *api.Record) bool {
 	return r.Fix == "other" && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.Code, "taken")
 }
 

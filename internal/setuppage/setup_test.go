@@ -33,10 +33,10 @@ func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
 
 const domainID = "5yga6p4qinol7qu4nyp72ou2bu"
 
-func ago(d time.Duration) *time.Time { t := webuitest.Now().Add(-d); return &t }
+func timeAgo(d time.Duration) *time.Time { t := webuitest.Now().Add(-d); return &t }
 
 // delegating is a customer who has added nothing yet.
-func delegating() *api.Setup {
+func delegatedSetup() *api.Setup {
 	ns := func(server string) api.Record {
 		value := domainID + "." + server + ".p-dns.example."
 		return api.Record{
@@ -52,7 +52,7 @@ func delegating() *api.Setup {
 		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Modes: []string{"delegated", "cname"},
 		Domain: api.Domain{
 			Domain: "send.initech.example", Tenant: "initech", Mode: "delegated", ID: domainID, State: "pending", RegisteredDomain: "initech.example",
-			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: ago(20 * time.Second), NextAt: ago(-40 * time.Second)},
+			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: timeAgo(20 * time.Second), NextAt: timeAgo(-40 * time.Second)},
 		},
 		Preflight: &api.Preflight{
 			Notes:     []string{i18n.NewMessage("panel-adds-zone", "provider", "GoDaddy").Text},
@@ -63,12 +63,12 @@ func delegating() *api.Setup {
 }
 
 // aliasing is a customer who adds CNAMEs, and has added three of five.
-func aliasing() *api.Setup {
-	s := delegating()
+func cnameSetup() *api.Setup {
+	s := delegatedSetup()
 	s.Domain.Mode, s.Domain.State, s.Provider, s.NeedsTrailingDot, s.Preflight = "cname", "verified", "Gandi", true, nil
 	s.Domain.Records, s.CanSend = nil, true
-	add := func(host, kind, value, purpose, status string) {
-		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: kind, Value: value, Purpose: purpose, Status: status}
+	add := func(host, rrType, value, purpose, status string) {
+		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
 		if status == "missing" {
 			r.Fix = "add"
 		}
@@ -90,8 +90,8 @@ func aliasing() *api.Setup {
 
 // withWildcard returns a customer who has added nothing, and whose pool asks for *._domainkey.
 // The wildcard is record 5. The customer's provider offers one click.
-func withWildcard() *api.Setup {
-	s := aliasing()
+func wildcardSetup() *api.Setup {
+	s := cnameSetup()
 	s.Domain.State, s.CanSend = "pending", false
 	s.OneClickURL = "https://dns.example/apply"
 	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
@@ -106,47 +106,47 @@ func withWildcard() *api.Setup {
 }
 
 // wildcardTaken gives the customer a wildcard of their own, and the advice with the given code.
-func wildcardTaken(s *api.Setup, code string) *api.Setup {
+func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
 	r.Status, r.Fix, r.Answer = "wrong", "other", `TXT "v=DKIM1; p="`
-	advise(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
+	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
 	return s
 }
 
 // found marks records as found, and the domain as verified.
-func found(s *api.Setup, records ...int) *api.Setup {
+func withFound(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
 		r := &s.Domain.Records[i]
-		r.Status, r.Fix, r.Advice, r.AdviceData, r.Answer, r.Since = "found", "", "", nil, "", ago(3*time.Minute)
+		r.Status, r.Fix, r.Advice, r.AdviceData, r.Answer, r.Since = "found", "", "", nil, "", timeAgo(3*time.Minute)
 	}
 	s.Domain.State, s.CanSend = "verified", true
 	return s
 }
 
 // advise tells the customer something as the API does.
-func advise(r *api.Record, m i18n.Message) {
+func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
 }
 
-func note(d *api.Domain, m i18n.Message) {
+func addNote(d *api.Domain, m i18n.Message) {
 	d.Notes, d.NotesData = append(d.Notes, m.Text), append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
 }
 
 // wrong gives a record a mistake.
-func wrong(s *api.Setup, i int, fix, answer string, advice i18n.Message) *api.Setup {
+func withMisconfigured(s *api.Setup, i int, fix, response string, advice i18n.Message) *api.Setup {
 	r := &s.Domain.Records[i]
-	r.Fix, r.Answer = fix, answer
-	advise(r, advice)
-	if answer != "" {
+	r.Fix, r.Answer = fix, response
+	setAdvice(r, advice)
+	if response != "" {
 		r.Status = "wrong"
 	}
 	return s
 }
 
-func with(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
+func withChange(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
 
 // states are the pages that a customer may see, by the name of the file with their text.
-func states() map[string]struct {
+func pageStates() map[string]struct {
 	*api.Setup
 	query string
 } {
@@ -157,79 +157,79 @@ func states() map[string]struct {
 	oneClick := func(s *api.Setup) {
 		s.OneClickURL = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
 	}
-	mail := func(s *api.Setup) {
+	mailConflict := func(s *api.Setup) {
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		for i := range s.Domain.Records {
-			wrong(s, i, "other", "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
+			withMisconfigured(s, i, "other", "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
 			s.Domain.Records[i].Status = "missing"
 		}
 		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
-		"wildcard-before-the-click":            {withWildcard(), ""},
-		"wildcard-just-after-the-click":        {withWildcard(), "?returned"},
-		"wildcard-is-left":                     {found(withWildcard(), 0, 1, 2, 3, 4), "?returned"},
-		"wildcard-in-use":                      {wildcardTaken(withWildcard(), "wildcard-in-use"), ""},
-		"wildcard-taken":                       {wildcardTaken(found(withWildcard(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
-		"one-click":                            {with(delegating(), oneClick), ""},
-		"declined":                             {with(delegating(), oneClick), "?declined"},
-		"returned":                             {found(with(delegating(), oneClick), 0), "?returned"},
-		"delegation":                           {delegating(), ""},
-		"another-account":                      {with(found(delegating(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
-		"another-account-and-a-missing-record": {with(aliasing(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
-		"cnames":                               {aliasing(), ""},
-		"cnames-alone": {with(aliasing(), func(s *api.Setup) {
+		"wildcard-before-the-click":            {wildcardSetup(), ""},
+		"wildcard-just-after-the-click":        {wildcardSetup(), "?returned"},
+		"wildcard-is-left":                     {withFound(wildcardSetup(), 0, 1, 2, 3, 4), "?returned"},
+		"wildcard-in-use":                      {withConflictingWildcard(wildcardSetup(), "wildcard-in-use"), ""},
+		"wildcard-taken":                       {withConflictingWildcard(withFound(wildcardSetup(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
+		"one-click":                            {withChange(delegatedSetup(), oneClick), ""},
+		"declined":                             {withChange(delegatedSetup(), oneClick), "?declined"},
+		"returned":                             {withFound(withChange(delegatedSetup(), oneClick), 0), "?returned"},
+		"delegation":                           {delegatedSetup(), ""},
+		"another-account":                      {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
+		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
+		"cnames":                               {cnameSetup(), ""},
+		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State, s.Domain.Records, s.Modes = "pending", s.Domain.Records[3:], []string{"cname"}
 		}), ""},
-		"pasting": {with(aliasing(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
-		"pasting-the-first": {with(aliasing(), func(s *api.Setup) {
+		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
+		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status = "missing"
 			}
 		}), "?paste"},
-		"pasted":                   {with(found(aliasing(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
-		"name-came-twice":          {wrong(found(delegating(), 0), 1, "name", "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {wrong(found(delegating(), 0), 1, "name", "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegating().Domain.Records[1].Value)), ""},
-		"old-values":               {wrong(wrong(aliasing(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {wrong(found(delegating(), 0), 1, "wait", "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
-		"mail-would-stop":          {with(delegating(), mail), ""},
-		"mail-seen-first":          {with(with(delegating(), mail), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
-		"no-other-way":             {with(with(delegating(), mail), func(s *api.Setup) { s.Modes = []string{"delegated"} }), ""},
-		"nobody-answers": {with(delegating(), func(s *api.Setup) {
+		"pasted":                   {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
+		"name-came-twice":          {withMisconfigured(withFound(delegatedSetup(), 0), 1, "name", "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {withMisconfigured(withFound(delegatedSetup(), 0), 1, "name", "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
+		"old-values":               {withMisconfigured(withMisconfigured(cnameSetup(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {withMisconfigured(withFound(delegatedSetup(), 0), 1, "wait", "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
+		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
+		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
+		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []string{"delegated"} }), ""},
+		"nobody-answers": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = "unknown", ""
-				advise(r, i18n.NewMessage("servers-silent"))
+				setAdvice(r, i18n.NewMessage("servers-silent"))
 			}
 		}), ""},
-		"not-checked-yet": {with(delegating(), func(s *api.Setup) {
+		"not-checked-yet": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Domain.DNSCheck, s.Provider, s.Preflight = nil, "", nil
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status, s.Domain.Records[i].Fix, s.Domain.Records[i].Advice = "unknown", "", ""
 			}
 		}), ""},
-		"known-panel": {with(aliasing(), func(s *api.Setup) {
+		"known-panel": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Provider, s.NeedsTrailingDot = "Cloudflare", false
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
 		}), ""},
-		"no-delegation-there": {with(delegating(), func(s *api.Setup) {
+		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Provider, s.ProviderHints = "Hostinger", &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
 			m := i18n.NewMessage("panel-no-ns", "provider", "Hostinger")
 			s.Preflight.Notes, s.Preflight.NotesData = []string{m.Text}, []api.AdviceData{{Code: m.Code, Values: m.Values}}
 		}), ""},
-		"one-went-missing": {with(found(aliasing(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
-		"a-site-would-stop": {with(delegating(), func(s *api.Setup) {
+		"one-went-missing": {withChange(withFound(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
-				wrong(s, i, "other", "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
+				withMisconfigured(s, i, "other", "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
 			}
 		}), ""},
 		"names-came-twice": {func() *api.Setup {
-			slip := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
-			return wrong(wrong(delegating(), 0, "name", "", slip), 1, "name", "", slip)
+			advice := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
+			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, "name", "", advice), 1, "name", "", advice)
 		}(), ""},
-		"key-in-quotes": {with(aliasing(), func(s *api.Setup) {
+		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
 			key := s.Domain.Records[0].TXTValue
 			for i := range s.Domain.Records {
@@ -239,81 +239,81 @@ func states() map[string]struct {
 					r.TXTValue, r.QuotedTXTValue = "", ""
 				}
 			}
-			wrong(s, 0, "value", `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+			withMisconfigured(s, 0, "value", `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
-		"all-names-came-twice": {everyName(with(aliasing(), oneClick), "name-doubled"), ""},
+		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-doubled"), ""},
 		"all-names-without-underscore-and-one-old-value": {
-			wrong(everyName(aliasing(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
+			withMisconfigured(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
 		"all-values-got-the-zone": {func() *api.Setup {
-			s := delegating()
+			s := delegatedSetup()
 			for i, r := range s.Domain.Records {
-				wrong(s, i, "value", "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
+				withMisconfigured(s, i, "value", "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
-		"gone-and-one-click":        {with(with(delegating(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
-		"one-went-missing-by-click": {with(with(found(aliasing(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
-		"repaired-and-on-its-way":   {with(with(delegating(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), "?returned"},
-		"gone":                      {with(delegating(), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
-		"added-elsewhere": {with(delegating(), func(s *api.Setup) {
-			note(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
+		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"one-went-missing-by-click": {withChange(withChange(withFound(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), "?returned"},
+		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
+			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
-		"another-company-answers-for-the-keys": {with(aliasing(), func(s *api.Setup) {
+		"another-company-answers-for-the-keys": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				if r.Status, r.Fix = "missing", "add"; r.Purpose == "dkim" {
 					selector, _, _ := strings.Cut(r.Host, ".")
-					wrong(s, i, "other", "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					withMisconfigured(s, i, "other", "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone, r.Host = "_domainkey.send.initech.example", selector
 				}
 			}
-			note(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
+			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
-		"no-key-yet":        {with(aliasing(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
-		"checked-once-more": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
-		"next-key": {with(found(aliasing(), 0, 3), func(s *api.Setup) {
+		"no-key-yet":        {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
+		"checked-once-more": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
+		"next-key": {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey, s.Domain.NeedsRecord = true, &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
 			s.Domain.Records[1].Status, s.Domain.Records[1].Fix, s.Domain.Records[2].TXTValue = "missing", "add", ""
 		}), ""},
-		"key-to-delete": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+		"key-to-delete": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			s.Domain.UsesTXTKeys, r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, true, "other"
-			advise(r, i18n.NewMessage("key-old"))
+			setAdvice(r, i18n.NewMessage("key-old"))
 		}), ""},
-		"pasted-before-authd": {with(found(aliasing(), 0, 3, 4), func(s *api.Setup) {
+		"pasted-before-authd": {withChange(withFound(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
 				s.Domain.Records[i].Status, s.Domain.Records[i].Fix = "missing", "add"
 			}
 		}), ""},
-		"pasted-before-authd-and-old": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+		"pasted-before-authd-and-old": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, "type"
-			advise(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
+			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
 		}), ""},
-		"done-with-a-hint": {with(found(delegating(), 0, 1), func(s *api.Setup) {
-			note(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
+		"done-with-a-hint": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
+			addNote(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
 		}), ""},
-		"done-and-a-mistyped-record-is-left": {with(found(delegating(), 0, 1), func(s *api.Setup) {
-			note(&s.Domain, i18n.NewMessage("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
+		"done-and-a-mistyped-record-is-left": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
+			addNote(&s.Domain, i18n.NewMessage("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
 		}), ""},
-		"done-and-nobody-knows-whether-mail-works": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
-		"names-below-that-nobody-can-list": {with(delegating(), func(s *api.Setup) {
+		"done-and-nobody-knows-whether-mail-works": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
+		"names-below-that-nobody-can-list": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "some"}
 		}), ""},
-		"names-below-are-unknown": {with(delegating(), func(s *api.Setup) {
+		"names-below-are-unknown": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "unknown"}
 		}), ""},
-		"done-and-caches-deny-it": {with(found(delegating(), 0, 1), func(s *api.Setup) {
+		"done-and-caches-deny-it": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
 			visible := webuitest.Now().Add(50 * time.Minute)
 			s.CanSend, s.Domain.VisibleAt = false, &visible
 		}), ""},
-		"done":                  {found(delegating(), 0, 1), ""},
-		"done-cnames":           {found(aliasing(), 0, 1, 2, 3, 4), ""},
-		"done-and-reports-come": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
-		"international": {with(delegating(), func(s *api.Setup) {
+		"done":                  {withFound(delegatedSetup(), 0, 1), ""},
+		"done-cnames":           {withFound(cnameSetup(), 0, 1, 2, 3, 4), ""},
+		"done-and-reports-come": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
+		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
 			s.Zone, s.SendsAs, s.Domain.Domain = "xn--bcher-kva.example", "xn--bcher-kva.example", "xn--caf-dma.xn--bcher-kva.example"
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Name, s.Domain.Records[i].Host = s.Domain.Domain, "xn--caf-dma"
@@ -323,41 +323,41 @@ func states() map[string]struct {
 }
 
 // everyName gives all records the same mistake, each with its own name.
-func everyName(s *api.Setup, code string) *api.Setup {
+func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	s.Domain.State, s.CanSend = "pending", false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		wrong(s, i, "name", "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		withMisconfigured(s, i, "name", "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
 		r.Status = "missing"
 	}
 	return s
 }
 
 // The operator writes this sentence once. Nobody should read German in the middle of a Japanese page.
-func TestThePlatformsSentenceStaysInItsLanguage(t *testing.T) {
+func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 	const text = "Ihre Newsletter kommen dann unter Ihrem Namen an."
 	for _, c := range []struct {
-		written, page string
-		shown         bool
+		taglineLanguage, page string
+		shown                 bool
 	}{{"de", "de", true}, {"de", "ja", false}, {"de", "en", false}, {"en", "de", false}, {"pt-BR", "pt-BR", true}, {"", "en", false}} {
-		s := delegating()
-		s.Appearance.Tagline, s.Appearance.TaglineLanguage = text, c.written
+		s := delegatedSetup()
+		s.Appearance.Tagline, s.Appearance.TaglineLanguage = text, c.taglineLanguage
 		for _, state := range []string{"pending", "degraded"} {
 			s.Domain.State = state
 			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
 			if shown := strings.Contains(body, text); shown != c.shown {
 				t.Errorf("%+v, %s: the page has the sentence: %t", c, state, shown)
 			}
-			if ours := sentencesOf(t, c.page)["gain"]; strings.Contains(body, ours) == c.shown { // somebody who reads no German wants to know it too
-				t.Errorf("%+v, %s: the page has %q: %t", c, state, ours, !c.shown)
+			if fallback := readTemplates(t, c.page)["gain"]; strings.Contains(body, fallback) == c.shown { // somebody who reads no German wants to know it too
+				t.Errorf("%+v, %s: the page has %q: %t", c, state, fallback, !c.shown)
 			}
 		}
 	}
 }
 
 // TestSetupPagesSayWhatToDo has the text of each state in testdata, for people to read.
-func TestSetupPagesSayWhatToDo(t *testing.T) {
-	for name, state := range states() {
+func TestSetupPagesMatchGoldenFiles(t *testing.T) {
+	for name, state := range pageStates() {
 		t.Run(name, func(t *testing.T) {
 			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
 			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
@@ -365,13 +365,13 @@ func TestSetupPagesSayWhatToDo(t *testing.T) {
 				t.Fatalf("%d: %s", w.Code, w.Body)
 			}
 			root := webuitest.Parse(t, w.Body.String())
-			checkPage(t, root)
-			compare(t, name, webuitest.Text(root))
+			checkPageInvariants(t, root)
+			compareGolden(t, name, webuitest.Text(root))
 		})
 	}
 }
 
-func compare(t *testing.T, name, got string) {
+func compareGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".txt")
 	if *update {
@@ -386,7 +386,7 @@ func compare(t *testing.T, name, got string) {
 }
 
 // checkPage finds what no page may have.
-func checkPage(t *testing.T, root *html.Node) {
+func checkPageInvariants(t *testing.T, root *html.Node) {
 	t.Helper()
 	ids := map[string]bool{}
 	for _, n := range webuitest.FindAll(root, func(*html.Node) bool { return true }) {
@@ -404,15 +404,15 @@ func checkPage(t *testing.T, root *html.Node) {
 			t.Errorf("<%s> asks another origin: %s", n.Data, src)
 		}
 	}
-	main := webuitest.FindAll(root, func(n *html.Node) bool { return strings.Contains(webuitest.Attr(n, "class"), "button main") })
-	if len(main) > 1 {
-		t.Errorf("the page has %d next steps", len(main))
+	primaryButtons := webuitest.FindAll(root, func(n *html.Node) bool { return strings.Contains(webuitest.Attr(n, "class"), "button main") })
+	if len(primaryButtons) > 1 {
+		t.Errorf("the page has %d next steps", len(primaryButtons))
 	}
 	if h := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.H1 }); len(h) != 1 {
 		t.Errorf("the page has %d main headings", len(h))
 	}
-	if says := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" }); len(says) != 1 {
-		t.Errorf("the page has %d places for what it says", len(says))
+	if statusRegions := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" }); len(statusRegions) != 1 {
+		t.Errorf("the page has %d places for what it says", len(statusRegions))
 	}
 	for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
 		if !ids[webuitest.Attr(n, "aria-labelledby")] {
@@ -421,12 +421,12 @@ func checkPage(t *testing.T, root *html.Node) {
 	}
 }
 
-func TestLinksThatDoNotWorkSaySo(t *testing.T) {
-	appearance := delegating().Appearance
+func TestErrorPages(t *testing.T) {
+	appearance := delegatedSetup().Appearance
 	for name, c := range map[string]struct {
-		answer any
-		status int
-		title  string
+		response any
+		status   int
+		title    string
 	}{
 		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, http.StatusGone, "This link has expired"},
 		"forged, revoked":  {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
@@ -435,10 +435,10 @@ func TestLinksThatDoNotWorkSaySo(t *testing.T) {
 		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
 		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusTooManyRequests, "We cannot show this page now"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.answer, "GET /v1/appearance": appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.response, "GET /v1/appearance": appearance}}
 		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret", nil)
 		root := webuitest.Parse(t, w.Body.String())
-		checkPage(t, root)
+		checkPageInvariants(t, root)
 		text := webuitest.Text(root)
 		if w.Code != c.status || !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") || strings.Contains(text, "{platform}") {
 			t.Errorf("%s: %d, want %d and %q:\n%s", name, w.Code, c.status, c.title, text)
@@ -446,12 +446,12 @@ func TestLinksThatDoNotWorkSaySo(t *testing.T) {
 	}
 }
 
-func TestAnExpiredPageAsksForANewLink(t *testing.T) {
+func TestExpiredPageRequestsNewLink(t *testing.T) {
 	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestLink: true}
 	for name, c := range map[string]struct {
-		answer any
-		status int
-		title  string
+		response any
+		status   int
+		title    string
 	}{
 		"asked":     {struct{}{}, http.StatusSeeOther, ""},
 		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
@@ -459,7 +459,7 @@ func TestAnExpiredPageAsksForANewLink(t *testing.T) {
 		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
 		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotImplemented}, http.StatusServiceUnavailable, "This link has expired"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.answer, "GET /v1/appearance": delegating().Appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.response, "GET /v1/appearance": delegatedSetup().Appearance}}
 		h := newFakeHandler(t, f)
 		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
 		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
@@ -467,8 +467,8 @@ func TestAnExpiredPageAsksForANewLink(t *testing.T) {
 			t.Errorf("%s: %d %s", name, w.Code, w.Body)
 		}
 		if c.title == "" {
-			if to := w.Header().Get("Location"); to != "/s/secret?wanted&language=de" {
-				t.Errorf("%s: goes to %s", name, to)
+			if location := w.Header().Get("Location"); location != "/s/secret?wanted&language=de" {
+				t.Errorf("%s: goes to %s", name, location)
 			}
 			w = webuitest.Browse(h, "/s/secret?wanted", nil)
 			c.title = "You asked for a new link"
@@ -479,36 +479,36 @@ func TestAnExpiredPageAsksForANewLink(t *testing.T) {
 			w = webuitest.Browse(h, strings.TrimSuffix(webuitest.Attr(form, "action"), "?language=de"), url.Values{})
 		}
 		root := webuitest.Parse(t, w.Body.String())
-		checkPage(t, root)
+		checkPageInvariants(t, root)
 		if text := webuitest.Text(root); !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") {
 			t.Errorf("%s: want %q:\n%s", name, c.title, text)
 		}
 	}
 }
 
-func TestAnExpiredPagePromisesNothingThatNobodyHears(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegating().Appearance}}
+func TestExpiredPageHidesFormWithoutWebhook(t *testing.T) {
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegatedSetup().Appearance}}
 	for _, path := range []string{"/s/secret", "/s/secret?wanted"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
-		checkPage(t, root)
+		checkPageInvariants(t, root)
 		if !strings.Contains(webuitest.Text(root), "# This link has expired\n") || strings.Contains(body, "<form") || !strings.Contains(body, `<a class="button main large" href="mailto:help@acme.example">`) {
 			t.Errorf("%s: %s", path, body)
 		}
 	}
 }
 
-func TestFormsOfTheSetupPageWorkWithoutAScript(t *testing.T) {
+func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 	for name, c := range map[string]struct {
-		path, way, call, leads string
+		path, mode, call, location string
 	}{
 		"CNAMEs":                 {"/s/secret/way", "cname", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret"},
 		"paste":                  {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
 		"the way that it is now": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": delegating(), "PUT /v1/setup/way": aliasing()}}
-		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.way}})
-		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.leads || last != c.call {
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/way": cnameSetup()}}
+		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.mode}})
+		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location || last != c.call {
 			t.Errorf("%s: %d to %q after %q", name, w.Code, w.Header().Get("Location"), last)
 		}
 		for _, token := range f.Tokens {
@@ -519,8 +519,8 @@ func TestFormsOfTheSetupPageWorkWithoutAScript(t *testing.T) {
 	}
 }
 
-func TestCheckNowShowsWhatItFound(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": found(delegating(), 0, 1)}}
+func TestCheckRendersFreshResult(t *testing.T) {
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": withFound(delegatedSetup(), 0, 1)}}
 	h := newFakeHandler(t, f)
 	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("%d: %s", w.Code, w.Body)
@@ -530,20 +530,20 @@ func TestCheckNowShowsWhatItFound(t *testing.T) {
 	}
 }
 
-func TestAChangeThatComesTooSoonWaits(t *testing.T) {
+func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests, RetryAfter: 5 * time.Second}
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": busy}}
-		begun := time.Now()
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": busy}}
+		start := time.Now()
 		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
-		if waited := time.Since(begun); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
+		if waited := time.Since(start); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
 			t.Errorf("%q in %s", f.Calls, waited)
 		}
 	})
 }
 
-func TestTheKindOfRecordsStaysOnceTheyAreFound(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
+func TestModeChangeRejectedAfterVerification(t *testing.T) {
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 	// The languages lead to the page: nothing is at the address of the form.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
@@ -551,7 +551,7 @@ func TestTheKindOfRecordsStaysOnceTheyAreFound(t *testing.T) {
 	}
 }
 
-func TestAProviderSendsCustomersBack(t *testing.T) {
+func TestProviderReturnRedirectsToPage(t *testing.T) {
 	f := &webuitest.FakeAPI{}
 	for query, want := range map[string]string{"": "?returned", "?state=1": "?returned", "?error=access_denied&error_description=user_cancel": "?declined"} {
 		if w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil); w.Header().Get("Location") != "/s/secret"+want {
@@ -563,8 +563,8 @@ func TestAProviderSendsCustomersBack(t *testing.T) {
 	}
 }
 
-func TestReadingASetupPageChangesNothing(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating()}}
+func TestGETRequestsChangeNothing(t *testing.T) {
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup()}}
 	h := newFakeHandler(t, f)
 	for _, path := range []string{"", "?paste", "/steps.txt", "/steps.txt?format=zone", "/check", "/way", "/back"} {
 		webuitest.Browse(h, "/s/secret"+path, nil)
@@ -577,9 +577,9 @@ func TestReadingASetupPageChangesNothing(t *testing.T) {
 }
 
 // TestHostileTextStaysText puts markup and addresses wherever people or their DNS choose the text.
-func TestHostileTextStaysText(t *testing.T) {
+func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := wrong(delegating(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
+	s := withMisconfigured(delegatedSetup(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
 	s.Account, s.Provider, s.Zone, s.SendsAs, s.Domain.Domain = evil, evil, evil, evil, evil
 	s.Domain.Records[1].Name, s.Domain.Records[1].Value = evil, evil
 	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", Help: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
@@ -603,16 +603,16 @@ func TestHostileTextStaysText(t *testing.T) {
 }
 
 // The platform's help page forbids frames, as most pages do.
-func TestHelpLeavesTheFrame(t *testing.T) {
+func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 	for _, c := range []struct {
 		help, frames string
-		leaves       bool
+		opensNewTab  bool
 	}{
 		{"https://acme.example/help", "https://app.acme.example", true},
 		{"https://acme.example/help", "", false},
 		{"help@acme.example", "https://app.acme.example", false},
 	} {
-		s := delegating()
+		s := delegatedSetup()
 		s.Appearance.Help, s.FrameAncestors, s.Modes = c.help, strings.Fields(c.frames), []string{"delegated"}
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
@@ -623,15 +623,15 @@ func TestHelpLeavesTheFrame(t *testing.T) {
 			t.Errorf("%+v: %d links", c, len(links))
 		}
 		for _, n := range links {
-			if leaves := webuitest.Attr(n, "target") == "_blank"; leaves != c.leaves {
-				t.Errorf("%+v: a link leaves the frame: %t", c, leaves)
+			if opensNewTab := webuitest.Attr(n, "target") == "_blank"; opensNewTab != c.opensNewTab {
+				t.Errorf("%+v: a link leaves the frame: %t", c, opensNewTab)
 			}
 		}
 	}
 }
 
 func BenchmarkSetupPage(b *testing.B) {
-	h := newFakeHandler(b, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": aliasing()}})
+	h := newFakeHandler(b, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": cnameSetup()}})
 	for b.Loop() {
 		if w := webuitest.Browse(h, "/s/secret", nil); w.Code != http.StatusOK {
 			b.Fatal(w.Code)

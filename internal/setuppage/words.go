@@ -9,14 +9,14 @@ import (
 
 // Heading is the answer to "what now?". Empty: the page asks for the records for the first time.
 func (v *setupView) Heading() string {
-	if code := v.step(); code != "" {
-		return v.words.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
+	if code := v.nextStepCode(); code != "" {
+		return v.lang.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
 	}
 	return ""
 }
 
 // step is the code of what comes next.
-func (v *setupView) step() string {
+func (v *setupView) nextStepCode() string {
 	switch {
 	case v.IsGeneratingKey():
 		return "making"
@@ -26,7 +26,7 @@ func (v *setupView) step() string {
 		return "spreads"
 	case v.RecordsDisappeared():
 		return "gone"
-	case v.onlyWildcardLeft():
+	case v.needsOnlyWildcard():
 		return "wildcard-left"
 	case v.IsPartlySetUp():
 		return "partly"
@@ -43,10 +43,10 @@ func (v *setupView) step() string {
 // Lead is what somebody needs to know who reads nothing else. Before anything is added, that is what the page is about.
 func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
-	if code := v.step(); code != "" {
-		lead := v.words.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
+	if code := v.nextStepCode(); code != "" {
+		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
 		if (code == "partly" || code == "mistakes") && v.CanSend {
-			return v.words.Text("sends-on", "platform", platform) + " " + lead
+			return v.lang.Text("sends-on", "platform", platform) + " " + lead
 		}
 		return lead
 	}
@@ -56,21 +56,21 @@ func (v *setupView) LeadText() string {
 // About says who will send as whom, and what for. Who comes back after weeks may have forgotten it.
 func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
-	who := v.words.Text("who", "platform", platform, "domain", v.SendsAs)
+	sender := v.lang.Text("who", "platform", platform, "domain", v.SendsAs)
 	if v.Account != "" && !v.Appearance.TenantSpecific {
-		who = v.words.Text("who-account", "platform", platform, "account", v.Account, "domain", v.SendsAs)
+		sender = v.lang.Text("who-account", "platform", platform, "account", v.Account, "domain", v.SendsAs)
 	}
-	return who + " " + v.gain()
+	return sender + " " + v.taglineText()
 }
 
 // gain is what the customer gets: the platform's own sentence, or ours if the platform has none in the customer's language.
-func (v *setupView) gain() string {
-	sentence := v.words.Template("lead")
-	own := !strings.Contains(sentence, "{text}") // the operator wrote it for this language
-	if own || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.words.Tag) {
-		return i18n.Expand(sentence, map[string]string{"text": v.Appearance.Tagline})
+func (v *setupView) taglineText() string {
+	template := v.lang.Template("lead")
+	isCustom := !strings.Contains(template, "{text}") // the operator wrote it for this language
+	if isCustom || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.lang.Tag) {
+		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
 	}
-	return v.words.Text("gain")
+	return v.lang.Text("gain")
 }
 
 // sameLanguage says whether people who read one language also read the other, as de and de-AT.
@@ -82,21 +82,21 @@ func sameLanguage(a, b string) bool {
 
 // Takes says how long the first set-up lasts.
 func (v *setupView) DurationText() string {
-	if v.step() != "" {
+	if v.nextStepCode() != "" {
 		return ""
 	}
-	return v.words.Text("takes")
+	return v.lang.Text("takes")
 }
 
 // summary is the state of all records together.
-type summary struct {
+type checkSummary struct {
 	Class, Text     string
 	IsPrimaryAction bool // to check is the next step
 }
 
 // Summary says how far it is.
-func (v *setupView) Summary() summary {
-	s := summary{Class: "wait", IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
+func (v *setupView) Summary() checkSummary {
+	s := checkSummary{Class: "wait", IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
 	unknown := 0
 	for _, r := range v.Records {
 		if r.Class == "warn" {
@@ -105,11 +105,11 @@ func (v *setupView) Summary() summary {
 	}
 	switch {
 	case unknown > 0 && unknown == v.NumTotal():
-		s.Class, s.Text = "warn", v.words.Text("is-silent")
+		s.Class, s.Text = "warn", v.lang.Text("is-silent")
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
-		s.Text = v.words.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(v.NumRequired()))
+		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(v.NumRequired()))
 	default:
-		s.Text = v.words.Text("waits")
+		s.Text = v.lang.Text("waits")
 	}
 	return s
 }
