@@ -7,13 +7,14 @@ import (
 	"golang.org/x/net/idna"
 )
 
-// functions are available in the templates, in addition to those of package webui.
+// templateFuncs are available in the templates, in addition to those of package webui.
 var templateFuncs = template.FuncMap{
 	"help":  helpURL,
 	"mails": isEmailAddress,
 }
 
-// help is where questions go: an e-mail address, or that of a page.
+// helpURL returns the link target for the platform's help contact, which is an email address or a
+// URL.
 func helpURL(contact string) string {
 	if isEmailAddress(contact) {
 		return "mailto:" + contact
@@ -25,7 +26,8 @@ func isEmailAddress(contact string) bool {
 	return strings.Contains(contact, "@") && !strings.Contains(contact, "/")
 }
 
-// written is a name as people write it. DNS has "xn--bcher-kva.example" for "bücher.example".
+// unicodeName decodes an internationalized domain name for display, such as "xn--bcher-kva.example"
+// to "bücher.example".
 func unicodeName(name string) string {
 	if text, err := idna.Display.ToUnicode(name); err == nil {
 		return text

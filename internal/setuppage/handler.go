@@ -18,13 +18,13 @@ var (
 	script string
 )
 
-// A Handler is the set-up page, as a [webui.Site]. It is safe for concurrent use.
+// A Handler is the setup page, as a [webui.Site]. It is safe for concurrent use.
 type Handler struct {
 	config    webui.Config
 	templates webui.Templates
 }
 
-// New returns a set-up page. Pass it to [webui.NewHandler] to serve it.
+// New returns a setup page. Pass it to [webui.NewHandler] to serve it.
 func New(c webui.Config) (*Handler, error) {
 	if err := c.Validate(); err != nil {
 		return nil, fmt.Errorf("create set-up page: %w", err)
@@ -39,7 +39,7 @@ func New(c webui.Config) (*Handler, error) {
 // Assets implements [webui.Site].
 func (*Handler) Assets() (css, js string) { return styleSheet, script }
 
-// client returns an API client that uses the secret in r's set-up link. A link can change only its
+// client returns an API client that uses the secret in r's setup link. A link can change only its
 // own domain, so the client needs no confirmation for changes that affect many domains.
 func (h *Handler) client(r *http.Request) *api.Client {
 	return h.config.Client(r, r.PathValue("link"), nil)

@@ -11,13 +11,14 @@ import (
 	"authd/internal/webui"
 )
 
-// Customers read the set-up pages in their language: the one that they chose, or that of the link, or else that of their
-// browser.
+// The page's language is the one in the URL, which the customer chose or the link specified, or
+// else the browser's preference.
 
-// languageLink points to the set-up page in another language.
+// A languageLink points to the setup page in another language.
 type languageLink struct{ Tag, Name, URL string }
 
-// spoken is a page in the language that a customer reads.
+// newPage returns the template data for a page in the customer's language, including the language
+// menu.
 func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page {
 	params := parsePageParams(r.URL.Query())
 	p := page{Page: webui.Page{Language: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
@@ -28,7 +29,8 @@ func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page 
 	return p
 }
 
-// Rich is a text whose names stand out, and may be broken before each dot.
+// RichText is like T, but returns HTML in which domain names are highlighted, and values may wrap
+// before each dot.
 func (p page) RichText(code string, pairs ...string) template.HTML {
 	values := map[string]string{}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -42,10 +44,11 @@ func (p page) RichText(code string, pairs ...string) template.HTML {
 	return template.HTML(i18n.Expand(template.HTMLEscapeString(p.Language.Template(code)), values))
 }
 
-// Date is a date as the customer writes it.
+// FormatDate formats the UTC date of t in the page's language.
 func (p page) FormatDate(t time.Time) string { return t.UTC().Format(p.T("date")) }
 
-// Ago is a moment that has passed, and Soon one to come. The script counts on, in whole words.
+// TimeAgo returns a time element for a past time. The page's script keeps it up to date, in the
+// page's language.
 func (p page) TimeAgo(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.RelativeTime(p.Now, t)
@@ -53,6 +56,7 @@ func (p page) TimeAgo(t time.Time) template.HTML {
 	return p.timeElement(t, p.Now.Sub(t), "", "just-now")
 }
 
+// TimeUntil is like TimeAgo for a future time.
 func (p page) TimeUntil(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.Countdown(p.Now, t)
@@ -60,6 +64,8 @@ func (p page) TimeUntil(t time.Time) template.HTML {
 	return p.timeElement(t, t.Sub(p.Now), "down", "in-a-moment")
 }
 
+// timeElement returns a time element for a page that is not in English. It shows the duration d, or
+// the message nowCode if d is less than a second.
 func (p page) timeElement(t time.Time, d time.Duration, direction, nowCode string) template.HTML {
 	text := template.HTMLEscapeString(p.T(nowCode))
 	if d >= time.Second {
@@ -68,7 +74,8 @@ func (p page) timeElement(t time.Time, d time.Duration, direction, nowCode strin
 	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-counts="` + direction + `">` + text + `</time>`)
 }
 
-// unit is a duration in its largest unit, as all languages write it.
+// formatShortDuration formats d in its largest whole unit, with a symbol that needs no translation,
+// such as "3 h".
 func formatShortDuration(d time.Duration) string {
 	for _, u := range []struct {
 		length time.Duration
@@ -81,7 +88,8 @@ func formatShortDuration(d time.Duration) string {
 	return strconv.Itoa(int(d/time.Second)) + " s"
 }
 
-// sentences are advice in the customer's language.
+// translateAdvice translates English advice into l. data holds the code and values for each element
+// of texts.
 func translateAdvice(l *i18n.Language, texts []string, data []api.AdviceData) (list []string) {
 	for i, text := range texts {
 		m := i18n.Message{Text: text}

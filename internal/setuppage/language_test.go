@@ -15,7 +15,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// speaks opens a page as a browser that speaks a language.
+// getInLanguage gets path with the given Accept-Language header.
 func getInLanguage(h http.Handler, path, language string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodGet, path, nil)
 	r.Header.Set("Accept-Language", language)
@@ -24,7 +24,7 @@ func getInLanguage(h http.Handler, path, language string) *httptest.ResponseReco
 	return w
 }
 
-// TestEachPageIsInEachLanguage finds sentences that stay English, and values that nobody fills in.
+// This test finds sentences that remain in English, and placeholders that are not expanded.
 func TestEveryPageIsFullyTranslated(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -55,7 +55,8 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 	}
 }
 
-// sentencesIn are the texts of a page that are no names, and no words of the platform's own.
+// pageSentences returns the text nodes of a page that should be translated. It omits names, record
+// values and the platform's tagline.
 func pageSentences(root *html.Node) (list []string) {
 	for n := range root.Descendants() {
 		text := strings.Join(strings.Fields(n.Data), " ")

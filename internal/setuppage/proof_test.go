@@ -14,7 +14,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// asksToDelete finds the verbs with which each language asks somebody to delete something.
+// deletionVerbs matches the verbs that ask for a deletion, for each language.
 var deletionVerbs = map[string]*regexp.Regexp{
 	"en":    regexp.MustCompile(`(?i)\b(delete|remove|erase|clear)\b`),
 	"de":    regexp.MustCompile(`(?i)\b(lösch|entfern)`),
@@ -24,7 +24,7 @@ var deletionVerbs = map[string]*regexp.Regexp{
 	"pt-BR": regexp.MustCompile(`(?i)\b(exclu[ai]|remov|apague|delet)`),
 }
 
-// sentences are those of a language, by their codes.
+// readTemplates returns the message templates of a language, keyed by code.
 func readTemplates(t *testing.T, language string) (templates map[string]string) {
 	t.Helper()
 	text, err := os.ReadFile("../i18n/" + language + ".json")
@@ -37,7 +37,8 @@ func readTemplates(t *testing.T, language string) (templates map[string]string) 
 	return templates
 }
 
-// A new sentence that asks to delete something must be in the list in internal/i18n/proof.go: then nobody reads it before their domain is proven.
+// Every message that asks for a deletion must be known to [i18n.AdvisesDeletingRecord], so that it
+// is hidden for unproven domains.
 func TestDeletionCodesAreComplete(t *testing.T) {
 	hasVerb := map[string]bool{}
 	for language, verbs := range deletionVerbs {
@@ -57,8 +58,8 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 	}
 }
 
-// Anybody can claim a name, and send its owner to the set-up page. So nobody is asked to delete anything before the domain was proven, in
-// any language, on the page, in the steps, in the zone file, or in Terraform.
+// An attacker can claim any name and send its owner to the setup page. For an unproven domain, no
+// language and no output format may therefore ask for a deletion.
 func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -92,7 +93,8 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	}
 }
 
-// withEachSentence has each sentence that a claim's owner may read as advice about a record, and as a note.
+// setupWithAllAdvice returns a pending domain that has every message allowed for unproven domains,
+// both as record advice and as a note.
 func setupWithAllAdvice(t *testing.T) *api.Setup {
 	t.Helper()
 	s := cnameSetup()

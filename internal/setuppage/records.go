@@ -11,23 +11,23 @@ import (
 	"authd/internal/webui"
 )
 
-// setupRecord is a row of a set-up page: what to copy, and what DNS has now.
+// A recordRow is one row of the record table: a record to add, and its current status in DNS.
 type recordRow struct {
 	Number            int
 	Type              string
-	Priority          string // of an MX record, for which panels have a field of its own
-	Name              string // as the customer's panel wants it
+	Priority          string // of an MX record; control panels have a separate field for it
+	Name              string // as entered in the customer's control panel
 	Value             string
-	QuotedValue       string // a long text in quoted parts; empty: it is short
-	UnicodeName       string // the name as people write it, if that is another
+	QuotedValue       string // a long TXT value split into quoted strings, or ""
+	UnicodeName       string // Name decoded from Punycode, or "" if that is the same
 	Purpose           string
-	Class, StatusCode string // the state's look, and the code of its words
-	Observed          string // what DNS answers
-	Problem, Remedy   string // the mistake, and what to do
-	CopyText          string // what to copy, at the end of the remedy
+	Class, StatusCode string // CSS class and message code of the status
+	Observed          string // description of the current DNS answer
+	Problem, Remedy   string // advice for a misconfigured record
+	CopyText          string // the name or value to copy, shown after the advice
 }
 
-// addRecords fills the table.
+// addRecordRows builds the record table and counts the rows by status.
 func (v *setupView) addRecordRows() {
 	var records []api.Record
 	for _, r := range v.Domain.Records {
@@ -56,7 +56,7 @@ func (v *setupView) addRecordRows() {
 			}
 		}
 		if r.AdviceData != nil && r.AdviceData.Code == "value-without-dot" && !strings.HasSuffix(row.Value, ".") {
-			row.Value += "." // this panel needs it
+			row.Value += "." // this control panel needs the trailing dot
 		}
 		v.setStatus(&row, &r)
 		v.Records, records = append(v.Records, row), append(records, r)
@@ -77,15 +77,16 @@ func (v *setupView) addRecordRows() {
 // isWildcard reports whether the row is *._domainkey.
 func (r recordRow) isWildcard() bool { return r.Purpose == "wildcard" }
 
-// isAdded reports whether the record is in DNS or on its way there.
+// isAdded reports whether the record is in DNS or is still propagating.
 func (r recordRow) isAdded() bool { return r.Class == "good" || r.StatusCode == statusPropagating }
 
-// mistake is one that several records have.
+// A sharedProblem is a misconfiguration that several records have in common.
 type sharedProblem struct{ Class, Problem, Remedy string }
 
-// advise says what is wrong. Who makes a mistake with one record mostly makes it with all, and should read of it once.
+// addAdvice adds advice to the misconfigured rows. Customers usually make the same mistake with
+// every record, so a repeated problem is shown only once.
 func (v *setupView) addAdvice(records []api.Record) {
-	const pluralPrefix = "many-" // begins the codes of what is said of several records
+	const pluralPrefix = "many-" // of the codes of advice about several records
 	type problemKey struct{ code, zone string }
 	keyOf := func(r *api.Record) problemKey { return problemKey{r.AdviceData.Code, r.AdviceData.Values["zone"]} }
 	count, shown := map[problemKey]int{}, map[string]bool{}
@@ -116,17 +117,17 @@ func (v *setupView) addAdvice(records []api.Record) {
 	}
 }
 
-// shows says whether the customer adds a record in the way they chose.
+// showsRecord reports whether r is needed in the setup mode that the customer chose.
 func (v *setupView) showsRecord(r *api.Record) bool {
-	onlyForTXT := r.OnlyForTXTKeys() // in place of an alias for the bounce host
+	onlyForTXT := r.OnlyForTXTKeys() // replaces the CNAME of the bounce host
 	if v.Mode != modeTXTKeys {
 		return !onlyForTXT
 	}
 	return onlyForTXT || r.Type != "CNAME" || r.TXTValue != ""
 }
 
-// judge says in words what DNS has in place of a record. Where nobody could be asked, it never says that
-// nothing is there.
+// setStatus sets the status of row from the last DNS check of r. If the name servers did not
+// respond, it never reports the record as missing.
 func (v *setupView) setStatus(row *recordRow, r *api.Record) {
 	status := r.Status
 	if r.OnlyForTXTKeys() {
@@ -168,22 +169,24 @@ func (v *setupView) setStatus(row *recordRow, r *api.Record) {
 	}
 }
 
+// Message codes that the page's logic depends on.
 const (
-	statusPropagating = "is-on-its-way" // the customer has nothing left to do
+	statusPropagating = "is-on-its-way" // the customer only has to wait
 	statusConflict    = "is-in-the-way"
 
 	statusMissing = "is-missing"
 
-	adviceAddInOtherZone = "record-add-there" // the advice for a record that belongs into the settings of another zone
+	adviceAddInOtherZone = "record-add-there" // the record belongs in another zone
 )
 
-// advise says what is wrong, what to do, and which text to copy at the end.
+// setAdvice sets the row's problem and remedy, and splits off a trailing name or value for the copy
+// button.
 func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
 	m := i18n.Message{Text: r.Advice}
 	if r.AdviceData != nil {
 		m.Code, m.Values = r.AdviceData.Code, maps.Clone(r.AdviceData.Values)
 		if strings.TrimSuffix(m.Values["value"], ".") == strings.TrimSuffix(r.Value, ".") {
-			m.Values["value"] = row.Value // the customer may add a record of another type
+			m.Values["value"] = row.Value // the row may show another record type than r
 		}
 	}
 	row.Problem, row.Remedy = l.FormatParts(m)
@@ -199,15 +202,17 @@ func (row *recordRow) setAdvice(r *api.Record, l *i18n.Language) {
 	}
 }
 
-// inTheWay is a record that would end.
+// A conflictRow is an existing record that a delegation would hide.
 type conflictRow struct {
 	Type, Name, Value string
-	EffectCode        string // code of what would happen
-	FullName          string // the whole name
+	EffectCode        string // message code that describes the consequence
+	FullName          string
 }
 
-// hidden are the records that a delegation would end: from the pre-flight, or from the last DNS check, which may be
-// newer. Name servers are no such record: they are judged like ours. A name that nobody could guess counts too.
+// delegationConflicts returns the records that a delegation would hide. They come from the
+// preflight check, or else from the last DNS check, which may be newer. NS records are omitted,
+// because the record table covers them. If there are names below the domain that could not be
+// listed, the result has one placeholder row.
 func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 	var existing []api.ExistingRecord
 	if s.Preflight != nil {
@@ -243,12 +248,13 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 	return list
 }
 
-// taken says whether the last DNS check found something else at a record's name that somebody may need.
+// isNameInUse reports whether the last DNS check found other records at r's name that may still be
+// needed.
 func isNameInUse(r *api.Record) bool {
 	return r.Fix == "other" && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.Code, "taken")
 }
 
-// MailStops says whether people could lose mail.
+// WouldBreakMail reports whether the delegation would hide an MX record.
 func (v *setupView) WouldBreakMail() bool {
 	for _, r := range v.Conflicts {
 		if r.Type == "MX" {

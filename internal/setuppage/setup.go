@@ -12,8 +12,8 @@ import (
 	"authd/internal/webui"
 )
 
-// Register adds the pages that a customer opens from a set-up link. The link's secret is all that a
-// caller needs. GET changes nothing: mail scanners open links too.
+// Register adds the pages that a customer opens from a setup link. The link's secret is the only
+// credential. GET requests change nothing, because mail scanners open links too.
 func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("GET /s/{link}", h.serveSetup)
 	mux.HandleFunc("GET /s/{link}/back", h.serveProviderReturn)
@@ -24,23 +24,25 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("POST /s/{link}/want", h.serveRequestLink)
 }
 
-// asked is what the address of a set-up page says beside its link. The page needs no other memory.
+// pageParams holds the query parameters of the setup page. The server keeps no other session state.
 type pageParams struct {
-	UseTXTKeys    bool   // show TXT records to paste
-	Returned      bool   // the provider sent the customer back, and has the change
-	Declined      bool   // the provider sent the customer back without it
+	UseTXTKeys    bool   // show keys as TXT records instead of CNAMEs
+	Returned      bool   // the customer accepted the change at the DNS provider
+	Declined      bool   // the customer returned from the DNS provider without the change
 	LinkRequested bool   // the customer asked for a new link
-	Language      string // that somebody chose
+	Language      string // explicitly chosen language tag
 }
 
 func parsePageParams(q url.Values) pageParams {
 	return pageParams{UseTXTKeys: q.Has("paste"), Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("wanted"), Language: q.Get("language")}
 }
 
-// pasteCookie remembers that the customer chose TXT records. The link in their e-mail does not say so.
+// txtKeysCookie records that the customer chose TXT records, because the link in their email does
+// not include that choice.
 const txtKeysCookie = "paste"
 
-// askedOf is what the address says, and what the browser remembers.
+// pageParamsWithCookie returns the query parameters of r, combined with the choice in
+// [txtKeysCookie].
 func pageParamsWithCookie(r *http.Request) pageParams {
 	params := parsePageParams(r.URL.Query())
 	_, err := r.Cookie(txtKeysCookie)
@@ -48,7 +50,7 @@ func pageParamsWithCookie(r *http.Request) pageParams {
 	return params
 }
 
-// remember has the browser keep or forget the choice, for this link alone.
+// setTXTKeysCookie sets or deletes [txtKeysCookie], for the path of this link only.
 func setTXTKeysCookie(w http.ResponseWriter, r *http.Request, useTXTKeys bool) {
 	c := http.Cookie{
 		Name: txtKeysCookie, Value: "1", Path: "/s/" + url.PathEscape(r.PathValue("link")), MaxAge: -1,
@@ -60,10 +62,10 @@ func setTXTKeysCookie(w http.ResponseWriter, r *http.Request, useTXTKeys bool) {
 	http.SetCookie(w, &c)
 }
 
-// longestLink is how long a set-up link can work.
+// maxLinkTTL is the longest lifetime of a setup link.
 const maxLinkTTL = 90 * 24 * time.Hour
 
-// Query is the same, for an address.
+// Query encodes p as a query string with a leading "?", or returns "" if p is empty.
 func (p pageParams) Query() string {
 	var parts []string
 	for _, param := range []struct {
@@ -101,8 +103,8 @@ func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Set
 	h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 }
 
-// ancestors are the origins of pages that may have this one within them, with blanks between. The API has checked them; what could say
-// more than one origin is left out all the same.
+// frameAncestorList joins origins into a source list for the frame-ancestors directive. The API has
+// validated them, but it still drops any entry that is not exactly one origin.
 func frameAncestorList(origins []string) string {
 	var list []string
 	for _, origin := range origins {
@@ -113,7 +115,8 @@ func frameAncestorList(origins []string) string {
 	return strings.Join(list, " ")
 }
 
-// pageAddress is where a colleague finds the same page, with what somebody chose on it.
+// shareURL returns the absolute URL of the page, for forwarding to a colleague. It keeps the
+// customer's choice of record type and language.
 func shareURL(r *http.Request, a api.Appearance) string {
 	base := a.Address
 	if base == "" {
@@ -126,8 +129,8 @@ func shareURL(r *http.Request, a api.Appearance) string {
 	return strings.TrimSuffix(base, "/") + setupPath(r, pageParams{UseTXTKeys: params.UseTXTKeys, Language: params.Language})
 }
 
-// setupTrouble shows why there is no page. A link that is forged, revoked or cut off looks the same to
-// everybody.
+// renderError renders the page that explains err. Forged, revoked and truncated links all get the
+// same page.
 func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
 	name, status := "trouble", http.StatusServiceUnavailable
 	var data any = setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
@@ -155,18 +158,18 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	h.templates.Render(w, status, name, h.newPage(r, webui.Brand(r.Context(), h.client(r)), data))
 }
 
-// expired is what the page of a link that has ended shows.
+// An expiredPage is the data of the page for an expired link.
 type expiredPage struct {
-	RequestURL            string // where the customer asks for a new link; empty: nobody would hear it
-	LinkRequested, Failed bool   // they did; that did not work
+	RequestURL            string // form action to request a new link, or "" if no webhook would receive it
+	LinkRequested, Failed bool   // the request was sent, or could not be sent
 }
 
 func requestLinkPath(r *http.Request) string {
 	return "/s/" + url.PathEscape(r.PathValue("link")) + "/want" + pageParams{Language: r.URL.Query().Get("language")}.Query()
 }
 
-// setupWant asks the platform for a new link. If that fails, the customer learns whom to ask: to try again would not help
-// for long.
+// serveRequestLink asks the platform for a new link. If that fails, it shows the platform's help
+// contact, because a retry is unlikely to succeed soon.
 func (h *Handler) serveRequestLink(w http.ResponseWriter, r *http.Request) {
 	err := h.client(r).RequestSetupLink(r.Context())
 	var p *api.Problem
@@ -181,13 +184,13 @@ func (h *Handler) serveRequestLink(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// setupAddress is the address of the page on this host.
+// setupPath returns the URL path and query of the setup page.
 func setupPath(r *http.Request, params pageParams) string {
 	return "/s/" + url.PathEscape(r.PathValue("link")) + params.Query()
 }
 
-// setupCheck has authd check the customer's DNS now, and shows what it found. Another request might show an
-// older check: the leader's own.
+// serveCheck checks the customer's DNS and renders the result directly. After a redirect, the page
+// might show the leader's older scheduled check.
 func (h *Handler) serveCheck(w http.ResponseWriter, r *http.Request) {
 	s, err := h.client(r).CheckSetup(r.Context())
 	if err != nil {
@@ -197,15 +200,16 @@ func (h *Handler) serveCheck(w http.ResponseWriter, r *http.Request) {
 	h.renderSetup(w, r, &s)
 }
 
-// setupChecked is for who opens the address of the button.
+// redirectFromCheck redirects a GET request for the check form's URL to the setup page.
 func (h *Handler) redirectFromCheck(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, setupPath(r, parsePageParams(r.URL.Query())), http.StatusSeeOther)
 }
 
-// choicePause is how long a customer waits for a change that the API wants to have later.
+// maxModeRetryDelay is the longest that a rate-limited mode change waits before its one retry.
 const maxModeRetryDelay = 6 * time.Second
 
-// setupWay changes how the customer sets the domain up. Records to paste are another view of CNAME mode.
+// serveSetMode changes the setup mode. The choice of TXT records is only another view of CNAME
+// mode.
 func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	choice := r.PostFormValue("way")
 	mode := choice
@@ -217,7 +221,8 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	if err == nil && s.Domain.Mode != mode {
 		_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
 		var p *api.Problem
-		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeRetryDelay { // people try the buttons
+		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeRetryDelay {
+			// Customers often try several modes in quick succession.
 			select {
 			case <-time.After(p.RetryAfter):
 			case <-r.Context().Done():
@@ -233,15 +238,15 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, setupPath(r, pageParams{UseTXTKeys: choice == modeTXTKeys, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
 }
 
-// setupBack is where the provider sends the customer after one click. What it says proves nothing: only DNS
-// does. So it changes nothing but the words.
+// serveProviderReturn handles the redirect from the DNS provider after one-click setup. Only DNS
+// can prove that the records exist, so the parameters affect only the page's text.
 func (h *Handler) serveProviderReturn(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	declined := q.Has("error")
 	http.Redirect(w, r, setupPath(r, pageParams{Returned: !declined, Declined: declined, Language: q.Get("language")}), http.StatusSeeOther)
 }
 
-// setupSteps is the records as text, to copy or to send.
+// serveSnippet serves the records as plain text, to copy or forward.
 func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
 	s, err := h.client(r).Setup(r.Context())
 	if err != nil {
@@ -258,5 +263,5 @@ func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	_, _ = w.Write([]byte(text)) // the browser is gone
+	_, _ = w.Write([]byte(text)) // an error means that the browser has disconnected
 }

@@ -21,7 +21,7 @@ import (
 
 var update = flag.Bool("update", false, "write the expected pages anew")
 
-// newFakeHandler returns a handler that serves only the set-up page, which calls f.
+// newFakeHandler returns a handler that serves only the setup page, which calls f.
 func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
 	t.Helper()
 	h, err := New(webuitest.Config(t, f))
@@ -35,7 +35,7 @@ const domainID = "5yga6p4qinol7qu4nyp72ou2bu"
 
 func timeAgo(d time.Duration) *time.Time { t := webuitest.Now().Add(-d); return &t }
 
-// delegating is a customer who has added nothing yet.
+// delegatedSetup returns a delegated domain whose customer has added no records yet.
 func delegatedSetup() *api.Setup {
 	ns := func(server string) api.Record {
 		value := domainID + "." + server + ".p-dns.example."
@@ -62,7 +62,7 @@ func delegatedSetup() *api.Setup {
 	}
 }
 
-// aliasing is a customer who adds CNAMEs, and has added three of five.
+// cnameSetup returns a domain in CNAME mode whose customer has added three of five records.
 func cnameSetup() *api.Setup {
 	s := delegatedSetup()
 	s.Domain.Mode, s.Domain.State, s.Provider, s.NeedsTrailingDot, s.Preflight = "cname", "verified", "Gandi", true, nil
@@ -88,8 +88,8 @@ func cnameSetup() *api.Setup {
 	return s
 }
 
-// withWildcard returns a customer who has added nothing, and whose pool asks for *._domainkey.
-// The wildcard is record 5. The customer's provider offers one click.
+// wildcardSetup returns a domain with no records added yet, whose pool requires *._domainkey. The
+// wildcard is record 5. The customer's provider offers one-click setup.
 func wildcardSetup() *api.Setup {
 	s := cnameSetup()
 	s.Domain.State, s.CanSend = "pending", false
@@ -105,7 +105,8 @@ func wildcardSetup() *api.Setup {
 	return s
 }
 
-// wildcardTaken gives the customer a wildcard of their own, and the advice with the given code.
+// withConflictingWildcard gives the customer an existing wildcard, and the advice with the given
+// code.
 func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
 	r.Status, r.Fix, r.Answer = "wrong", "other", `TXT "v=DKIM1; p="`
@@ -113,7 +114,7 @@ func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	return s
 }
 
-// found marks records as found, and the domain as verified.
+// withFound marks the records with the given indexes as found, and the domain as verified.
 func withFound(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
 		r := &s.Domain.Records[i]
@@ -123,7 +124,7 @@ func withFound(s *api.Setup, records ...int) *api.Setup {
 	return s
 }
 
-// advise tells the customer something as the API does.
+// setAdvice sets the advice of r as the API would.
 func setAdvice(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
 }
@@ -132,7 +133,7 @@ func addNote(d *api.Domain, m i18n.Message) {
 	d.Notes, d.NotesData = append(d.Notes, m.Text), append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
 }
 
-// wrong gives a record a mistake.
+// withMisconfigured marks record i as misconfigured.
 func withMisconfigured(s *api.Setup, i int, fix, response string, advice i18n.Message) *api.Setup {
 	r := &s.Domain.Records[i]
 	r.Fix, r.Answer = fix, response
@@ -145,7 +146,7 @@ func withMisconfigured(s *api.Setup, i int, fix, response string, advice i18n.Me
 
 func withChange(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
 
-// states are the pages that a customer may see, by the name of the file with their text.
+// pageStates returns the states that a customer may see, keyed by the name of their golden file.
 func pageStates() map[string]struct {
 	*api.Setup
 	query string
@@ -322,7 +323,7 @@ func pageStates() map[string]struct {
 	}
 }
 
-// everyName gives all records the same mistake, each with its own name.
+// withAllNamesWrong gives every record a wrong name, with the same advice code.
 func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	s.Domain.State, s.CanSend = "pending", false
 	for i := range s.Domain.Records {
@@ -333,7 +334,7 @@ func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	return s
 }
 
-// The operator writes this sentence once. Nobody should read German in the middle of a Japanese page.
+// The operator writes the tagline in one language, and pages in other languages must not show it.
 func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 	const text = "Ihre Newsletter kommen dann unter Ihrem Namen an."
 	for _, c := range []struct {
@@ -348,14 +349,15 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 			if shown := strings.Contains(body, text); shown != c.shown {
 				t.Errorf("%+v, %s: the page has the sentence: %t", c, state, shown)
 			}
-			if fallback := readTemplates(t, c.page)["gain"]; strings.Contains(body, fallback) == c.shown { // somebody who reads no German wants to know it too
+			if fallback := readTemplates(t, c.page)["gain"]; strings.Contains(body, fallback) == c.shown {
+				// Pages without the tagline show the default sentence instead.
 				t.Errorf("%+v, %s: the page has %q: %t", c, state, fallback, !c.shown)
 			}
 		}
 	}
 }
 
-// TestSetupPagesSayWhatToDo has the text of each state in testdata, for people to read.
+// The golden files in testdata hold the text of each state, so that changes can be reviewed.
 func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 	for name, state := range pageStates() {
 		t.Run(name, func(t *testing.T) {
@@ -385,7 +387,8 @@ func compareGolden(t *testing.T, name, got string) {
 	}
 }
 
-// checkPage finds what no page may have.
+// checkPageInvariants checks the rules for accessibility and the Content-Security-Policy that apply
+// to every page.
 func checkPageInvariants(t *testing.T, root *html.Node) {
 	t.Helper()
 	ids := map[string]bool{}
@@ -545,7 +548,7 @@ func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 func TestModeChangeRejectedAfterVerification(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
-	// The languages lead to the page: nothing is at the address of the form.
+	// The language links must point to the setup page, because the form's URL does not accept GET.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
 		t.Errorf("%d: %s", w.Code, w.Body)
 	}
@@ -576,7 +579,7 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 	}
 }
 
-// TestHostileTextStaysText puts markup and addresses wherever people or their DNS choose the text.
+// This test puts markup and javascript: URLs in every field that users or their DNS control.
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
 	s := withMisconfigured(delegatedSetup(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
@@ -602,7 +605,7 @@ func TestHostileInputIsEscaped(t *testing.T) {
 	}
 }
 
-// The platform's help page forbids frames, as most pages do.
+// Most help pages forbid framing, so an embedded setup page must open them in a new tab.
 func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 	for _, c := range []struct {
 		help, frames string
@@ -619,7 +622,7 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		links := webuitest.FindAll(root, func(n *html.Node) bool {
 			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
 		})
-		if len(links) != 2 { // the button, and the foot of the page
+		if len(links) != 2 { // the button and the footer
 			t.Errorf("%+v: %d links", c, len(links))
 		}
 		for _, n := range links {

@@ -11,50 +11,53 @@ import (
 	"authd/internal/i18n"
 )
 
-// Ways to set a domain up. The first two are modes of a domain.
+// The setup modes that a customer can choose. The first two are domain modes in the API.
+// modeTXTKeys is CNAME mode with the keys added as TXT records.
 const (
 	modeDelegated = "delegated"
 	modeCNAME     = "cname"
 	modeTXTKeys   = "paste"
 )
 
-// setupView is what the templates of set-up pages show.
+// A setupView is the data of the setup page's templates.
 type setupView struct {
 	*api.Setup
 	Params     pageParams
-	LinkSecret string // the secret
-	// Address is that of this page, for a colleague.
+	LinkSecret string
+	// ShareURL is the absolute URL of this page, for forwarding to a colleague.
 	ShareURL string
-	// Around has the origins of pages that may have this one within them, with blanks between.
+	// FrameAncestorList holds the origins that may embed this page, separated by spaces.
 	FrameAncestorList string
 	Now               time.Time
 	lang              *i18n.Language
 
-	// Names as people write them: of the domain, the highest one it sends as, and the customer's DNS zone.
+	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
+	// for, and the customer's DNS zone.
 	Name, SendsAs, Zone string
-	// At is the provider's name, or words for it.
+	// ProviderName is the name of the DNS provider, or a generic description if it is unknown.
 	ProviderName string
 
 	Mode        string
 	ModeChoices []modeChoice
-	// Records has those to add, in the order of the API.
+	// Records holds the records to add, in the API's order.
 	Records          []recordRow
 	NumFound         int
-	NumMisconfigured int // records with a mistake
-	NumObsolete      int // records to delete
-	// Mistakes are those that several records have.
+	NumMisconfigured int
+	NumObsolete      int // records that the customer should delete
+	// SharedProblems holds the misconfigurations that several records have in common.
 	SharedProblems []sharedProblem
-	// InTheWay is what would stop if the customer went on.
+	// Conflicts holds the existing records that a delegation would hide.
 	Conflicts []conflictRow
 }
 
-// setupWay is a way to choose.
+// A modeChoice is a button that selects a setup mode.
 type modeChoice struct {
 	Mode, Title, Text string
 	Current           bool
 }
 
-// viewSetup prepares a page. It asks nobody, so the same data always gives the same page.
+// newSetupView builds the view of s. It does no I/O, so the same arguments always produce the same
+// page.
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language, now time.Time) *setupView {
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, Now: now, lang: l, Mode: s.Domain.Mode,
@@ -74,7 +77,8 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	return v
 }
 
-// pasteTried says whether the customer has pasted a key with a mistake, and none without.
+// hasOnlyBrokenTXTKey reports whether the customer has added a damaged key as a TXT record, and no
+// valid key.
 func hasOnlyBrokenTXTKey(records []api.Record) bool {
 	broken, found := false, false
 	for _, r := range records {
@@ -84,7 +88,7 @@ func hasOnlyBrokenTXTKey(records []api.Record) bool {
 	return broken && !found
 }
 
-// template is the name of the page for the state that the domain is in.
+// templateName returns the template for the current state of the setup.
 func (v *setupView) templateName() string {
 	switch {
 	case v.IsComplete():
@@ -95,7 +99,7 @@ func (v *setupView) templateName() string {
 	return "setup"
 }
 
-// Refresh is how often the page looks for news, in seconds; 0: there will be none.
+// RefreshSeconds returns how often the page polls for changes, or 0 if it does not.
 func (v *setupView) RefreshSeconds() int {
 	if v.IsComplete() {
 		return 0
@@ -103,22 +107,24 @@ func (v *setupView) RefreshSeconds() int {
 	return 5
 }
 
-// Begun says that the customer has to fix what is there, or only to wait.
+// HasStarted reports whether the customer is past the first step, and now has to fix or complete
+// the records, or wait.
 func (v *setupView) HasStarted() bool {
 	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting() || v.NeedsNextKey() || v.NeedsOnlyDeletions() || v.needsOnlyWildcard()
 }
 
-// Spreads says that the provider has the change, and not all of DNS has it yet.
+// IsPropagating reports whether all remaining records have been added but have not reached every
+// name server yet.
 func (v *setupView) IsPropagating() bool {
 	return v.NumRemaining() > 0 && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.Class != "good" && r.StatusCode != statusPropagating })
 }
 
-// ByClick says that the customer can have the provider make the change: the first one, or a repair.
+// OffersOneClick reports whether the page offers to let the DNS provider add or repair the records.
 func (v *setupView) OffersOneClick() bool {
 	return v.OneClickURL != "" && !v.IsGeneratingKey() && !v.IsWaiting() && !v.NeedsOnlyDeletions() && !v.NeedsNextKey() && !v.HasConflict() && !v.needsOnlyWildcard()
 }
 
-// Wildcard returns the name of the wildcard record as the customer enters it, or "" if the page
+// WildcardName returns the name of the wildcard record as the customer enters it, or "" if the page
 // does not ask for that record.
 func (v *setupView) WildcardName() string {
 	if i := slices.IndexFunc(v.Records, recordRow.isWildcard); i >= 0 {
@@ -127,18 +133,19 @@ func (v *setupView) WildcardName() string {
 	return ""
 }
 
-// WildcardLeft reports whether the customer still has to add the wildcard record.
+// NeedsWildcard reports whether the customer still has to add the wildcard record.
 func (v *setupView) NeedsWildcard() bool {
 	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.isWildcard() && !r.isAdded() })
 }
 
-// onlyWildcardLeft reports whether the customer has added every record but the wildcard, which the
+// needsOnlyWildcard reports whether the customer has added every record but the wildcard, which the
 // one-click template leaves out.
 func (v *setupView) needsOnlyWildcard() bool {
 	return v.NeedsWildcard() && !slices.ContainsFunc(v.Records, func(r recordRow) bool { return !r.isWildcard() && !r.isAdded() })
 }
 
-// OneClickHost is where the button leads. The customer's DNS decides that, so they should see it.
+// OneClickHost returns the host that the one-click button links to. The page shows it, because it
+// comes from the customer's DNS and is not trusted.
 func (v *setupView) OneClickHost() string {
 	u, err := url.Parse(v.OneClickURL)
 	if err != nil {
@@ -147,15 +154,16 @@ func (v *setupView) OneClickHost() string {
 	return u.Hostname()
 }
 
-// NextKey says that a customer who pastes keys has to add the next one.
+// NeedsNextKey reports whether a customer who uses TXT keys has to add the next key.
 func (v *setupView) NeedsNextKey() bool { return v.Mode == modeTXTKeys && v.Domain.NeedsRecord != nil }
 
-// Conflict says that other records are in the way. Then records of another kind may be the remedy.
+// HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
+// the conflict.
 func (v *setupView) HasConflict() bool {
 	return slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusConflict && !r.isWildcard() })
 }
 
-// Hints are for whoever is about to add records.
+// Hints returns advice to read before adding the records.
 func (v *setupView) Hints() (list []string) {
 	if v.Mode == modeTXTKeys {
 		list = append(list, v.lang.Text("one-is-enough", "platform", v.Appearance.Name))
@@ -169,18 +177,18 @@ func (v *setupView) Hints() (list []string) {
 	return list
 }
 
-// Deletes says that only records to delete are left.
+// NeedsOnlyDeletions reports whether the only remaining step is to delete obsolete records.
 func (v *setupView) NeedsOnlyDeletions() bool {
 	return v.NumObsolete > 0 && v.NumRemaining() == 0 && !v.NeedsNextKey()
 }
 
-// Waits says that the customer has nothing to do on this page.
+// IsWaiting reports whether the customer only has to wait for propagation or verification.
 func (v *setupView) IsWaiting() bool { return v.IsPropagating() || v.AwaitsVerification() }
 
-// Done says that the customer has nothing left to do.
+// IsComplete reports whether the setup is finished.
 func (v *setupView) IsComplete() bool { return v.Domain.IsSetupComplete() }
 
-// Added are the records that the customer has.
+// FoundRecords returns the rows of the records that were found in DNS.
 func (v *setupView) FoundRecords() (list []recordRow) {
 	for _, r := range v.Records {
 		if r.Class == "good" {
@@ -190,41 +198,45 @@ func (v *setupView) FoundRecords() (list []recordRow) {
 	return list
 }
 
-// Gone says that the records were there, and are no longer.
+// RecordsDisappeared reports whether records that were found earlier are now missing.
 func (v *setupView) RecordsDisappeared() bool {
 	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == "degraded" || v.Domain.State == "lost")
 }
 
-// Partly says that the domain is proven, and that records are missing: never added, or gone since. Of the keys to paste, one
-// is enough.
+// IsPartlySetUp reports whether the domain is verified but some records are missing. With TXT keys,
+// missing keys do not count, because one is enough.
 func (v *setupView) IsPartlySetUp() bool {
 	return v.Domain.State == "verified" && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
 		return r.StatusCode == statusMissing && (v.Mode != modeTXTKeys || r.Purpose != "dkim")
 	})
 }
 
-// Entered says that the customer may wonder why nothing of what they added is there.
+// FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
+// record yet. The page then suggests why.
 func (v *setupView) FoundNothing() bool {
 	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool { return r.StatusCode == statusMissing })
 }
 
-// Making says that there are no records yet: a key to paste takes a moment.
+// IsGeneratingKey reports whether there is no record to show yet, because the key for the TXT
+// record is still being generated.
 func (v *setupView) IsGeneratingKey() bool {
 	return !slices.ContainsFunc(v.Records, func(r recordRow) bool { return v.Mode != modeTXTKeys || r.Purpose == "dkim" })
 }
 
-// Checks says that all records are there, and authd does not count on them yet.
+// AwaitsVerification reports whether all records were found but authd has not verified the domain
+// yet.
 func (v *setupView) AwaitsVerification() bool {
 	return !v.IsGeneratingKey() && v.NumRemaining() == 0 && !v.IsComplete() && !v.NeedsNextKey() && v.NumObsolete == 0
 }
 
-// Left is how many records the customer has to add or change.
+// NumRemaining returns the number of records that the customer must still add or fix.
 func (v *setupView) NumRemaining() int { return v.NumTotal() - v.NumFound }
 
-// Total is how many records there should be.
+// NumTotal returns the number of records in the table, excluding obsolete ones.
 func (v *setupView) NumTotal() int { return len(v.Records) - v.NumObsolete }
 
-// Needed is how many records there must be. Of the keys to paste, one is enough.
+// NumRequired returns the number of records that complete the setup. With TXT keys, one key is
+// enough.
 func (v *setupView) NumRequired() int {
 	if v.Mode != modeTXTKeys {
 		return v.NumTotal()
@@ -241,7 +253,7 @@ func (v *setupView) NumRequired() int {
 	return needed + max(keys, 1)
 }
 
-// addWays offers a choice where there is one.
+// addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
 	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}, {modeTXTKeys, "TXT"}} {
 		choice := modeChoice{Mode: m[0], Title: v.lang.Text("way", "type", m[1]), Text: v.lang.Text("way-" + m[0]), Current: m[0] == v.Mode}
@@ -258,15 +270,16 @@ func (v *setupView) addModeChoices() {
 	}
 }
 
-// hasText says whether there is a key to paste. Some mail vendors can't sign with one.
+// canUseTXTKeys reports whether a key is available as a TXT record, or none exists yet. Some mail
+// vendors cannot sign with such a key.
 func (v *setupView) canUseTXTKeys() bool {
 	isKey := func(r api.Record) bool { return r.Purpose == "dkim" }
 	hasTXTValue := func(r api.Record) bool { return r.TXTValue != "" }
 	return slices.ContainsFunc(v.Domain.Records, hasTXTValue) || !slices.ContainsFunc(v.Domain.Records, isKey)
 }
 
-// Field is a heading of the table: what the page calls a part of a record, and what the provider's panel calls it. The part is
-// "name", or a type of records for their value.
+// ColumnHeading returns a heading for the record table, using the DNS provider's own label if it is
+// known. column is "name", or a record type for the value column.
 func (v *setupView) ColumnHeading(column string) string {
 	heading := v.lang.Text("value")
 	if column == "name" {
@@ -278,10 +291,11 @@ func (v *setupView) ColumnHeading(column string) string {
 	case v.lang.Tag == i18n.English().Tag:
 		return v.ProviderHints.FieldLabels[column]
 	}
-	return heading + " (" + v.ProviderHints.FieldLabels[column] + ")" // the panel may be English, or not
+	return heading + " (" + v.ProviderHints.FieldLabels[column] + ")" // the control panel may or may not be in English
 }
 
-// ValueField is the heading of all values.
+// ValueHeading returns the heading of the value column. It uses the provider's label only if that
+// is the same for all rows.
 func (v *setupView) ValueHeading() string {
 	for _, r := range v.Records {
 		if v.ColumnHeading(r.Type) != v.ColumnHeading(v.Records[0].Type) {
@@ -294,50 +308,55 @@ func (v *setupView) ValueHeading() string {
 	return v.ColumnHeading(v.Records[0].Type)
 }
 
-// Unfit says that the provider cannot add these records. Then the customer sees the choice first.
+// ProviderCannotDelegate reports whether the domain is in delegated mode although the DNS provider
+// does not support delegation. The page then shows the mode choices first.
 func (v *setupView) ProviderCannotDelegate() bool {
 	return v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.NoDelegation
 }
 
-// CanChoose says whether the customer may choose a way.
+// CanChoose reports whether the page offers the given setup mode.
 func (v *setupView) CanChoose(mode string) bool {
 	return slices.ContainsFunc(v.ModeChoices, func(choice modeChoice) bool { return choice.Mode == mode })
 }
 
-// Mail is the address that begins an e-mail to a colleague.
+// MailtoURL returns a mailto URL that drafts an email with the setup link for a colleague.
 func (v *setupView) MailtoURL() string {
 	return "mailto:?subject=" + mailtoEscape(v.lang.Text("mail-subject", "zone", v.Zone)) + "&body=" + mailtoEscape(v.lang.Text("mail-body",
 		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.ShareURL, "date", v.ExpiresAt.UTC().Format(v.lang.Text("date"))))
 }
 
-// mailPart is text in a mailto address, whose spaces are no plus signs (RFC 6068 section 5).
+// mailtoEscape escapes text for a mailto URL, in which a space must not be a plus sign (RFC 6068,
+// section 5).
 func mailtoEscape(text string) string {
 	return strings.ReplaceAll(url.QueryEscape(strings.ReplaceAll(text, "\n", "\r\n")), "+", "%20")
 }
 
-// View names what the page is about. While it stays the same, news only change parts of the page.
+// ViewID identifies the page's layout. While it stays the same, the script updates only parts of
+// the page.
 func (v *setupView) ViewID() string {
 	if name := v.templateName(); name != "setup" {
 		return "setup-" + name
 	}
 	name := "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
-	if v.OffersOneClick() && !v.HasStarted() { // the records are folded up. The script knows this ending
+	if v.OffersOneClick() && !v.HasStarted() {
+		// The record table is collapsed in this layout. The script looks for this suffix.
 		name += "-click"
 	}
 	return name
 }
 
-// Whole says that the delegated name is the customer's whole domain. Then nothing there stays as it is.
+// DelegatesWholeDomain reports whether the delegated name is the customer's registrable domain, so
+// that all existing records would be hidden.
 func (v *setupView) DelegatesWholeDomain() bool {
 	return v.Mode == modeDelegated && v.Domain.Domain == v.Domain.RegisteredDomain
 }
 
-// RestStays says that our records end nothing else in the customer's DNS, as far as that is known.
+// KeepsOtherRecords reports whether the setup is known not to affect the customer's other records.
 func (v *setupView) KeepsOtherRecords() bool {
 	return v.Mode != modeDelegated || v.NumFound > 0 || v.Preflight != nil && v.Preflight.IsConflictFree()
 }
 
-// Clicks is the name that links show; empty: it is not known.
+// TrackingHost returns the name of the link tracking host, or "" if its record has not been found.
 func (v *setupView) TrackingHost() string {
 	for _, r := range v.Domain.Records {
 		if r.Purpose == "click" && r.Status == "found" {
@@ -347,22 +366,24 @@ func (v *setupView) TrackingHost() string {
 	return ""
 }
 
-// Notes are about other records in the customer's DNS.
+// Notes returns the advice about other records in the customer's DNS, except the notes that have
+// their own place on the page.
 func (v *setupView) Notes() []string {
 	return v.filterNotes(func(code string) bool { return code != noteOtherProvider && code != noteLeftover })
 }
 
-// LeftOver are records with a mistake that the customer added again without it.
+// LeftoverNotes returns the advice about mistyped records that remain beside the corrected ones.
 func (v *setupView) LeftoverNotes() []string {
 	return v.filterNotes(func(code string) bool { return code == noteLeftover })
 }
 
-// Elsewhere says which company answers for the domain. It is for customers who wonder why their records are not there.
+// OtherProviderNotes returns the advice that names the provider that really serves the domain, for
+// customers who may be editing DNS in the wrong place.
 func (v *setupView) OtherProviderNotes() []string {
 	return v.filterNotes(func(code string) bool { return code == noteOtherProvider })
 }
 
-// Codes of notes that have places of their own.
+// Codes of the notes that have their own place on the page.
 const (
 	noteOtherProvider = "dns-elsewhere"
 	noteLeftover      = "left-over"
@@ -377,12 +398,13 @@ func (v *setupView) filterNotes(keep func(code string) bool) (list []string) {
 	return list
 }
 
-// To is an address below this page. It remembers what the page was asked.
+// ActionURL returns the URL of subpath below this page, with the page's query parameters.
 func (v *setupView) ActionURL(subpath string) string {
 	return "/s/" + url.PathEscape(v.LinkSecret) + subpath + v.Params.Query()
 }
 
-// Steps is the address of the records as text; an empty format is for people.
+// SnippetURL returns the URL of the records as text in the given format. The empty format is the
+// one for people.
 func (v *setupView) SnippetURL(format string) string {
 	q := pageParams{UseTXTKeys: v.Mode == modeTXTKeys, Language: v.Params.Language}.Query()
 	if format != "" {

@@ -10,7 +10,8 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-// The link in a customer's e-mail says nothing of what the customer chose.
+// The link in the customer's email does not include their choice of records, so a cookie must keep
+// it.
 func TestCookieRemembersTXTKeyChoice(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": cnameSetup(), "PUT /v1/setup/way": cnameSetup()}}
 	h := newFakeHandler(t, f)

@@ -7,7 +7,8 @@ import (
 	"authd/internal/i18n"
 )
 
-// Heading is the answer to "what now?". Empty: the page asks for the records for the first time.
+// Heading returns the heading that names the next step. It returns "" if the customer has not
+// started yet.
 func (v *setupView) Heading() string {
 	if code := v.nextStepCode(); code != "" {
 		return v.lang.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
@@ -15,7 +16,8 @@ func (v *setupView) Heading() string {
 	return ""
 }
 
-// step is the code of what comes next.
+// nextStepCode returns the message code for the next step, or "" if the customer has not started
+// yet.
 func (v *setupView) nextStepCode() string {
 	switch {
 	case v.IsGeneratingKey():
@@ -40,7 +42,8 @@ func (v *setupView) nextStepCode() string {
 	return ""
 }
 
-// Lead is what somebody needs to know who reads nothing else. Before anything is added, that is what the page is about.
+// LeadText returns the paragraph below the heading, which explains the next step. Before the
+// customer has started, it is the same as AboutText.
 func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
 	if code := v.nextStepCode(); code != "" {
@@ -53,7 +56,8 @@ func (v *setupView) LeadText() string {
 	return v.AboutText()
 }
 
-// About says who will send as whom, and what for. Who comes back after weeks may have forgotten it.
+// AboutText returns who will send mail from which domain, and why. A customer who returns after
+// weeks may have forgotten that.
 func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
 	sender := v.lang.Text("who", "platform", platform, "domain", v.SendsAs)
@@ -63,24 +67,26 @@ func (v *setupView) AboutText() string {
 	return sender + " " + v.taglineText()
 }
 
-// gain is what the customer gets: the platform's own sentence, or ours if the platform has none in the customer's language.
+// taglineText returns the platform's tagline, or a default sentence if there is none in the page's
+// language.
 func (v *setupView) taglineText() string {
 	template := v.lang.Template("lead")
-	isCustom := !strings.Contains(template, "{text}") // the operator wrote it for this language
+	isCustom := !strings.Contains(template, "{text}") // the operator has overridden it for this language
 	if isCustom || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.lang.Tag) {
 		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
 	}
 	return v.lang.Text("gain")
 }
 
-// sameLanguage says whether people who read one language also read the other, as de and de-AT.
+// sameLanguage reports whether two tags have the same base language, such as de and de-AT.
 func sameLanguage(a, b string) bool {
 	a, _, _ = strings.Cut(a, "-")
 	b, _, _ = strings.Cut(b, "-")
 	return strings.EqualFold(a, b)
 }
 
-// Takes says how long the first set-up lasts.
+// DurationText returns a sentence about how long the setup takes, or "" once the customer has
+// started.
 func (v *setupView) DurationText() string {
 	if v.nextStepCode() != "" {
 		return ""
@@ -88,13 +94,13 @@ func (v *setupView) DurationText() string {
 	return v.lang.Text("takes")
 }
 
-// summary is the state of all records together.
+// A checkSummary is the combined status of all records.
 type checkSummary struct {
 	Class, Text     string
-	IsPrimaryAction bool // to check is the next step
+	IsPrimaryAction bool // checking again is the customer's next step
 }
 
-// Summary says how far it is.
+// Summary returns the combined status of all records.
 func (v *setupView) Summary() checkSummary {
 	s := checkSummary{Class: "wait", IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
 	unknown := 0
