@@ -9,8 +9,8 @@ import (
 
 // templateFuncs are available in the templates, in addition to those of package webui.
 var templateFuncs = template.FuncMap{
-	"help":  helpURL,
-	"mails": isEmailAddress,
+	"helpURL":        helpURL,
+	"isEmailAddress": isEmailAddress,
 }
 
 // helpURL returns the link target for the platform's help contact, which is an email address or a

@@ -27,11 +27,11 @@ type Handler struct {
 // New returns a setup page. Pass it to [webui.NewHandler] to serve it.
 func New(c webui.Config) (*Handler, error) {
 	if err := c.Validate(); err != nil {
-		return nil, fmt.Errorf("create set-up page: %w", err)
+		return nil, fmt.Errorf("create setup page: %w", err)
 	}
 	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {
-		return nil, fmt.Errorf("create set-up page: %w", err)
+		return nil, fmt.Errorf("create setup page: %w", err)
 	}
 	return &Handler{config: c, templates: templates}, nil
 }

@@ -41,14 +41,14 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+state.query, l.Tag).Body.String())
 			checkPageInvariants(t, root)
 			if got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Html })[0], "lang"); got != l.Tag {
-				t.Errorf("%s says that it is in %q, want %q", name, got, l.Tag)
+				t.Errorf("%s: lang attribute = %q, want %q", name, got, l.Tag)
 			}
 			if unfilled := placeholder.FindString(webuitest.Text(root)); unfilled != "" {
-				t.Errorf("%s in %s has no value for %s", name, l.Tag, unfilled)
+				t.Errorf("%s in %s has the unexpanded placeholder %s", name, l.Tag, unfilled)
 			}
 			for _, s := range pageSentences(root) {
 				if slices.Contains(english, s) {
-					t.Errorf("%s in %s is English: %s", name, l.Tag, s)
+					t.Errorf("%s in %s has untranslated text: %s", name, l.Tag, s)
 				}
 			}
 		}
@@ -72,20 +72,20 @@ func TestChosenLanguageIsPreserved(t *testing.T) {
 	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
 	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {
-		t.Errorf("the page says:\n%s", text)
+		t.Errorf("page lacks German text or links that keep the language:\n%s", text)
 	}
 	for _, f := range webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Form }) {
 		if action := webuitest.Attr(f, "action"); !strings.HasSuffix(action, "?language=de") {
-			t.Errorf("the form %s forgets the language", action)
+			t.Errorf("form action = %s, want it to end in ?language=de", action)
 		}
 	}
 	if !strings.Contains(text, "%2Fs%2Fsecret%3Flanguage%3Dde") {
-		t.Errorf("the e-mail to a colleague forgets the language:\n%s", text)
+		t.Errorf("mailto link lacks the language:\n%s", text)
 	}
 	if location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location"); location != "/s/secret?returned&language=de" {
-		t.Errorf("the provider sends the customer back to %s", location)
+		t.Errorf("redirect from the provider = %s, want /s/secret?returned&language=de", location)
 	}
 	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja", "").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
-		t.Errorf("the plain text is:\n%s", steps)
+		t.Errorf("steps.txt lacks Japanese text or a link with the language:\n%s", steps)
 	}
 }

@@ -47,13 +47,13 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 				continue
 			}
 			if hasVerb[code] = true; !i18n.AdvisesDeletingRecord(code) {
-				t.Errorf("%s.json: %q asks to delete something: say it without, or add the code to internal/i18n/proof.go: %q", language, code, text)
+				t.Errorf("%s.json: %q asks for a deletion: reword it, or add the code to internal/i18n/deletion.go: %q", language, code, text)
 			}
 		}
 	}
 	for code := range readTemplates(t, "en") {
 		if i18n.AdvisesDeletingRecord(code) && !hasVerb[code] {
-			t.Errorf("%q asks nobody to delete anything", code)
+			t.Errorf("AdvisesDeletingRecord(%q) = true, but no translation asks for a deletion", code)
 		}
 	}
 }
@@ -64,14 +64,14 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	unproven := map[string]*api.Setup{"all that authd may say": setupWithAllAdvice(t)}
+	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}
 	for name, s := range pageStates() {
 		if s.Domain.State == "pending" {
 			unproven[name] = s.Setup
 		}
 	}
 	if len(unproven) < 10 {
-		t.Fatalf("only %d domains", len(unproven))
+		t.Fatalf("got %d pending domains, want at least 10", len(unproven))
 	}
 	for name, s := range unproven {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
@@ -83,10 +83,10 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 					text = webuitest.Text(webuitest.Parse(t, text))
 				}
 				if w.Code != 200 || !strings.Contains(text, "Initech") {
-					t.Errorf("%s, %s%s: %d, and it doesn't say which account asks: %s", name, path, language, w.Code, text)
+					t.Errorf("%s, %s%s: status = %d, want 200 and the name of the requesting account: %s", name, path, language, w.Code, text)
 				}
 				if loc := verbs.FindStringIndex(text); loc != nil {
-					t.Errorf("%s, %s%s asks to delete something: …%s…", name, path, language, text[max(0, loc[0]-100):min(len(text), loc[1]+100)])
+					t.Errorf("%s, %s%s asks for a deletion: …%s…", name, path, language, text[max(0, loc[0]-100):min(len(text), loc[1]+100)])
 				}
 			}
 		}

@@ -152,7 +152,7 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		name, status = "refused", p.Status
 	}
 	if name == "trouble" {
-		h.config.Logger.Warn("a set-up page was not shown", "error", err)
+		h.config.Logger.Warn("load setup page", "error", err)
 		w.Header().Set("Retry-After", "10")
 	}
 	h.templates.Render(w, status, name, h.newPage(r, webui.Brand(r.Context(), h.client(r)), data))
@@ -179,7 +179,7 @@ func (h *Handler) serveRequestLink(w http.ResponseWriter, r *http.Request) {
 	case errors.As(err, &p) && (p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden || p.Status == http.StatusNotFound):
 		h.renderError(w, r, err)
 	default:
-		h.config.Logger.Warn("a customer could not ask for a new set-up link", "error", err)
+		h.config.Logger.Warn("request new setup link", "error", err)
 		h.templates.Render(w, http.StatusServiceUnavailable, "expired", h.newPage(r, webui.Brand(r.Context(), h.client(r)), expiredPage{Failed: true}))
 	}
 }

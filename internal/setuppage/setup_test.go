@@ -19,7 +19,7 @@ import (
 	"authd/internal/webui/webuitest"
 )
 
-var update = flag.Bool("update", false, "write the expected pages anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // newFakeHandler returns a handler that serves only the setup page, which calls f.
 func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
@@ -347,11 +347,11 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 			s.Domain.State = state
 			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
 			if shown := strings.Contains(body, text); shown != c.shown {
-				t.Errorf("%+v, %s: the page has the sentence: %t", c, state, shown)
+				t.Errorf("%+v, %s: tagline shown = %t, want %t", c, state, shown, c.shown)
 			}
 			if fallback := readTemplates(t, c.page)["gain"]; strings.Contains(body, fallback) == c.shown {
 				// Pages without the tagline show the default sentence instead.
-				t.Errorf("%+v, %s: the page has %q: %t", c, state, fallback, !c.shown)
+				t.Errorf("%+v, %s: default sentence %q shown = %t, want %t", c, state, fallback, c.shown, !c.shown)
 			}
 		}
 	}
@@ -364,7 +364,7 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
 			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
 			if w.Code != http.StatusOK {
-				t.Fatalf("%d: %s", w.Code, w.Body)
+				t.Fatalf("status = %d, want 200: %s", w.Code, w.Body)
 			}
 			root := webuitest.Parse(t, w.Body.String())
 			checkPageInvariants(t, root)
@@ -383,7 +383,7 @@ func compareGolden(t *testing.T, name, got string) {
 	}
 	want, err := os.ReadFile(path)
 	if err != nil || got != string(want) {
-		t.Errorf("%s: %v, the page says:\n%s", path, err, got)
+		t.Errorf("page differs from %s (read error: %v); got:\n%s", path, err, got)
 	}
 }
 
@@ -394,32 +394,32 @@ func checkPageInvariants(t *testing.T, root *html.Node) {
 	ids := map[string]bool{}
 	for _, n := range webuitest.FindAll(root, func(*html.Node) bool { return true }) {
 		if id := webuitest.Attr(n, "id"); id != "" && ids[id] {
-			t.Errorf("two elements have the id %s", id)
+			t.Errorf("duplicate element id %s", id)
 		} else {
 			ids[id] = true
 		}
 		for _, a := range n.Attr {
 			if a.Key == "style" || strings.HasPrefix(a.Key, "on") || strings.Contains(a.Val, "ZgotmplZ") {
-				t.Errorf("<%s> has %s=%q, which the policy or the template refuses", n.Data, a.Key, a.Val)
+				t.Errorf("<%s> has %s=%q, which the Content-Security-Policy or html/template rejects", n.Data, a.Key, a.Val)
 			}
 		}
 		if src := webuitest.Attr(n, "src") + webuitest.Attr(n, "action"); strings.Contains(src, "//") {
-			t.Errorf("<%s> asks another origin: %s", n.Data, src)
+			t.Errorf("<%s> refers to another origin: %s", n.Data, src)
 		}
 	}
 	primaryButtons := webuitest.FindAll(root, func(n *html.Node) bool { return strings.Contains(webuitest.Attr(n, "class"), "button main") })
 	if len(primaryButtons) > 1 {
-		t.Errorf("the page has %d next steps", len(primaryButtons))
+		t.Errorf("page has %d primary buttons, want at most 1", len(primaryButtons))
 	}
 	if h := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.H1 }); len(h) != 1 {
-		t.Errorf("the page has %d main headings", len(h))
+		t.Errorf("page has %d h1 elements, want 1", len(h))
 	}
 	if statusRegions := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" }); len(statusRegions) != 1 {
-		t.Errorf("the page has %d places for what it says", len(statusRegions))
+		t.Errorf("page has %d status regions, want 1", len(statusRegions))
 	}
 	for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
 		if !ids[webuitest.Attr(n, "aria-labelledby")] {
-			t.Errorf("nothing has the id %s", webuitest.Attr(n, "aria-labelledby"))
+			t.Errorf("aria-labelledby refers to the missing id %s", webuitest.Attr(n, "aria-labelledby"))
 		}
 	}
 }
@@ -444,7 +444,7 @@ func TestErrorPages(t *testing.T) {
 		checkPageInvariants(t, root)
 		text := webuitest.Text(root)
 		if w.Code != c.status || !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") || strings.Contains(text, "{platform}") {
-			t.Errorf("%s: %d, want %d and %q:\n%s", name, w.Code, c.status, c.title, text)
+			t.Errorf("%s: status = %d, want %d, the heading %q and the help contact:\n%s", name, w.Code, c.status, c.title, text)
 		}
 	}
 }
@@ -456,7 +456,7 @@ func TestExpiredPageRequestsNewLink(t *testing.T) {
 		status   int
 		title    string
 	}{
-		"asked":     {struct{}{}, http.StatusSeeOther, ""},
+		"accepted":  {struct{}{}, http.StatusSeeOther, ""},
 		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
 		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
 		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
@@ -467,16 +467,16 @@ func TestExpiredPageRequestsNewLink(t *testing.T) {
 		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
 		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
 		if w.Code != c.status {
-			t.Errorf("%s: %d %s", name, w.Code, w.Body)
+			t.Errorf("%s: status = %d, want %d: %s", name, w.Code, c.status, w.Body)
 		}
 		if c.title == "" {
 			if location := w.Header().Get("Location"); location != "/s/secret?wanted&language=de" {
-				t.Errorf("%s: goes to %s", name, location)
+				t.Errorf("%s: redirect = %s, want /s/secret?wanted&language=de", name, location)
 			}
 			w = webuitest.Browse(h, "/s/secret?wanted", nil)
 			c.title = "You asked for a new link"
 			if !strings.Contains(w.Body.String(), `action="/s/secret/want"`) {
-				t.Errorf("%s: who comes back later cannot ask again: %s", name, w.Body)
+				t.Errorf("%s: page has no form to request a link again: %s", name, w.Body)
 			}
 		} else {
 			w = webuitest.Browse(h, strings.TrimSuffix(webuitest.Attr(form, "action"), "?language=de"), url.Values{})
@@ -484,7 +484,7 @@ func TestExpiredPageRequestsNewLink(t *testing.T) {
 		root := webuitest.Parse(t, w.Body.String())
 		checkPageInvariants(t, root)
 		if text := webuitest.Text(root); !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") {
-			t.Errorf("%s: want %q:\n%s", name, c.title, text)
+			t.Errorf("%s: page lacks the heading %q or the help contact:\n%s", name, c.title, text)
 		}
 	}
 }
@@ -496,7 +496,7 @@ func TestExpiredPageHidesFormWithoutWebhook(t *testing.T) {
 		root := webuitest.Parse(t, body)
 		checkPageInvariants(t, root)
 		if !strings.Contains(webuitest.Text(root), "# This link has expired\n") || strings.Contains(body, "<form") || !strings.Contains(body, `<a class="button main large" href="mailto:help@acme.example">`) {
-			t.Errorf("%s: %s", path, body)
+			t.Errorf("GET %s: want the expired page with a help link and no form, got %s", path, body)
 		}
 	}
 }
@@ -505,18 +505,18 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 	for name, c := range map[string]struct {
 		path, mode, call, location string
 	}{
-		"CNAMEs":                 {"/s/secret/way", "cname", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret"},
-		"paste":                  {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
-		"the way that it is now": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
+		"CNAMEs":       {"/s/secret/way", "cname", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret"},
+		"paste":        {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
+		"current mode": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/way": cnameSetup()}}
 		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.mode}})
 		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location || last != c.call {
-			t.Errorf("%s: %d to %q after %q", name, w.Code, w.Header().Get("Location"), last)
+			t.Errorf("%s: got status %d to %q after call %q, want 303 to %q after %q", name, w.Code, w.Header().Get("Location"), last, c.location, c.call)
 		}
 		for _, token := range f.Tokens {
 			if token != "secret" {
-				t.Errorf("%s: called with the token %q", name, token)
+				t.Errorf("%s: API token = %q, want the link's secret", name, token)
 			}
 		}
 	}
@@ -526,10 +526,10 @@ func TestCheckRendersFreshResult(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": withFound(delegatedSetup(), 0, 1)}}
 	h := newFakeHandler(t, f)
 	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
-		t.Errorf("%d: %s", w.Code, w.Body)
+		t.Errorf("POST check = %d, want 200 and the completed page: %s", w.Code, w.Body)
 	}
 	if w := webuitest.Browse(h, "/s/secret/check?returned", nil); w.Header().Get("Location") != "/s/secret?returned" {
-		t.Errorf("the button's address leads to %q", w.Header().Get("Location"))
+		t.Errorf("GET check redirects to %q, want /s/secret?returned", w.Header().Get("Location"))
 	}
 }
 
@@ -540,7 +540,7 @@ func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 		start := time.Now()
 		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 		if waited := time.Since(start); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
-			t.Errorf("%q in %s", f.Calls, waited)
+			t.Errorf("got calls %q in %s, want two PUT requests in %s", f.Calls, waited, busy.RetryAfter)
 		}
 	})
 }
@@ -550,7 +550,7 @@ func TestModeChangeRejectedAfterVerification(t *testing.T) {
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 	// The language links must point to the setup page, because the form's URL does not accept GET.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
-		t.Errorf("%d: %s", w.Code, w.Body)
+		t.Errorf("got status %d, want 409 with an explanation and language links: %s", w.Code, w.Body)
 	}
 }
 
@@ -558,11 +558,11 @@ func TestProviderReturnRedirectsToPage(t *testing.T) {
 	f := &webuitest.FakeAPI{}
 	for query, want := range map[string]string{"": "?returned", "?state=1": "?returned", "?error=access_denied&error_description=user_cancel": "?declined"} {
 		if w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil); w.Header().Get("Location") != "/s/secret"+want {
-			t.Errorf("%s leads to %s", query, w.Header().Get("Location"))
+			t.Errorf("return with query %q redirects to %s, want /s/secret%s", query, w.Header().Get("Location"), want)
 		}
 	}
 	if len(f.Calls) > 0 {
-		t.Errorf("the provider's word changed something: %s", f.Calls)
+		t.Errorf("API calls = %s, want none", f.Calls)
 	}
 }
 
@@ -574,7 +574,7 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 	}
 	for _, call := range f.Calls {
 		if !strings.HasPrefix(call, "GET ") {
-			t.Errorf("a GET made %s", call)
+			t.Errorf("a GET request caused the API call %s, want only reads", call)
 		}
 	}
 }
@@ -592,15 +592,15 @@ func TestHostileInputIsEscaped(t *testing.T) {
 		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())
 		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {
-			t.Errorf("%s: %d scripts", state, len(n))
+			t.Errorf("%s: page has %d scripts, want 1", state, len(n))
 		}
 		for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.A }) {
 			if href := webuitest.Attr(n, "href"); strings.HasPrefix(href, "javascript:") {
-				t.Errorf("%s: a link leads to %s", state, href)
+				t.Errorf("%s: page links to %s", state, href)
 			}
 		}
 		if csp := w.Header().Get("Content-Security-Policy"); !strings.Contains(csp, "frame-ancestors https://app.acme.example;") {
-			t.Errorf("the policy is %s", csp)
+			t.Errorf("Content-Security-Policy = %s, want only the valid origin in frame-ancestors", csp)
 		}
 	}
 }
@@ -623,11 +623,11 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
 		})
 		if len(links) != 2 { // the button and the footer
-			t.Errorf("%+v: %d links", c, len(links))
+			t.Errorf("%+v: got %d help links, want 2", c, len(links))
 		}
 		for _, n := range links {
 			if opensNewTab := webuitest.Attr(n, "target") == "_blank"; opensNewTab != c.opensNewTab {
-				t.Errorf("%+v: a link leaves the frame: %t", c, opensNewTab)
+				t.Errorf("%+v: link opens a new tab = %t, want %t", c, opensNewTab, c.opensNewTab)
 			}
 		}
 	}
@@ -637,7 +637,7 @@ func BenchmarkSetupPage(b *testing.B) {
 	h := newFakeHandler(b, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": cnameSetup()}})
 	for b.Loop() {
 		if w := webuitest.Browse(h, "/s/secret", nil); w.Code != http.StatusOK {
-			b.Fatal(w.Code)
+			b.Fatalf("status = %d, want 200", w.Code)
 		}
 	}
 }

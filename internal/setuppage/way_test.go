@@ -32,13 +32,13 @@ func TestCookieRemembersTXTKeyChoice(t *testing.T) {
 	}{{"paste", true}, {"cname", false}} {
 		cookies = webuitest.Browse(h, "/s/secret/way", url.Values{"way": {step.mode}}).Result().Cookies()
 		if len(cookies) != 1 || cookies[0].Path != "/s/secret" || !cookies[0].Secure || !cookies[0].HttpOnly {
-			t.Fatalf("%s: the browser keeps %v", step.mode, cookies)
+			t.Fatalf("%s: cookies = %v, want one Secure, HttpOnly cookie for /s/secret", step.mode, cookies)
 		}
 		if cookies[0].MaxAge < 0 {
 			cookies = nil
 		}
 		if got := strings.Contains(get("/s/secret"), txtKeysView); got != step.wantTXTKeys {
-			t.Errorf("after the choice of %s, the page shows TXT records: %t", step.mode, got)
+			t.Errorf("after choosing %s, page shows TXT records = %t, want %t", step.mode, got, step.wantTXTKeys)
 		}
 	}
 }
