@@ -11,14 +11,14 @@ import (
 // Somebody who copies the records reads first what they would end, and where they have no effect.
 
 // before is what to know before adding the records. What nobody looked for may be there.
-func (s setup) before() (list []i18n.Message) {
-	add := func(notes []string, data []api.AdviceData, wanted func(code string) bool) {
+func (s renderer) warnings() (list []i18n.Message) {
+	add := func(notes []string, data []api.AdviceData, include func(code string) bool) {
 		for i, text := range notes {
 			m := i18n.Message{Text: text}
 			if i < len(data) {
 				m.Code, m.Values = data[i].Code, data[i].Values
 			}
-			if wanted(m.Code) {
+			if include(m.Code) {
 				list = append(list, m)
 			}
 		}
@@ -34,7 +34,7 @@ func (s setup) before() (list []i18n.Message) {
 }
 
 // elsewhere is the advice for a record that another company's servers answer; nil: the servers of the customer's zone do.
-func elsewhere(r *api.Record) *i18n.Message {
+func otherZoneAdvice(r *api.Record) *i18n.Message {
 	if r.AdviceData == nil || r.AdviceData.Code != "record-add-there" || r.AdviceData.Values["name"] == "" {
 		return nil
 	}
@@ -42,29 +42,29 @@ func elsewhere(r *api.Record) *i18n.Message {
 }
 
 // comments are what a program's reader needs to know first, as lines that begin with a mark. Names that people chose stay on their line.
-func (s setup) comments(mark string, lines []snippetLine) string {
+func (s renderer) headerComments(prefix string, lines []record) string {
 	var b strings.Builder
-	comment := func(text string) { b.WriteString(mark + " " + oneLine(text) + "\n") }
-	comment("These DNS records let " + s.platform() + " send mail as " + s.SendsAs + ".")
+	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
+	comment("These DNS records let " + s.platformName() + " send mail as " + s.SendsAs + ".")
 	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
 	l := i18n.English()
 	if s.IsUnproven() {
-		comment(l.Text(s.UnprovenMessageCode(), s.unproven()...))
+		comment(l.Text(s.UnprovenMessageCode(), s.unprovenNoteArgs()...))
 	}
-	for _, m := range s.before() {
+	for _, m := range s.warnings() {
 		if !strings.HasPrefix(m.Code, "panel-") {
 			comment(l.Format(m))
 		}
 	}
-	for _, one := range lines {
-		if one.elsewhere != nil {
-			comment(l.Format(*one.elsewhere))
+	for _, line := range lines {
+		if line.otherZone != nil {
+			comment(l.Format(*line.otherZone))
 		}
-		if one.wildcard {
-			comment(l.Text("wildcard-allows", s.wildcardNote(one)...))
+		if line.wildcard {
+			comment(l.Text("wildcard-allows", s.wildcardNoteArgs(line)...))
 		}
-		if one.withheld != nil {
-			comment("The record " + one.name + " is not included below. " + l.Format(*one.withheld))
+		if line.withheld != nil {
+			comment("The record " + line.name + " is not included below. " + l.Format(*line.withheld))
 		}
 	}
 	return b.String()
@@ -72,9 +72,9 @@ func (s setup) comments(mark string, lines []snippetLine) string {
 
 // here are the lines that belong into the customer's zone. Where another company's servers answer, a record in this zone has no effect, and
 // some programs refuse it.
-func here(lines []snippetLine) (list []snippetLine) {
+func recordsToWrite(lines []record) (list []record) {
 	for _, l := range lines {
-		if l.elsewhere == nil && l.withheld == nil {
+		if l.otherZone == nil && l.withheld == nil {
 			list = append(list, l)
 		}
 	}

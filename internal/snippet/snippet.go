@@ -22,95 +22,95 @@ type Options struct {
 }
 
 // setup adds the formats to the data of a set-up page.
-type setup struct{ api.Setup }
+type renderer struct{ api.Setup }
 
 // Write writes the records that a customer adds as text, in one of SnippetFormats. What is not known of a
 // Setup may be empty. The error says which name or value is none.
 func Render(data api.Setup, format string, o Options) (string, error) {
-	s := setup{data}
+	s := renderer{data}
 	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.SendsAs, s.Domain.Domain)
-	lines, err := s.lines(o.UseTXTKeys)
+	records, err := s.buildRecords(o.UseTXTKeys)
 	if err != nil {
 		return "", fmt.Errorf("writing the records of %q: %w", s.Domain.Domain, err)
 	}
 	switch format {
 	case "text":
-		return s.steps(lines, o), nil
+		return s.renderInstructions(records, o), nil
 	case "zone":
-		return s.zoneLines(lines), nil
+		return s.renderZoneFile(records), nil
 	case "cloudflare":
-		return s.cloudflare(lines), nil
+		return s.renderCloudflare(records), nil
 	case "route53":
-		return s.route53(lines), nil
+		return s.renderRoute53(records), nil
 	}
 	return "", fmt.Errorf("writing the records of %q: there is no format %q, only %s", s.Domain.Domain, format, strings.Join(api.SnippetFormats[:], ", "))
 }
 
 // snippetLine is a record with the parts of its value. All parts are plain: no format needs more than
 // quotes around them.
-type snippetLine struct {
-	name, host, kind string
-	ttl              uint32
-	priority         string // of an MX record
-	target           string // a name without a final dot; empty: a TXT record
-	text             string // of a TXT record
-	found            bool
-	spreads          bool          // found is true, and not all of the customer's name servers have it yet
-	elsewhere        *i18n.Message // another company's servers answer for the name; nil: the zone's own do
-	mistake          *i18n.Message // what is there in its place, and has to change; nil: nothing
-	wildcard         bool          // the record is *._domainkey
-	withheld         *i18n.Message // why adding the record could collide with another; nil if it is safe
+type record struct {
+	name, host, rrType string
+	ttl                uint32
+	priority           string // of an MX record
+	target             string // a name without a final dot; empty: a TXT record
+	text               string // of a TXT record
+	found              bool
+	propagating        bool          // found is true, and not all of the customer's name servers have it yet
+	otherZone          *i18n.Message // another company's servers answer for the name; nil: the zone's own do
+	correction         *i18n.Message // what is there in its place, and has to change; nil: nothing
+	wildcard           bool          // the record is *._domainkey
+	withheld           *i18n.Message // why adding the record could collide with another; nil if it is safe
 }
 
 // lines are the records to add, checked.
-func (s setup) lines(paste bool) ([]snippetLine, error) {
-	var lines []snippetLine
+func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
+	var records []record
 	d := s.Domain
-	d.UsesTXTKeys = d.UsesTXTKeys || paste
+	d.UsesTXTKeys = d.UsesTXTKeys || useTXTKeys
 	for _, r := range d.CustomerRecords() {
-		l := snippetLine{name: strings.TrimSuffix(r.Name, "."), kind: r.Type, ttl: r.TTL, spreads: r.Fix == "wait"}
+		rec := record{name: strings.TrimSuffix(r.Name, "."), rrType: r.Type, ttl: r.TTL, propagating: r.Fix == "wait"}
 		status := r.Status
 		if r.OnlyForTXTKeys() {
 			status = s.Domain.BounceStatus()
 		}
-		l.found = l.spreads || status == "found" && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
+		rec.found = rec.propagating || status == "found" && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
-			if l.text = r.UnquotedValue(); r.Purpose == "dkim" {
-				l.text = r.TXTValue
+			if rec.text = r.UnquotedValue(); r.Purpose == "dkim" {
+				rec.text = r.TXTValue
 			}
 		case "MX":
-			l.priority, l.target, _ = strings.Cut(r.Value, " ")
+			rec.priority, rec.target, _ = strings.Cut(r.Value, " ")
 		default:
-			l.target = r.Value
+			rec.target = r.Value
 		}
-		l.target = strings.TrimSuffix(l.target, ".")
-		if !plainName(l.name) || l.kind != "TXT" && !plainName(l.target) || strings.Trim(l.priority, "0123456789") != "" {
+		rec.target = strings.TrimSuffix(rec.target, ".")
+		if !isPlainName(rec.name) || rec.rrType != "TXT" && !isPlainName(rec.target) || strings.Trim(rec.priority, "0123456789") != "" {
 			return nil, fmt.Errorf("%q %s %q is not a record for a host name", r.Name, r.Type, r.Value)
 		}
-		if strings.ContainsFunc(l.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
-			return nil, fmt.Errorf("the text %q has characters that DNS panels change", l.text)
+		if strings.ContainsFunc(rec.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
+			return nil, fmt.Errorf("the text %q has characters that DNS panels change", rec.text)
 		}
-		l.host, l.wildcard = r.Host, r.IsWildcard()
-		if !l.found {
-			if l.elsewhere = elsewhere(&r); l.elsewhere != nil {
-				l.elsewhere.Values["type"], l.elsewhere.Values["value"] = l.kind, l.value()
+		rec.host, rec.wildcard = r.Host, r.IsWildcard()
+		if !rec.found {
+			if rec.otherZone = otherZoneAdvice(&r); rec.otherZone != nil {
+				rec.otherZone.Values["type"], rec.otherZone.Values["value"] = rec.rrType, rec.value()
 			} else if slices.Contains([]string{"name", "value", "type", "other"}, r.Fix) && r.AdviceData != nil {
-				l.mistake = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				rec.correction = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 			}
-			if l.wildcard && l.elsewhere == nil {
-				l.withheld = s.wildcardConflict(&r, l.target)
+			if rec.wildcard && rec.otherZone == nil {
+				rec.withheld = s.wildcardConflict(&r, rec.target)
 			}
 		}
-		lines = append(lines, l)
+		records = append(records, rec)
 	}
-	return lines, nil
+	return records, nil
 }
 
 // wildcardConflict returns what the customer must read instead of adding r, the wildcard, or nil if
 // its name is known to be free. A CNAME cannot share its name with another record (RFC 1034,
 // section 3.6.2), and a name server may reject the whole zone if it does.
-func (s setup) wildcardConflict(r *api.Record, target string) *i18n.Message {
+func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
 	code := "wildcard-unchecked"
 	switch {
 	case r.Fix == "add", r.Fix == "name" && r.Answer == "":
@@ -128,20 +128,20 @@ func (s setup) wildcardConflict(r *api.Record, target string) *i18n.Message {
 }
 
 // wildcardNote returns the values of the sentence that explains what the wildcard l allows.
-func (s setup) wildcardNote(l snippetLine) []string {
-	return []string{"platform", s.platform(), "name", l.host, "domain", s.Domain.Domain}
+func (s renderer) wildcardNoteArgs(rec record) []string {
+	return []string{"platform", s.platformName(), "name", rec.host, "domain", s.Domain.Domain}
 }
 
 // value is what people copy.
-func (l *snippetLine) value() string {
-	if l.kind == "TXT" {
-		return l.text
+func (rec *record) value() string {
+	if rec.rrType == "TXT" {
+		return rec.text
 	}
-	return l.target
+	return rec.target
 }
 
 // quotedParts are the strings of a TXT record (RFC 1035 section 3.3: at most 255 characters), each in quotes.
-func quotedParts(text string) []string {
+func quotedTXTStrings(text string) []string {
 	var parts []string
 	for part := range slices.Chunk([]byte(text), 255) {
 		parts = append(parts, `"`+string(part)+`"`)
@@ -150,42 +150,42 @@ func quotedParts(text string) []string {
 }
 
 // unproven are the values of the sentence that says which account asks.
-func (s setup) unproven() []string {
-	return []string{"platform", s.platform(), "account", oneLine(s.Account), "domain", s.SendsAs}
+func (s renderer) unprovenNoteArgs() []string {
+	return []string{"platform", s.platformName(), "account", singleLine(s.Account), "domain", s.SendsAs}
 }
 
-func (s setup) platform() string {
-	if name := oneLine(s.Appearance.Name); name != "" {
+func (s renderer) platformName() string {
+	if name := singleLine(s.Appearance.Name); name != "" {
 		return name
 	}
 	return "your mail platform"
 }
 
 // oneLine is text that somebody chose, without what could begin another line.
-func oneLine(text string) string {
+func singleLine(text string) string {
 	return strings.Join(strings.FieldsFunc(text, func(c rune) bool {
 		return c < ' ' || c == 0x7f || c >= 0x80 && c < 0xa0 || c == ' ' || c == 0x2028 || c == 0x2029
 	}), " ")
 }
 
-func (s setup) zoneLines(lines []snippetLine) string {
+func (s renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
-	b.WriteString(s.comments(";", lines))
-	for _, l := range here(lines) {
-		value := l.target + "."
+	b.WriteString(s.headerComments(";", records))
+	for _, rec := range recordsToWrite(records) {
+		value := rec.target + "."
 		switch {
-		case l.kind == "TXT":
-			value = strings.Join(quotedParts(l.text), " ")
-		case l.priority != "":
-			value = l.priority + " " + value
+		case rec.rrType == "TXT":
+			value = strings.Join(quotedTXTStrings(rec.text), " ")
+		case rec.priority != "":
+			value = rec.priority + " " + value
 		}
-		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s\n", l.name, l.ttl, l.kind, value)
+		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s\n", rec.name, rec.ttl, rec.rrType, value)
 	}
 	return b.String()
 }
 
 // plainName says whether a name needs no escapes in any format. Only its first label can be a wildcard.
-func plainName(name string) bool {
+func isPlainName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'

@@ -19,10 +19,10 @@ import (
 var update = flag.Bool("update", false, "write the expected texts anew")
 
 // key is longer than one string of a TXT record can be.
-var key = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
+var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 
 // delegated and aliased are set-up pages of two customers.
-func delegated() api.Setup {
+func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
 		return api.Record{Name: "send.initech.example", Host: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation", Status: "missing"}
 	}
@@ -33,14 +33,14 @@ func delegated() api.Setup {
 	}
 }
 
-func aliased() api.Setup {
+func cnameSetup() api.Setup {
 	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, Provider: "Cloudflare"}
-	add := func(host, kind, value, purpose, status, text string) {
+	add := func(host, rrType, value, purpose, status, text string) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
-			Name: host + ".globex.example", Host: host, Type: kind, Value: value, TTL: 3600, Purpose: purpose, Status: status, TXTValue: text,
+			Name: host + ".globex.example", Host: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status, TXTValue: text,
 		})
 	}
-	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "found", key)
+	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "found", longKey)
 	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
 	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
 	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", "bounce", "missing", "")
@@ -50,16 +50,16 @@ func aliased() api.Setup {
 	return s
 }
 
-func TestSnippetsAreAsExpected(t *testing.T) {
+func TestSnippetsMatchGoldenFiles(t *testing.T) {
 	for name, c := range map[string]struct {
 		setup api.Setup
 		o     snippet.Options
 	}{
-		"delegated":      {delegated(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
-		"aliased":        {aliased(), snippet.Options{}},
-		"wildcard":       {withWildcard(missing), snippet.Options{}},
-		"wildcard-taken": {withWildcard(taken), snippet.Options{}},
-		"pasted":         {aliased(), snippet.Options{UseTXTKeys: true}},
+		"delegated":      {delegatedSetup(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"aliased":        {cnameSetup(), snippet.Options{}},
+		"wildcard":       {withWildcard(markMissing), snippet.Options{}},
+		"wildcard-taken": {withWildcard(markTaken), snippet.Options{}},
+		"pasted":         {cnameSetup(), snippet.Options{UseTXTKeys: true}},
 	} {
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(c.setup, format, c.o)
@@ -83,41 +83,41 @@ func TestSnippetsAreAsExpected(t *testing.T) {
 	}
 }
 
-func TestStepsSayWhatIsSoNow(t *testing.T) {
-	s := delegated()
+func TestInstructionsReflectCurrentState(t *testing.T) {
+	s := delegatedSetup()
 	s.Preflight = &api.Preflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
-	warned := text(t, s)
-	if !strings.Contains(warned, "Before you begin:\n- People receive mail at") || strings.Contains(warned, "stay as they are") {
-		t.Errorf("no warning of mail that ends:\n%s", warned)
+	out := renderText(t, s)
+	if !strings.Contains(out, "Before you begin:\n- People receive mail at") || strings.Contains(out, "stay as they are") {
+		t.Errorf("no warning of mail that ends:\n%s", out)
 	}
 	for i := range s.Domain.Records {
 		s.Domain.Records[i].Status = "found"
 	}
-	if done := text(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
+	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
 		t.Errorf("asks for records that are there:\n%s", done)
 	}
 	s.Domain.Records[1].Fix = "name" // the last DNS check did not find it, and the status follows later
-	if changed := text(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
+	if changed := renderText(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
 		t.Errorf("a record is gone, and all is said to be set up:\n%s", changed)
 	}
-	s = delegated()
-	typed := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
-	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: typed.Code, Values: typed.Values}
-	if wrong := text(t, s); strings.Count(wrong, typed.Text) != 1 {
-		t.Errorf("who adds the records leaves a wrong one beside them:\n%s", wrong)
+	s = delegatedSetup()
+	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
+	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: advice.Code, Values: advice.Values}
+	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
+		t.Errorf("who adds the records leaves a wrong one beside them:\n%s", got)
 	}
-	s = delegated()
+	s = delegatedSetup()
 	s.NeedsTrailingDot = true
-	if dotted := text(t, s); !strings.Contains(dotted, "ns1.p-dns.test.\n") {
-		t.Errorf("the provider needs a final dot:\n%s", dotted)
+	if got := renderText(t, s); !strings.Contains(got, "ns1.p-dns.test.\n") {
+		t.Errorf("the provider needs a final dot:\n%s", got)
 	}
 	s.Provider, s.ProviderHints = "OVHcloud", &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
-	if helped := text(t, s); !strings.Contains(helped, "How to add records at OVHcloud: https://ovh.example/dns\n") {
-		t.Errorf("no link to what the provider says:\n%s", helped)
+	if got := renderText(t, s); !strings.Contains(got, "How to add records at OVHcloud: https://ovh.example/dns\n") {
+		t.Errorf("no link to what the provider says:\n%s", got)
 	}
 }
 
-func text(t *testing.T, s api.Setup) string {
+func renderText(t *testing.T, s api.Setup) string {
 	t.Helper()
 	got, err := snippet.Render(s, "text", snippet.Options{})
 	if err != nil {
@@ -127,11 +127,11 @@ func text(t *testing.T, s api.Setup) string {
 }
 
 // terraform reads the resources of a Terraform file as the program does, each expression evaluated.
-func terraform(t *testing.T, text string) (resources []map[string]cty.Value) {
+func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value) {
 	t.Helper()
-	file, faults := hclsyntax.ParseConfig([]byte(text), "snippet.tf", hcl.InitialPos)
-	if faults.HasErrors() {
-		t.Fatalf("%s in:\n%s", faults, text)
+	file, diags := hclsyntax.ParseConfig([]byte(text), "snippet.tf", hcl.InitialPos)
+	if diags.HasErrors() {
+		t.Fatalf("%s in:\n%s", diags, text)
 	}
 	zones, labels := cty.EmptyObjectVal, map[string]bool{}
 	for _, b := range file.Body.(*hclsyntax.Body).Blocks {
@@ -146,9 +146,9 @@ func terraform(t *testing.T, text string) (resources []map[string]cty.Value) {
 		}
 		r := map[string]cty.Value{}
 		for name, a := range b.Body.Attributes {
-			v, faults := a.Expr.Value(&hcl.EvalContext{Variables: map[string]cty.Value{"data": zones}})
-			if faults.HasErrors() {
-				t.Fatalf("%s in:\n%s", faults, text)
+			v, diags := a.Expr.Value(&hcl.EvalContext{Variables: map[string]cty.Value{"data": zones}})
+			if diags.HasErrors() {
+				t.Fatalf("%s in:\n%s", diags, text)
 			}
 			r[name] = v
 		}
@@ -157,8 +157,8 @@ func terraform(t *testing.T, text string) (resources []map[string]cty.Value) {
 	return resources
 }
 
-func TestTerraformHasTheRecords(t *testing.T) {
-	for _, s := range []api.Setup{delegated(), aliased()} {
+func TestTerraformContainsRequiredRecords(t *testing.T) {
+	for _, s := range []api.Setup{delegatedSetup(), cnameSetup()} {
 		for _, paste := range []bool{false, true} {
 			if paste && s.Domain.Records[0].Type == "NS" {
 				continue
@@ -179,7 +179,7 @@ func TestTerraformHasTheRecords(t *testing.T) {
 					t.Fatal(err)
 				}
 				var got []string
-				for _, r := range terraform(t, snippet) {
+				for _, r := range parseTerraform(t, snippet) {
 					if r["zone_id"].AsString() != "Z1" || r["ttl"].AsBigFloat().String() != "3600" {
 						t.Errorf("zone or TTL of %v", r)
 					}
@@ -207,11 +207,11 @@ func TestTerraformHasTheRecords(t *testing.T) {
 // What people chose must not become a record, a resource or a step of its own.
 func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	const attack = "Acme\r\nevil.example. 60 IN A 192.0.2.66\u2028\u0085resource \"x\" \"y\" {}\n${file(\"/etc/passwd\")}"
-	calm := delegated()
-	s := delegated()
+	benign := delegatedSetup()
+	s := delegatedSetup()
 	s.Appearance.Name, s.Appearance.Help, s.Provider = attack, attack, attack
 	for _, format := range api.SnippetFormats {
-		want, err := snippet.Render(calm, format, snippet.Options{SetupURL: "https://x"})
+		want, err := snippet.Render(benign, format, snippet.Options{SetupURL: "https://x"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -224,9 +224,9 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		}
 	}
 	for _, bad := range []string{"", "a b.example", "a\nb.example", `a".example`, "a;b.example", "${x}.example", `a\046b.example`, "ä.example"} {
-		name, value := delegated(), delegated()
+		name, value := delegatedSetup(), delegatedSetup()
 		name.Domain.Records[1].Name, value.Domain.Records[1].Value = bad, bad
-		pasted := aliased()
+		pasted := cnameSetup()
 		pasted.Domain.Records[0].TXTValue = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
 			for i, s := range []api.Setup{name, value, pasted} {
@@ -236,16 +236,16 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 			}
 		}
 	}
-	if _, err := snippet.Render(calm, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
+	if _, err := snippet.Render(benign, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
 		t.Errorf("an unknown format: %v", err)
 	}
 }
 
 // A program adds the records without asking, so each format says first what they would end.
-func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
+func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*api.Setup)
-		says   string // empty: nothing ends
+		change  func(*api.Setup)
+		warning string // empty: nothing ends
 	}{
 		"nothing is there":   {func(s *api.Setup) {}, ""},
 		"nobody has checked": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
@@ -258,7 +258,7 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
 		"it is there already": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, "verified" }, ""},
 	} {
-		s := delegated()
+		s := delegatedSetup()
 		s.Domain.Mode, s.Domain.State = "delegated", "pending"
 		c.change(&s)
 		for _, format := range api.SnippetFormats {
@@ -266,17 +266,17 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			said := strings.Contains(got, "would disable") || strings.Contains(got, "stop working")
-			if !strings.Contains(got, c.says) || said != (c.says != "") {
-				t.Errorf("%s, %s: want %q:\n%s", name, format, c.says, got)
+			hasWarning := strings.Contains(got, "would disable") || strings.Contains(got, "stop working")
+			if !strings.Contains(got, c.warning) || hasWarning != (c.warning != "") {
+				t.Errorf("%s, %s: want %q:\n%s", name, format, c.warning, got)
 			}
 		}
 	}
 }
 
 // Records that another company's servers answer have no effect in the customer's zone, and name servers may refuse a file with them.
-func TestEachSnippetSaysWhereOtherServersAnswer(t *testing.T) {
-	s := aliased()
+func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
+	s := cnameSetup()
 	r := &s.Domain.Records[1]
 	m := i18n.NewMessage("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
 	r.Zone, r.Host, r.Advice, r.AdviceData = m.Values["zone"], m.Values["name"], m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
@@ -287,9 +287,9 @@ func TestEachSnippetSaysWhereOtherServersAnswer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, says := range []string{"The DNS of _domainkey.globex.example is at dkim.vendor.example, so this record has no effect", "The DNS of _dmarc.globex.example is at dmarc.vendor.example."} {
-			if !strings.Contains(got, says) {
-				t.Errorf("%s does not say %q:\n%s", format, says, got)
+		for _, want := range []string{"The DNS of _domainkey.globex.example is at dkim.vendor.example, so this record has no effect", "The DNS of _dmarc.globex.example is at dmarc.vendor.example."} {
+			if !strings.Contains(got, want) {
+				t.Errorf("%s does not say %q:\n%s", format, want, got)
 			}
 		}
 		for line := range strings.Lines(got) {

@@ -11,123 +11,123 @@ import (
 
 // steps tells a person at a DNS panel what to do. The reader may be a colleague of the customer, and know
 // nothing of the matter.
-func (s setup) steps(lines []snippetLine, o Options) string {
+func (s renderer) renderInstructions(records []record, o Options) string {
 	var b strings.Builder
 	l := o.Language
 	if l == nil {
 		l = i18n.English()
 	}
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	write("let", "platform", s.platform(), "domain", s.SendsAs)
+	write("let", "platform", s.platformName(), "domain", s.SendsAs)
 	if s.IsUnproven() {
-		write(s.UnprovenMessageCode(), s.unproven()...)
+		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
 	}
 	b.WriteString("\n")
-	there, missing := s.parted(lines)
-	before := s.before()
+	published, missing := s.partitionRecords(records)
+	warnings := s.warnings()
 	done := len(missing) == 0
 	switch {
 	case !done:
 		write("text-add", "zone", s.Zone)
-	case slices.ContainsFunc(there, func(l snippetLine) bool { return l.spreads }):
+	case slices.ContainsFunc(published, func(l record) bool { return l.propagating }):
 		write("spreads")
-		write("spreads-lead", "platform", s.platform())
+		write("spreads-lead", "platform", s.platformName())
 	default:
 		write("text-done", "zone", s.Zone)
 	}
 	if done {
-		missing, before = there, nil
+		missing, warnings = published, nil
 	}
 	b.WriteString("\n")
-	if len(before) > 0 {
+	if len(warnings) > 0 {
 		write("text-before")
-		for _, m := range before {
-			fmt.Fprintf(&b, "- %s\n", oneLine(l.Format(m)))
+		for _, m := range warnings {
+			fmt.Fprintf(&b, "- %s\n", singleLine(l.Format(m)))
 		}
 		b.WriteString("\n")
 	}
-	for i, line := range missing {
-		s.step(&b, l, i+1, line)
+	for i, rec := range missing {
+		s.writeStep(&b, l, i+1, rec)
 	}
 	if !done {
-		s.panelHints(&b, l, missing)
+		s.writePanelHints(&b, l, missing)
 	}
 	if o.SetupURL != "" {
-		b.WriteString(either(done, "", "\n"))
-		write("text-right", "link", oneLine(o.SetupURL), "date", s.ExpiresAt.UTC().Format(l.Text("date")))
+		b.WriteString(choose(done, "", "\n"))
+		write("text-right", "link", singleLine(o.SetupURL), "date", s.ExpiresAt.UTC().Format(l.Text("date")))
 	}
-	if help := oneLine(s.Appearance.Help); help != "" {
-		fmt.Fprintf(&b, "%s%s %s\n", either(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
+	if help := singleLine(s.Appearance.Help); help != "" {
+		fmt.Fprintf(&b, "%s%s %s\n", choose(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
 	}
 	return b.String()
 }
 
 // parted are the records that the customer has, and those that they still have to add: none once all is set.
-func (s setup) parted(lines []snippetLine) (there, missing []snippetLine) {
-	for _, l := range lines {
+func (s renderer) partitionRecords(records []record) (published, missing []record) {
+	for _, l := range records {
 		switch {
 		case l.found:
-			there = append(there, l)
+			published = append(published, l)
 		case !s.Domain.IsSetupComplete(): // of the keys to paste, one is enough
 			missing = append(missing, l)
 		}
 	}
-	return there, missing
+	return published, missing
 }
 
 // panelHints are for whoever enters the records at a DNS panel.
-func (s setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippetLine) {
+func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	if slices.ContainsFunc(missing, func(l snippetLine) bool { return l.elsewhere == nil && l.host != l.name && l.host != "@" }) {
+	if slices.ContainsFunc(missing, func(l record) bool { return l.otherZone == nil && l.host != l.name && l.host != "@" }) {
 		write("text-name", "zone", s.Zone)
 	}
-	if s.Provider == "Cloudflare" && slices.ContainsFunc(missing, func(l snippetLine) bool { return l.kind == "CNAME" }) {
+	if s.Provider == "Cloudflare" && slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" }) {
 		write("text-proxy")
 	}
 	write("text-ttl")
 	if s.ProviderHints != nil && s.ProviderHints.HelpURL != "" {
-		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.Provider), oneLine(s.ProviderHints.HelpURL))
+		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.Provider), singleLine(s.ProviderHints.HelpURL))
 	}
 }
 
 // step is one record as a DNS panel asks for it.
-func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetLine) {
+func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
 	value := r.value()
-	if r.kind != "TXT" && s.NeedsTrailingDot {
+	if r.rrType != "TXT" && s.NeedsTrailingDot {
 		value += "."
 	}
-	mark := strconv.Itoa(number) + "."
-	if r.elsewhere != nil { // first where, and then what
-		where, _ := l.FormatParts(*r.elsewhere)
-		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(where))
-		mark = ""
+	prefix := strconv.Itoa(number) + "."
+	if r.otherZone != nil { // first where, and then what
+		where, _ := l.FormatParts(*r.otherZone)
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(where))
+		prefix = ""
 	}
 	if r.withheld != nil {
-		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(l.Format(*r.withheld)))
-		fmt.Fprintf(b, "   %s\n\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(l.Format(*r.withheld)))
+		fmt.Fprintf(b, "   %s\n\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
 		return
 	}
-	line := func(code, text string) {
-		fmt.Fprintf(b, "%-3s%s: %s\n", mark, l.Text(code), text)
-		mark = ""
+	writeField := func(code, text string) {
+		fmt.Fprintf(b, "%-3s%s: %s\n", prefix, l.Text(code), text)
+		prefix = ""
 	}
-	line("type", r.kind)
-	line("name", r.host)
+	writeField("type", r.rrType)
+	writeField("name", r.host)
 	if r.priority != "" {
-		line("priority", r.priority)
+		writeField("priority", r.priority)
 	}
-	line("value", value)
-	if r.mistake != nil {
-		fmt.Fprintf(b, "   %s\n", oneLine(l.Format(*r.mistake)))
+	writeField("value", value)
+	if r.correction != nil {
+		fmt.Fprintf(b, "   %s\n", singleLine(l.Format(*r.correction)))
 	}
 	if r.wildcard {
-		fmt.Fprintf(b, "   %s\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))
+		fmt.Fprintf(b, "   %s\n", singleLine(l.Text("wildcard-allows", s.wildcardNoteArgs(r)...)))
 	}
 	b.WriteString("\n")
 }
 
-func either[T any](first bool, a, b T) T {
-	if first {
+func choose[T any](cond bool, a, b T) T {
+	if cond {
 		return a
 	}
 	return b

@@ -15,7 +15,7 @@ const wildcardTarget = "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test."
 
 // withWildcard returns a set-up whose pool asks for *._domainkey, after applying edit to it.
 func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
-	s := aliased()
+	s := cnameSetup()
 	r := api.Record{
 		Name: "*._domainkey.globex.example", Host: "*._domainkey", Type: "CNAME",
 		Value: wildcardTarget, TTL: 3600, Purpose: "wildcard", Status: "unknown",
@@ -25,11 +25,11 @@ func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 	return s
 }
 
-func missing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = "missing", "add" }
+func markMissing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = "missing", "add" }
 
-func taken(s *api.Setup, r *api.Record) { wrong("other", "wildcard-taken")(s, r) }
+func markTaken(s *api.Setup, r *api.Record) { markWrong("other", "wildcard-taken")(s, r) }
 
-func wrong(fix, code string) func(*api.Setup, *api.Record) {
+func markWrong(fix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
 		m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
 		r.Status, r.Fix, r.Advice = "wrong", fix, m.Text
@@ -37,7 +37,7 @@ func wrong(fix, code string) func(*api.Setup, *api.Record) {
 	}
 }
 
-func surveyed(records ...string) func(*api.Setup, *api.Record) {
+func withPreflightRecords(records ...string) func(*api.Setup, *api.Record) {
 	return func(s *api.Setup, _ *api.Record) { s.Preflight = &api.Preflight{Wildcard: records} }
 }
 
@@ -57,7 +57,7 @@ func writesWildcard(t *testing.T, format, text string) bool {
 			t.Fatal(err)
 		}
 	default:
-		for _, resource := range terraform(t, text) {
+		for _, resource := range parseTerraform(t, text) {
 			found = found || strings.HasPrefix(resource["name"].AsString(), "*")
 		}
 	}
@@ -70,16 +70,16 @@ func TestWildcardOnlyIfNameIsFree(t *testing.T) {
 		edit      func(*api.Setup, *api.Record)
 		diagnosis string // empty if the snippet must contain the record
 	}{
-		{"missing", missing, ""},
-		{"survey found nothing", surveyed(), ""},
-		{"survey found ours", surveyed("CNAME " + wildcardTarget), ""},
-		{"survey found another", surveyed(`TXT "v=DKIM1; p="`), "already a record"},
+		{"missing", markMissing, ""},
+		{"survey found nothing", withPreflightRecords(), ""},
+		{"survey found ours", withPreflightRecords("CNAME " + wildcardTarget), ""},
+		{"survey found another", withPreflightRecords(`TXT "v=DKIM1; p="`), "already a record"},
 		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
-		{"taken", taken, "delete it and add this one"},
-		{"taken before the proof", wrong("other", "wildcard-in-use"), "Leave it as it is"},
-		{"old value", wrong("value", "value-old"), "Change it to"},
+		{"taken", markTaken, "delete it and add this one"},
+		{"taken before the proof", markWrong("other", "wildcard-in-use"), "Leave it as it is"},
+		{"old value", markWrong("value", "value-old"), "Change it to"},
 		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
-			taken(s, r)
+			markTaken(s, r)
 			r.Status = "found"
 		}, "already a record"},
 	}
