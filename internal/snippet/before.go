@@ -8,9 +8,9 @@ import (
 	"authd/internal/i18n"
 )
 
-// Somebody who copies the records reads first what they would end, and where they have no effect.
-
-// before is what to know before adding the records. What nobody looked for may be there.
+// warnings returns what the customer must know before adding the records: which existing records
+// they would hide, and where they would have no effect. Without a preflight result, it assumes that
+// a pending delegation may hide some.
 func (s renderer) warnings() (list []i18n.Message) {
 	add := func(notes []string, data []api.AdviceData, include func(code string) bool) {
 		for i, text := range notes {
@@ -33,7 +33,8 @@ func (s renderer) warnings() (list []i18n.Message) {
 	return list
 }
 
-// elsewhere is the advice for a record that another company's servers answer; nil: the servers of the customer's zone do.
+// otherZoneAdvice returns the advice for a record that must be added in a different zone, or nil if
+// it belongs in the customer's zone.
 func otherZoneAdvice(r *api.Record) *i18n.Message {
 	if r.AdviceData == nil || r.AdviceData.Code != "record-add-there" || r.AdviceData.Values["name"] == "" {
 		return nil
@@ -41,7 +42,8 @@ func otherZoneAdvice(r *api.Record) *i18n.Message {
 	return &i18n.Message{Code: r.AdviceData.Code, Values: maps.Clone(r.AdviceData.Values), Text: r.Advice}
 }
 
-// comments are what a program's reader needs to know first, as lines that begin with a mark. Names that people chose stay on their line.
+// headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
+// begin with prefix. User-supplied text cannot break out of its line.
 func (s renderer) headerComments(prefix string, lines []record) string {
 	var b strings.Builder
 	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
@@ -70,8 +72,8 @@ func (s renderer) headerComments(prefix string, lines []record) string {
 	return b.String()
 }
 
-// here are the lines that belong into the customer's zone. Where another company's servers answer, a record in this zone has no effect, and
-// some programs refuse it.
+// recordsToWrite returns the records that can safely be added to the customer's zone. A record that
+// belongs in another zone would have no effect, and some programs reject it.
 func recordsToWrite(lines []record) (list []record) {
 	for _, l := range lines {
 		if l.otherZone == nil && l.withheld == nil {

@@ -1,4 +1,6 @@
-// Package snippet writes the records that a customer adds as instructions, zone file lines or Terraform.
+// Package snippet renders the DNS records that a customer must add as step-by-step instructions,
+// zone file lines or Terraform. It sends no queries: [Render] works only from the data of a setup
+// page.
 package snippet
 
 import (
@@ -11,21 +13,22 @@ import (
 	"authd/internal/i18n"
 )
 
-// Options are what a snippet can have besides the records.
+// Options configures [Render].
 type Options struct {
-	// Paste gives TXT records with keys, for a customer who cannot add CNAMEs.
+	// UseTXTKeys renders keys as TXT records, for a customer who cannot add CNAME records.
 	UseTXTKeys bool
-	// Link is the address of the set-up page. The steps name it.
+	// SetupURL is the URL of the setup page, which the instructions mention if it is set.
 	SetupURL string
-	// Words is the language of the steps; nil: English.
+	// Language is the language of the instructions. If it is nil, English is used.
 	Language *i18n.Language
 }
 
-// setup adds the formats to the data of a set-up page.
+// A renderer formats the data of a setup page as snippets.
 type renderer struct{ api.Setup }
 
-// Write writes the records that a customer adds as text, in one of SnippetFormats. What is not known of a
-// Setup may be empty. The error says which name or value is none.
+// Render returns the records that a customer must add, in one of [api.SnippetFormats]. Unknown
+// fields of data may be empty. It returns an error for an unknown format, or a record whose name or
+// value cannot be written safely.
 func Render(data api.Setup, format string, o Options) (string, error) {
 	s := renderer{data}
 	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.SendsAs, s.Domain.Domain)
@@ -46,23 +49,23 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 	return "", fmt.Errorf("writing the records of %q: there is no format %q, only %s", s.Domain.Domain, format, strings.Join(api.SnippetFormats[:], ", "))
 }
 
-// snippetLine is a record with the parts of its value. All parts are plain: no format needs more than
-// quotes around them.
+// A record is a required DNS record, prepared for rendering. Its name and value are validated, so
+// that no format needs to escape them.
 type record struct {
 	name, host, rrType string
 	ttl                uint32
-	priority           string // of an MX record
-	target             string // a name without a final dot; empty: a TXT record
-	text               string // of a TXT record
+	priority           string // MX records only
+	target             string // without a trailing dot; empty for a TXT record
+	text               string // TXT records only
 	found              bool
-	propagating        bool          // found is true, and not all of the customer's name servers have it yet
-	otherZone          *i18n.Message // another company's servers answer for the name; nil: the zone's own do
-	correction         *i18n.Message // what is there in its place, and has to change; nil: nothing
+	propagating        bool          // found, but not yet on all of the customer's name servers
+	otherZone          *i18n.Message // advice if the name belongs to another zone, or nil
+	correction         *i18n.Message // advice on fixing an incorrect existing record, or nil
 	wildcard           bool          // the record is *._domainkey
 	withheld           *i18n.Message // why adding the record could collide with another; nil if it is safe
 }
 
-// lines are the records to add, checked.
+// buildRecords returns the validated records that the customer must add.
 func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 	var records []record
 	d := s.Domain
@@ -127,12 +130,13 @@ func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
 	return &m
 }
 
-// wildcardNote returns the values of the sentence that explains what the wildcard l allows.
+// wildcardNoteArgs returns the arguments of the message that explains what the wildcard record
+// allows.
 func (s renderer) wildcardNoteArgs(rec record) []string {
 	return []string{"platform", s.platformName(), "name", rec.host, "domain", s.Domain.Domain}
 }
 
-// value is what people copy.
+// value returns the value that the customer copies.
 func (rec *record) value() string {
 	if rec.rrType == "TXT" {
 		return rec.text
@@ -140,7 +144,7 @@ func (rec *record) value() string {
 	return rec.target
 }
 
-// quotedParts are the strings of a TXT record (RFC 1035 section 3.3: at most 255 characters), each in quotes.
+// quotedTXTStrings splits text into quoted strings of at most 255 bytes (RFC 1035, section 3.3).
 func quotedTXTStrings(text string) []string {
 	var parts []string
 	for part := range slices.Chunk([]byte(text), 255) {
@@ -149,7 +153,8 @@ func quotedTXTStrings(text string) []string {
 	return parts
 }
 
-// unproven are the values of the sentence that says which account asks.
+// unprovenNoteArgs returns the arguments of the message that names the account requesting an
+// unverified domain.
 func (s renderer) unprovenNoteArgs() []string {
 	return []string{"platform", s.platformName(), "account", singleLine(s.Account), "domain", s.SendsAs}
 }
@@ -161,7 +166,8 @@ func (s renderer) platformName() string {
 	return "your mail platform"
 }
 
-// oneLine is text that somebody chose, without what could begin another line.
+// singleLine replaces each run of spaces, control characters and line separators in untrusted text
+// with one space.
 func singleLine(text string) string {
 	return strings.Join(strings.FieldsFunc(text, func(c rune) bool {
 		return c < ' ' || c == 0x7f || c >= 0x80 && c < 0xa0 || c == ' ' || c == 0x2028 || c == 0x2029
@@ -184,7 +190,8 @@ func (s renderer) renderZoneFile(records []record) string {
 	return b.String()
 }
 
-// plainName says whether a name needs no escapes in any format. Only its first label can be a wildcard.
+// isPlainName reports whether name needs no escaping in any format. Only its first label may be a
+// wildcard.
 func isPlainName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {

@@ -18,10 +18,10 @@ import (
 
 var update = flag.Bool("update", false, "write the expected texts anew")
 
-// key is longer than one string of a TXT record can be.
+// longKey does not fit into one string of a TXT record.
 var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 
-// delegated and aliased are set-up pages of two customers.
+// delegatedSetup returns the setup page data of a delegated domain.
 func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
 		return api.Record{Name: "send.initech.example", Host: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation", Status: "missing"}
@@ -96,7 +96,7 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
 		t.Errorf("asks for records that are there:\n%s", done)
 	}
-	s.Domain.Records[1].Fix = "name" // the last DNS check did not find it, and the status follows later
+	s.Domain.Records[1].Fix = "name" // the last check missed the record, but the status is not updated yet
 	if changed := renderText(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
 		t.Errorf("a record is gone, and all is said to be set up:\n%s", changed)
 	}
@@ -126,7 +126,8 @@ func renderText(t *testing.T, s api.Setup) string {
 	return got
 }
 
-// terraform reads the resources of a Terraform file as the program does, each expression evaluated.
+// parseTerraform parses a Terraform file with the HCL library and returns the evaluated attributes
+// of each resource.
 func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value) {
 	t.Helper()
 	file, diags := hclsyntax.ParseConfig([]byte(text), "snippet.tf", hcl.InitialPos)
@@ -204,7 +205,7 @@ func TestTerraformContainsRequiredRecords(t *testing.T) {
 	}
 }
 
-// What people chose must not become a record, a resource or a step of its own.
+// User-supplied text must not be able to inject a record, a resource or an instruction.
 func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	const attack = "Acme\r\nevil.example. 60 IN A 192.0.2.66\u2028\u0085resource \"x\" \"y\" {}\n${file(\"/etc/passwd\")}"
 	benign := delegatedSetup()
@@ -241,11 +242,12 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	}
 }
 
-// A program adds the records without asking, so each format says first what they would end.
+// Programs apply a snippet without asking, so every format must first warn about the records that a
+// delegation would hide.
 func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 	for name, c := range map[string]struct {
 		change  func(*api.Setup)
-		warning string // empty: nothing ends
+		warning string // empty if no warning is expected
 	}{
 		"nothing is there":   {func(s *api.Setup) {}, ""},
 		"nobody has checked": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
@@ -274,7 +276,8 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 	}
 }
 
-// Records that another company's servers answer have no effect in the customer's zone, and name servers may refuse a file with them.
+// A record below a zone cut has no effect in the customer's zone, and name servers may reject a
+// zone file that contains it.
 func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	s := cnameSetup()
 	r := &s.Domain.Records[1]

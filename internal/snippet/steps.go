@@ -9,8 +9,8 @@ import (
 	"authd/internal/i18n"
 )
 
-// steps tells a person at a DNS panel what to do. The reader may be a colleague of the customer, and know
-// nothing of the matter.
+// renderInstructions returns step-by-step instructions for a DNS control panel. The reader may be a
+// colleague of the customer who has no background on the request.
 func (s renderer) renderInstructions(records []record, o Options) string {
 	var b strings.Builder
 	l := o.Language
@@ -62,20 +62,21 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	return b.String()
 }
 
-// parted are the records that the customer has, and those that they still have to add: none once all is set.
+// partitionRecords separates the published records from those that must still be added. Once setup
+// is complete, none are missing.
 func (s renderer) partitionRecords(records []record) (published, missing []record) {
 	for _, l := range records {
 		switch {
 		case l.found:
 			published = append(published, l)
-		case !s.Domain.IsSetupComplete(): // of the keys to paste, one is enough
+		case !s.Domain.IsSetupComplete(): // one pasted key is enough
 			missing = append(missing, l)
 		}
 	}
 	return published, missing
 }
 
-// panelHints are for whoever enters the records at a DNS panel.
+// writePanelHints writes tips for entering the missing records in a DNS control panel.
 func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l record) bool { return l.otherZone == nil && l.host != l.name && l.host != "@" }) {
@@ -90,14 +91,15 @@ func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing 
 	}
 }
 
-// step is one record as a DNS panel asks for it.
+// writeStep writes the numbered instruction for one record, with the fields that a control panel
+// asks for.
 func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
 	value := r.value()
 	if r.rrType != "TXT" && s.NeedsTrailingDot {
 		value += "."
 	}
 	prefix := strconv.Itoa(number) + "."
-	if r.otherZone != nil { // first where, and then what
+	if r.otherZone != nil { // name the zone before the record
 		where, _ := l.FormatParts(*r.otherZone)
 		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(where))
 		prefix = ""

@@ -6,10 +6,11 @@ import (
 	"strings"
 )
 
-// Terraform files find the zone by its name, so they work as they are. The values are those that each
-// provider gives back: others would show as a change forever.
+// The Terraform snippets look up the zone by name, so they work unedited. Values are written as
+// each provider returns them; any other form would show as a permanent diff.
 
-// cloudflare is for version 5 of the provider. Its values have no final dot, and its TXT records have quotes.
+// renderCloudflare returns Terraform for version 5 of the Cloudflare provider, whose values have no
+// trailing dot and whose TXT content is quoted.
 func (s renderer) renderCloudflare(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
@@ -37,8 +38,8 @@ func (s renderer) renderCloudflare(records []record) string {
 	return b.String()
 }
 
-// route53 has one resource for all records of a name and type. The provider puts quotes around a TXT
-// record, so only those between its strings are here.
+// renderRoute53 returns Terraform for Amazon Route 53, with one resource per RRset. The provider
+// adds the outer quotes of a TXT value, so only the quotes between its strings are written.
 func (s renderer) renderRoute53(records []record) string {
 	zone := resourceName(s.Domain.Domain)
 	var b strings.Builder
@@ -53,7 +54,7 @@ func (s renderer) renderRoute53(records []record) string {
 				continue
 			}
 			if j < i {
-				values = nil // the first of them has written it
+				values = nil // already written with the RRset's first record
 				break
 			}
 			value := l.target
@@ -77,7 +78,7 @@ func (s renderer) renderRoute53(records []record) string {
 	return b.String()
 }
 
-// resource writes a block as "terraform fmt" would.
+// writeResource writes a resource block, formatted as by "terraform fmt".
 func writeResource(b *strings.Builder, resourceType, name string, attributes [][2]string) {
 	width := 0
 	for _, a := range attributes {
@@ -90,13 +91,14 @@ func writeResource(b *strings.Builder, resourceType, name string, attributes [][
 	b.WriteString("}\n")
 }
 
-// hcl quotes plain text for Terraform, in which "${" and "%{" would begin an expression.
+// quoteHCL returns text as an HCL string literal. It escapes "${" and "%{", which would start a
+// template expression.
 func quoteHCL(text string) string {
 	return strings.NewReplacer("${", "$${", "%{", "%%{").Replace(strconv.Quote(text))
 }
 
-// labels are the names of resources. A resource that changes its name is deleted and made again, so they
-// depend on nothing but the records.
+// A resourceNamer generates unique Terraform resource names. They depend only on the records,
+// because renaming a resource destroys and recreates it.
 type resourceNamer map[string]int
 
 func (l resourceNamer) next(name, rrType string) string {
@@ -108,7 +110,7 @@ func (l resourceNamer) next(name, rrType string) string {
 	return s
 }
 
-// label is a name in Terraform. It begins with a letter, whatever the domain begins with.
+// resourceName converts a domain name to a Terraform identifier, which must begin with a letter.
 func resourceName(name string) string {
 	return "mail_" + strings.NewReplacer(".", "_", "*", "any").Replace(name)
 }

@@ -13,7 +13,7 @@ import (
 
 const wildcardTarget = "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test."
 
-// withWildcard returns a set-up whose pool asks for *._domainkey, after applying edit to it.
+// withWildcard returns setup data whose pool requires *._domainkey, after applying edit to it.
 func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 	s := cnameSetup()
 	r := api.Record{
