@@ -34,7 +34,7 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.SendsAs, s.Domain.Domain)
 	records, err := s.buildRecords(o.UseTXTKeys)
 	if err != nil {
-		return "", fmt.Errorf("writing the records of %q: %w", s.Domain.Domain, err)
+		return "", fmt.Errorf("render records of %q: %w", s.Domain.Domain, err)
 	}
 	switch format {
 	case "text":
@@ -46,7 +46,7 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 	case "route53":
 		return s.renderRoute53(records), nil
 	}
-	return "", fmt.Errorf("writing the records of %q: there is no format %q, only %s", s.Domain.Domain, format, strings.Join(api.SnippetFormats[:], ", "))
+	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s", s.Domain.Domain, format, strings.Join(api.SnippetFormats[:], ", "))
 }
 
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so
@@ -89,10 +89,10 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		}
 		rec.target = strings.TrimSuffix(rec.target, ".")
 		if !isPlainName(rec.name) || rec.rrType != "TXT" && !isPlainName(rec.target) || strings.Trim(rec.priority, "0123456789") != "" {
-			return nil, fmt.Errorf("%q %s %q is not a record for a host name", r.Name, r.Type, r.Value)
+			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
 		if strings.ContainsFunc(rec.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
-			return nil, fmt.Errorf("the text %q has characters that DNS panels change", rec.text)
+			return nil, fmt.Errorf("TXT value %q has characters that DNS control panels may alter", rec.text)
 		}
 		rec.host, rec.wildcard = r.Host, r.IsWildcard()
 		if !rec.found {

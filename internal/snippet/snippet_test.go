@@ -16,7 +16,7 @@ import (
 	"authd/internal/snippet"
 )
 
-var update = flag.Bool("update", false, "write the expected texts anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // longKey does not fit into one string of a TXT record.
 var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
@@ -77,7 +77,7 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got != string(want) {
-				t.Errorf("%s is not as in %s; -update writes it anew:\n%s", format, file, got)
+				t.Errorf("%s snippet differs from %s (run with -update to rewrite it); got:\n%s", format, file, got)
 			}
 		}
 	}
@@ -88,32 +88,32 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	s.Preflight = &api.Preflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
 	out := renderText(t, s)
 	if !strings.Contains(out, "Before you begin:\n- People receive mail at") || strings.Contains(out, "stay as they are") {
-		t.Errorf("no warning of mail that ends:\n%s", out)
+		t.Errorf("instructions lack the warning about existing mail records:\n%s", out)
 	}
 	for i := range s.Domain.Records {
 		s.Domain.Records[i].Status = "found"
 	}
 	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
-		t.Errorf("asks for records that are there:\n%s", done)
+		t.Errorf("instructions ask for records that already exist:\n%s", done)
 	}
 	s.Domain.Records[1].Fix = "name" // the last check missed the record, but the status is not updated yet
 	if changed := renderText(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
-		t.Errorf("a record is gone, and all is said to be set up:\n%s", changed)
+		t.Errorf("instructions report completion although a record is missing:\n%s", changed)
 	}
 	s = delegatedSetup()
 	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
 	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: advice.Code, Values: advice.Values}
 	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
-		t.Errorf("who adds the records leaves a wrong one beside them:\n%s", got)
+		t.Errorf("instructions do not contain the advice for the incorrect record exactly once:\n%s", got)
 	}
 	s = delegatedSetup()
 	s.NeedsTrailingDot = true
 	if got := renderText(t, s); !strings.Contains(got, "ns1.p-dns.test.\n") {
-		t.Errorf("the provider needs a final dot:\n%s", got)
+		t.Errorf("instructions lack the trailing dot that the provider needs:\n%s", got)
 	}
 	s.Provider, s.ProviderHints = "OVHcloud", &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
 	if got := renderText(t, s); !strings.Contains(got, "How to add records at OVHcloud: https://ovh.example/dns\n") {
-		t.Errorf("no link to what the provider says:\n%s", got)
+		t.Errorf("instructions lack the provider's help link:\n%s", got)
 	}
 }
 
@@ -132,12 +132,12 @@ func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value
 	t.Helper()
 	file, diags := hclsyntax.ParseConfig([]byte(text), "snippet.tf", hcl.InitialPos)
 	if diags.HasErrors() {
-		t.Fatalf("%s in:\n%s", diags, text)
+		t.Fatalf("parse Terraform: %s in:\n%s", diags, text)
 	}
 	zones, labels := cty.EmptyObjectVal, map[string]bool{}
 	for _, b := range file.Body.(*hclsyntax.Body).Blocks {
 		if labels[strings.Join(b.Labels, ".")] {
-			t.Errorf("%s is there twice", b.Labels)
+			t.Errorf("duplicate block %s", b.Labels)
 		}
 		labels[strings.Join(b.Labels, ".")] = true
 		if b.Type == "data" {
@@ -149,7 +149,7 @@ func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value
 		for name, a := range b.Body.Attributes {
 			v, diags := a.Expr.Value(&hcl.EvalContext{Variables: map[string]cty.Value{"data": zones}})
 			if diags.HasErrors() {
-				t.Fatalf("%s in:\n%s", diags, text)
+				t.Fatalf("evaluate Terraform: %s in:\n%s", diags, text)
 			}
 			r[name] = v
 		}
@@ -182,7 +182,7 @@ func TestTerraformContainsRequiredRecords(t *testing.T) {
 				var got []string
 				for _, r := range parseTerraform(t, snippet) {
 					if r["zone_id"].AsString() != "Z1" || r["ttl"].AsBigFloat().String() != "3600" {
-						t.Errorf("zone or TTL of %v", r)
+						t.Errorf("resource = %v, want zone_id Z1 and ttl 3600", r)
 					}
 					values := []cty.Value{r["content"]}
 					if format == "route53" {
@@ -198,7 +198,7 @@ func TestTerraformContainsRequiredRecords(t *testing.T) {
 					}
 				}
 				if strings.Join(got, "\n") != strings.Join(want, "\n") {
-					t.Errorf("%s, paste %t:\n%s\nwant:\n%s", format, paste, strings.Join(got, "\n"), strings.Join(want, "\n"))
+					t.Errorf("%s records with UseTXTKeys = %t:\n%s\nwant:\n%s", format, paste, strings.Join(got, "\n"), strings.Join(want, "\n"))
 				}
 			}
 		}
@@ -221,7 +221,7 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a, b := strings.Count(got, "\n"), strings.Count(want, "\n"); a != b || strings.ContainsAny(got, "\r\u2028\u0085") {
-			t.Errorf("%s has %d lines, not %d:\n%s", format, a, b, got)
+			t.Errorf("%s snippet has %d lines, want %d and no other line separators:\n%s", format, a, b, got)
 		}
 	}
 	for _, bad := range []string{"", "a b.example", "a\nb.example", `a".example`, "a;b.example", "${x}.example", `a\046b.example`, "ä.example"} {
@@ -232,13 +232,13 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		for _, format := range api.SnippetFormats {
 			for i, s := range []api.Setup{name, value, pasted} {
 				if got, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: i == 2}); err == nil {
-					t.Errorf("%s takes %q:\n%s", format, bad, got)
+					t.Errorf("Render(%s) accepted %q, want an error:\n%s", format, bad, got)
 				}
 			}
 		}
 	}
-	if _, err := snippet.Render(benign, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
-		t.Errorf("an unknown format: %v", err)
+	if _, err := snippet.Render(benign, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `unknown format "bind", want one of text, zone`) {
+		t.Errorf("Render(bind) error = %v, want an unknown format error", err)
 	}
 }
 
@@ -249,16 +249,16 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		change  func(*api.Setup)
 		warning string // empty if no warning is expected
 	}{
-		"nothing is there":   {func(s *api.Setup) {}, ""},
-		"nobody has checked": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
-		"a shop is below": {func(s *api.Setup) {
+		"no conflicts":        {func(s *api.Setup) {}, ""},
+		"no preflight result": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
+		"existing subdomain": {func(s *api.Setup) {
 			m := i18n.NewMessage("before-others", "name", "shop.send.initech.example")
 			s.Preflight = &api.Preflight{
 				NamesBelow: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
 				Notes: []string{m.Text}, NotesData: []api.AdviceData{{Code: m.Code, Values: m.Values}},
 			}
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
-		"it is there already": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, "verified" }, ""},
+		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, "verified" }, ""},
 	} {
 		s := delegatedSetup()
 		s.Domain.Mode, s.Domain.State = "delegated", "pending"
@@ -270,7 +270,7 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 			}
 			hasWarning := strings.Contains(got, "would disable") || strings.Contains(got, "stop working")
 			if !strings.Contains(got, c.warning) || hasWarning != (c.warning != "") {
-				t.Errorf("%s, %s: want %q:\n%s", name, format, c.warning, got)
+				t.Errorf("%s: %s snippet has the wrong warning, want %q:\n%s", name, format, c.warning, got)
 			}
 		}
 	}
@@ -292,16 +292,16 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 		}
 		for _, want := range []string{"The DNS of _domainkey.globex.example is at dkim.vendor.example, so this record has no effect", "The DNS of _dmarc.globex.example is at dmarc.vendor.example."} {
 			if !strings.Contains(got, want) {
-				t.Errorf("%s does not say %q:\n%s", format, want, got)
+				t.Errorf("%s snippet lacks %q:\n%s", format, want, got)
 			}
 		}
 		for line := range strings.Lines(got) {
 			if strings.Contains(line, "acme2._domainkey") && !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, ";") {
-				t.Errorf("%s adds the record where it has no effect: %s", format, line)
+				t.Errorf("%s snippet adds a record below a zone cut: %s", format, line)
 			}
 		}
 		if !strings.Contains(got, "acme-bounce") || !strings.Contains(got, "acme2") {
-			t.Errorf("%s lacks a record:\n%s", format, got)
+			t.Errorf("%s snippet does not mention both acme-bounce and acme2:\n%s", format, got)
 		}
 	}
 }

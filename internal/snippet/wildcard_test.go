@@ -71,12 +71,12 @@ func TestWildcardOnlyIfNameIsFree(t *testing.T) {
 		diagnosis string // empty if the snippet must contain the record
 	}{
 		{"missing", markMissing, ""},
-		{"survey found nothing", withPreflightRecords(), ""},
-		{"survey found ours", withPreflightRecords("CNAME " + wildcardTarget), ""},
-		{"survey found another", withPreflightRecords(`TXT "v=DKIM1; p="`), "already a record"},
+		{"preflight found nothing", withPreflightRecords(), ""},
+		{"preflight found the required record", withPreflightRecords("CNAME " + wildcardTarget), ""},
+		{"preflight found another record", withPreflightRecords(`TXT "v=DKIM1; p="`), "already a record"},
 		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
 		{"taken", markTaken, "delete it and add this one"},
-		{"taken before the proof", markWrong("other", "wildcard-in-use"), "Leave it as it is"},
+		{"taken while unverified", markWrong("other", "wildcard-in-use"), "Leave it as it is"},
 		{"old value", markWrong("value", "value-old"), "Change it to"},
 		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
 			markTaken(s, r)
