@@ -9,32 +9,32 @@ import (
 )
 
 // Grant makes an access token for a person.
-type TokenIssuer func(ctx context.Context, person, scope string) (token string, err error)
+type TokenIssuer func(ctx context.Context, user, scope string) (token string, err error)
 
 // tokenTime is how long the access token of somebody who logged in with an account is valid. A session of the console is no longer.
-const tokenTime = 12 * time.Hour
+const tokenTTL = 12 * time.Hour
 
 // Grants makes access tokens through an API that asks for none. A person's earlier tokens go when they have expired.
 func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
-	return func(ctx context.Context, person, scope string) (string, error) {
+	return func(ctx context.Context, user, scope string) (string, error) {
 		c, err := api.NewClient(api.Config{Nodes: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
 		if err != nil {
 			return "", err
 		}
-		note, at := person+api.LoginNoteSuffix, now()
+		note, issuedAt := user+api.LoginNoteSuffix, now()
 		for t, err := range c.Tokens(ctx) {
 			if err != nil {
 				return "", err
 			}
-			if t.Note != note || t.ExpiresAt == nil || t.ExpiresAt.After(at) {
+			if t.Note != note || t.ExpiresAt == nil || t.ExpiresAt.After(issuedAt) {
 				continue
 			}
 			if err := c.RevokeToken(ctx, t.ID); err != nil {
 				return "", err
 			}
 		}
-		ends := at.Add(tokenTime).UTC().Truncate(time.Second)
-		made, err := c.AddToken(ctx, api.NewToken{Scope: scope, Note: note, ExpiresAt: &ends})
-		return string(made.Token), err
+		expiresAt := issuedAt.Add(tokenTTL).UTC().Truncate(time.Second)
+		created, err := c.AddToken(ctx, api.NewToken{Scope: scope, Note: note, ExpiresAt: &expiresAt})
+		return string(created.Token), err
 	}
 }

@@ -8,70 +8,70 @@ import (
 )
 
 // maxNamed is how many of a person's groups a message names.
-const maxNamed = 10
+const maxListedNames = 10
 
 // scopeOf is the widest scope of a person's groups. The error is a refusal: its first sentences are for that person, and the rest
 // is for the log, because only whoever runs the console can change it.
-func (p *Provider) scopeOf(claims map[string]any) (scope string, err error) {
+func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err error) {
 	claim := p.config.GroupsClaim
-	if leftOut(claims, claim) {
+	if hasGroupOverage(claims, claim) {
 		return "", fmt.Errorf("%w: the provider left out the claim %q, because the person is in too many groups. At Microsoft Entra, "+
 			"choose \"Groups assigned to the application\" at Token configuration, or use app roles and groups_claim = \"roles\"",
-			refusal("Your company's log-in did not send your groups, because you are in too many. Ask the administrator of this console: the node's log says what to change."), claim)
+			forbiddenError("Your company's log-in did not send your groups, because you are in too many. Ask the administrator of this console: the node's log says what to change."), claim)
 	}
-	value, there := claims[claim]
-	if !there {
+	value, present := claims[claim]
+	if !present {
 		return "", fmt.Errorf("%w: the provider sent no claim %q, but only %s. Have it send the person's groups, or set groups_claim or scopes",
-			refusal("Your company's log-in did not send your groups. Ask the administrator of this console: the node's log says what to change."),
-			claim, list(slices.Sorted(maps.Keys(claims))))
+			forbiddenError("Your company's log-in did not send your groups. Ask the administrator of this console: the node's log says what to change."),
+			claim, formatNames(slices.Sorted(maps.Keys(claims))))
 	}
-	groups, ok := namesIn(value)
+	groups, ok := parseNamesClaim(value)
 	if !ok {
 		return "", fmt.Errorf("%w: the claim %q is not a list of names, but %.200q. Set groups_claim to one that is",
-			refusal("This console does not understand how your company's log-in sends your groups. Ask the administrator of this console: the node's log says what to change."),
+			forbiddenError("This console does not understand how your company's log-in sends your groups. Ask the administrator of this console: the node's log says what to change."),
 			claim, fmt.Sprint(value))
 	}
-	for _, scope := range widest {
-		for group, its := range p.config.GroupScopes {
-			if its == scope && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
+	for _, scope := range allowedScopes {
+		for group, groupScope := range p.config.GroupScopes {
+			if groupScope == scope && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
 				return scope, nil
 			}
 		}
 	}
-	in := "You are in no group"
+	message := "You are in no group"
 	if len(groups) > 0 {
-		in = "None of your groups may use this console. Your company's log-in says that you are in " + list(groups)
+		message = "None of your groups may use this console. Your company's log-in says that you are in " + formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: pages.login.groups has only %s", refusal(in+". Ask the administrator of this console."), list(slices.Sorted(maps.Keys(p.config.GroupScopes))))
+	return "", fmt.Errorf("%w: pages.login.groups has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.GroupScopes))))
 }
 
 // sameGroup compares a name of the provider with one of the configuration. Keycloak writes the whole path, so its group dns-admins is
 // /dns-admins. A group within another one, as /sales/dns-admins, is not the same: whoever manages sales may have made it.
-func sameGroup(provider, configured string) bool {
-	return strings.TrimPrefix(provider, "/") == strings.TrimPrefix(configured, "/")
+func sameGroup(claimed, configured string) bool {
+	return strings.TrimPrefix(claimed, "/") == strings.TrimPrefix(configured, "/")
 }
 
 // leftOut says whether a provider has groups of a person that it does not tell. Microsoft Entra does so from 200 groups on: _claim_names
 // says where a program with more rights could ask (OpenID Connect Core section 5.6.2), or hasgroups is true.
-func leftOut(claims map[string]any, claim string) bool {
-	if _, there := claims[claim]; there {
+func hasGroupOverage(claims map[string]any, claim string) bool {
+	if _, present := claims[claim]; present {
 		return false
 	}
-	elsewhere, _ := claims["_claim_names"].(map[string]any)
-	_, named := elsewhere[claim]
-	has, _ := claims["hasgroups"].(bool)
-	return named || has && claim == "groups"
+	distributed, _ := claims["_claim_names"].(map[string]any)
+	_, isDistributed := distributed[claim]
+	hasGroups, _ := claims["hasgroups"].(bool)
+	return isDistributed || hasGroups && claim == "groups"
 }
 
 // namesIn reads a claim with names: a list, or one name alone. Some providers write null for an empty list.
-func namesIn(value any) (names []string, ok bool) {
-	if one, ok := value.(string); ok {
-		return []string{one}, true
+func parseNamesClaim(value any) (names []string, ok bool) {
+	if single, ok := value.(string); ok {
+		return []string{single}, true
 	}
 	all, ok := value.([]any)
 	ok = ok || value == nil
-	for _, one := range all {
-		name, isName := one.(string)
+	for _, item := range all {
+		name, isName := item.(string)
 		if !isName {
 			return nil, false
 		}
@@ -81,10 +81,10 @@ func namesIn(value any) (names []string, ok bool) {
 }
 
 // list is what a message says of names: not more than a person reads, and of each no more than a line.
-func list(names []string) string {
+func formatNames(names []string) string {
 	more := ""
-	if len(names) > maxNamed {
-		names, more = names[:maxNamed], fmt.Sprintf(" and %d more", len(names)-maxNamed)
+	if len(names) > maxListedNames {
+		names, more = names[:maxListedNames], fmt.Sprintf(" and %d more", len(names)-maxListedNames)
 	}
 	quoted := make([]string, len(names))
 	for i, name := range names {

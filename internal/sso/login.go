@@ -27,7 +27,7 @@ import (
 )
 
 // widest are the scopes that people may get, the widest first.
-var widest = []string{"admin", "support", "read"}
+var allowedScopes = []string{"admin", "support", "read"}
 
 // Config is what New needs. All but Claim and Scopes is required.
 type Config struct {
@@ -52,8 +52,8 @@ type Provider struct {
 	config Config
 	client *http.Client
 
-	mu    sync.Mutex // guards what follows
-	found *oidc.Provider
+	mu         sync.Mutex // guards what follows
+	discovered *oidc.Provider
 }
 
 // New makes a provider of what an operator wrote. It asks the provider nothing yet.
@@ -72,7 +72,7 @@ func New(c Config) (*Provider, error) {
 func (c *Config) Check() error {
 	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.RedirectURL} {
 		u, err := url.Parse(address)
-		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !onLoopback(u.Hostname())) {
+		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !isLoopbackHost(u.Hostname())) {
 			return fmt.Errorf("%s: %q is not an address that begins with https://", name, address)
 		}
 	}
@@ -83,82 +83,84 @@ func (c *Config) Check() error {
 		return errors.New(`groups are needed, such as dns-admins = "admin": without them, nobody may log in`)
 	}
 	for group, scope := range c.GroupScopes {
-		if !slices.Contains(widest, scope) {
-			return fmt.Errorf("group %q: %q is none of %s", group, scope, strings.Join(widest, ", "))
+		if !slices.Contains(allowedScopes, scope) {
+			return fmt.Errorf("group %q: %q is none of %s", group, scope, strings.Join(allowedScopes, ", "))
 		}
 	}
 	return nil
 }
 
-func onLoopback(host string) bool { return host == "localhost" || host == "127.0.0.1" || host == "::1" }
+func isLoopbackHost(host string) bool {
+	return host == "localhost" || host == "127.0.0.1" || host == "::1"
+}
 
 // refusal is why somebody may not log in, as a sentence for that person.
-func refusal(text string) error {
+func forbiddenError(text string) error {
 	return &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden, Detail: text}
 }
 
 // kept is what the browser brings back. The caller encrypts it.
-type kept struct{ State, Nonce, Verifier string }
+type loginState struct{ State, Nonce, Verifier string }
 
 // Begin returns the provider's address at which a person logs in, and what their browser must keep until they come back.
-func (p *Provider) BeginLogin(ctx context.Context) (address, keep string, err error) {
-	client, _, err := p.provider(ctx)
+func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, err error) {
+	client, _, err := p.discover(ctx)
 	if err != nil {
 		return "", "", err
 	}
-	k := kept{rand.Text(), rand.Text(), oauth2.GenerateVerifier()}
-	text, err := json.Marshal(k)
-	return client.AuthCodeURL(k.State, oidc.Nonce(k.Nonce), oauth2.S256ChallengeOption(k.Verifier)), string(text), err
+	ls := loginState{rand.Text(), rand.Text(), oauth2.GenerateVerifier()}
+	text, err := json.Marshal(ls)
+	return client.AuthCodeURL(ls.State, oidc.Nonce(ls.Nonce), oauth2.S256ChallengeOption(ls.Verifier)), string(text), err
 }
 
 // End returns an access token for a person who comes back with an answer of the provider. The error is an
 // *api.Problem with a sentence for that person if they may not log in.
-func (p *Provider) FinishLogin(ctx context.Context, keep string, answer url.Values) (token string, err error) {
-	var k kept
-	if json.Unmarshal([]byte(keep), &k) != nil || k.State == "" || subtle.ConstantTimeCompare([]byte(answer.Get("state")), []byte(k.State)) != 1 {
-		return "", refusal("This log-in did not begin in this browser, or it took too long. Begin again.")
+func (p *Provider) FinishLogin(ctx context.Context, savedState string, params url.Values) (token string, err error) {
+	var ls loginState
+	if json.Unmarshal([]byte(savedState), &ls) != nil || ls.State == "" || subtle.ConstantTimeCompare([]byte(params.Get("state")), []byte(ls.State)) != 1 {
+		return "", forbiddenError("This log-in did not begin in this browser, or it took too long. Begin again.")
 	}
-	if why := answer.Get("error"); why != "" {
-		return "", fmt.Errorf("the provider refused the log-in: %.200q", why+": "+answer.Get("error_description"))
+	if errCode := params.Get("error"); errCode != "" {
+		return "", fmt.Errorf("the provider refused the log-in: %.200q", errCode+": "+params.Get("error_description"))
 	}
-	client, provider, err := p.provider(ctx)
+	client, provider, err := p.discover(ctx)
 	if err != nil {
 		return "", err
 	}
 	ctx = oidc.ClientContext(ctx, p.client)
-	got, err := client.Exchange(ctx, answer.Get("code"), oauth2.VerifierOption(k.Verifier))
+	oauthToken, err := client.Exchange(ctx, params.Get("code"), oauth2.VerifierOption(ls.Verifier))
 	if err != nil {
 		return "", fmt.Errorf("asking the provider who logged in: %w", err)
 	}
-	raw, _ := got.Extra("id_token").(string)
+	raw, _ := oauthToken.Extra("id_token").(string)
 	id, err := provider.Verifier(&oidc.Config{ClientID: p.config.ClientID}).Verify(ctx, raw)
 	if err != nil {
 		return "", fmt.Errorf("checking what the provider says of a person: %w", err)
 	}
-	if subtle.ConstantTimeCompare([]byte(id.Nonce), []byte(k.Nonce)) != 1 {
+	if subtle.ConstantTimeCompare([]byte(id.Nonce), []byte(ls.Nonce)) != 1 {
 		return "", errors.New("the provider answered another log-in")
 	}
-	claims, err := p.personData(ctx, provider, got, id)
+	claims, err := p.fetchClaims(ctx, provider, oauthToken, id)
 	if err != nil {
 		return "", err
 	}
-	scope, err := p.scopeOf(claims)
+	scope, err := p.scopeForClaims(claims)
 	if err != nil {
 		return "", err
 	}
-	return p.config.IssueToken(ctx, personIn(claims, id.Subject), scope)
+	return p.config.IssueToken(ctx, userName(claims, id.Subject), scope)
 }
 
 // personData is all that the provider says of a person.
-func (p *Provider) personData(ctx context.Context, provider *oidc.Provider, got *oauth2.Token, id *oidc.IDToken) (map[string]any, error) {
+func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oauthToken *oauth2.Token, id *oidc.IDToken) (map[string]any, error) {
 	claims := map[string]any{}
 	if err := id.Claims(&claims); err != nil {
 		return nil, fmt.Errorf("reading what the provider says of a person: %w", err)
 	}
-	if _, there := claims[p.config.GroupsClaim]; there || leftOut(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
+	if _, ok := claims[p.config.GroupsClaim]; ok || hasGroupOverage(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
 		return claims, nil
 	}
-	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(got)) // many providers have groups only there
+	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(oauthToken)) // many providers have groups only there
 	if err == nil && info.Subject == id.Subject {
 		err = info.Claims(&claims)
 	}
@@ -170,9 +172,9 @@ func (p *Provider) personData(ctx context.Context, provider *oidc.Provider, got 
 
 // personIn is how the audit calls a person. Anybody may write any e-mail address into some accounts, so only one that the
 // provider has checked counts.
-func personIn(claims map[string]any, subject string) string {
+func userName(claims map[string]any, subject string) string {
 	email, _ := claims["email"].(string)
-	if checked, _ := claims["email_verified"].(bool); checked && email != "" {
+	if verified, _ := claims["email_verified"].(bool); verified && email != "" {
 		return email
 	}
 	name, _ := claims["preferred_username"].(string)
@@ -180,19 +182,19 @@ func personIn(claims map[string]any, subject string) string {
 }
 
 // provider asks for the provider's addresses and keys, once.
-func (p *Provider) provider(ctx context.Context) (*oauth2.Config, *oidc.Provider, error) {
+func (p *Provider) discover(ctx context.Context) (*oauth2.Config, *oidc.Provider, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.found == nil {
+	if p.discovered == nil {
 		// The provider keeps the context, to ask for new keys.
-		found, err := oidc.NewProvider(oidc.ClientContext(context.WithoutCancel(ctx), p.client), p.config.Issuer)
+		discovered, err := oidc.NewProvider(oidc.ClientContext(context.WithoutCancel(ctx), p.client), p.config.Issuer)
 		if err != nil {
 			return nil, nil, fmt.Errorf("asking the provider where people log in: %w", err)
 		}
-		p.found = found
+		p.discovered = discovered
 	}
 	return &oauth2.Config{
-		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.found.Endpoint(),
+		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.discovered.Endpoint(),
 		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraScopes...),
-	}, p.found, nil
+	}, p.discovered, nil
 }
