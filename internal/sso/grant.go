@@ -8,13 +8,14 @@ import (
 	"authd/api"
 )
 
-// Grant makes an access token for a person.
+// A TokenIssuer creates an access token with the given scope for a user who has logged in.
 type TokenIssuer func(ctx context.Context, user, scope string) (token string, err error)
 
-// tokenTime is how long the access token of somebody who logged in with an account is valid. A session of the console is no longer.
+// tokenTTL is the lifetime of an access token issued at login. A console session lasts no longer.
 const tokenTTL = 12 * time.Hour
 
-// Grants makes access tokens through an API that asks for none. A person's earlier tokens go when they have expired.
+// NewTokenIssuer returns a TokenIssuer that creates tokens through root, an API transport that
+// needs no authentication. It also revokes the user's expired tokens from earlier logins.
 func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 	return func(ctx context.Context, user, scope string) (string, error) {
 		c, err := api.NewClient(api.Config{Nodes: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})

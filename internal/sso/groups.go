@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// maxNamed is how many of a person's groups a message names.
+// maxListedNames limits the groups or claims that an error message lists.
 const maxListedNames = 10
 
-// scopeOf is the widest scope of a person's groups. The error is a refusal: its first sentences are for that person, and the rest
-// is for the log, because only whoever runs the console can change it.
+// scopeForClaims returns the widest scope that the user's groups grant. On failure, the error wraps
+// an [api.Problem] with a message for the user. The rest of the error is for the log, because only
+// the console's operator can fix the cause.
 func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err error) {
 	claim := p.config.GroupsClaim
 	if hasGroupOverage(claims, claim) {
@@ -45,14 +46,16 @@ func (p *Provider) scopeForClaims(claims map[string]any) (scope string, err erro
 	return "", fmt.Errorf("%w: pages.login.groups has only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.GroupScopes))))
 }
 
-// sameGroup compares a name of the provider with one of the configuration. Keycloak writes the whole path, so its group dns-admins is
-// /dns-admins. A group within another one, as /sales/dns-admins, is not the same: whoever manages sales may have made it.
+// sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,
+// so its group dns-admins appears as /dns-admins. A nested group such as /sales/dns-admins does not
+// match, because the manager of sales could have created it.
 func sameGroup(claimed, configured string) bool {
 	return strings.TrimPrefix(claimed, "/") == strings.TrimPrefix(configured, "/")
 }
 
-// leftOut says whether a provider has groups of a person that it does not tell. Microsoft Entra does so from 200 groups on: _claim_names
-// says where a program with more rights could ask (OpenID Connect Core section 5.6.2), or hasgroups is true.
+// hasGroupOverage reports whether the provider omitted the claim because the user has too many
+// groups, as Microsoft Entra does above 200. It then either lists the claim in _claim_names (OpenID
+// Connect Core, section 5.6.2) or sets hasgroups.
 func hasGroupOverage(claims map[string]any, claim string) bool {
 	if _, present := claims[claim]; present {
 		return false
@@ -63,7 +66,8 @@ func hasGroupOverage(claims map[string]any, claim string) bool {
 	return isDistributed || hasGroups && claim == "groups"
 }
 
-// namesIn reads a claim with names: a list, or one name alone. Some providers write null for an empty list.
+// parseNamesClaim parses a claim that is a list of names or a single name. It accepts null, which
+// some providers send for an empty list.
 func parseNamesClaim(value any) (names []string, ok bool) {
 	if single, ok := value.(string); ok {
 		return []string{single}, true
@@ -80,7 +84,7 @@ func parseNamesClaim(value any) (names []string, ok bool) {
 	return names, ok
 }
 
-// list is what a message says of names: not more than a person reads, and of each no more than a line.
+// formatNames quotes names for an error message, limiting their number and length.
 func formatNames(names []string) string {
 	more := ""
 	if len(names) > maxListedNames {

@@ -1,8 +1,10 @@
-// Package sso lets the platform's staff log in to the console with their accounts at the platform's own provider, such as
-// Keycloak or Microsoft Entra. It uses OpenID Connect Core 1.0: the code flow, with PKCE (RFC 7636).
+// Package sso lets the platform's staff log in to the console through the platform's own identity
+// provider, such as Keycloak or Microsoft Entra. It implements the authorization code flow of
+// OpenID Connect Core 1.0 with PKCE (RFC 7636). Start with [Provider].
 //
-// Whoever comes back from the provider gets an ordinary access token for twelve hours, which names the person. So sessions and
-// the audit need nothing new, and while the provider is away, tokens still log in.
+// It keeps no sessions. A successful login yields an ordinary access token that names the user and
+// is valid for twelve hours. Sessions and the audit log therefore need no special case, and other
+// tokens still work while the identity provider is down.
 package sso
 
 import (
@@ -26,37 +28,41 @@ import (
 	"authd/api"
 )
 
-// widest are the scopes that people may get, the widest first.
+// allowedScopes lists the token scopes that a login can grant, widest first.
 var allowedScopes = []string{"admin", "support", "read"}
 
-// Config is what New needs. All but Claim and Scopes is required.
+// A Config configures a [Provider]. All fields except GroupsClaim and ExtraScopes are required.
 type Config struct {
-	// Issuer is the provider's address, as its own documents have it.
+	// Issuer is the identity provider's issuer URL, exactly as in its discovery document.
 	Issuer string
-	// ClientID and ClientSecret are what the provider calls the console, and how it knows it.
+	// ClientID and ClientSecret are the console's credentials at the identity provider.
 	ClientID, ClientSecret string
-	// Return is the address to which the provider sends people back: https://console.acme.example/login/return
+	// RedirectURL is where the identity provider sends users after login, such as
+	// https://console.acme.example/login/return.
 	RedirectURL string
-	// Claim has the names of a person's groups; empty: groups.
+	// GroupsClaim is the claim that lists a user's groups. Empty means "groups".
 	GroupsClaim string
-	// Groups gives a scope to the members of each group. A name may begin with a slash, as Keycloak writes it: see sameGroup.
+	// GroupScopes maps each group to the token scope that its members get. A leading slash in a
+	// name, as Keycloak sends it, is ignored.
 	GroupScopes map[string]string
-	// Scopes are what the provider is asked for besides openid, profile and email. Some tell groups only for the scope groups.
+	// ExtraScopes lists the OAuth scopes to request besides openid, profile and email. Some
+	// providers send groups only for the scope "groups".
 	ExtraScopes []string
-	// Grant makes the access tokens: see Grants.
+	// IssueToken creates the access tokens; see [NewTokenIssuer].
 	IssueToken TokenIssuer
 }
 
-// Provider logs people in. It is safe for concurrent use.
+// A Provider logs users in through an OpenID Connect identity provider. It is safe for concurrent
+// use.
 type Provider struct {
 	config Config
 	client *http.Client
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards discovered
 	discovered *oidc.Provider
 }
 
-// New makes a provider of what an operator wrote. It asks the provider nothing yet.
+// New returns a Provider, or an error if c is invalid. It does not contact the identity provider.
 func New(c Config) (*Provider, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
@@ -68,7 +74,7 @@ func New(c Config) (*Provider, error) {
 	return &Provider{config: c, client: &http.Client{Timeout: 10 * time.Second}}, nil
 }
 
-// Check says what an operator has to correct.
+// Check validates the fields that an operator configures.
 func (c *Config) Check() error {
 	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.RedirectURL} {
 		u, err := url.Parse(address)
@@ -94,15 +100,18 @@ func isLoopbackHost(host string) bool {
 	return host == "localhost" || host == "127.0.0.1" || host == "::1"
 }
 
-// refusal is why somebody may not log in, as a sentence for that person.
+// forbiddenError returns an API error that denies a login, with text as the explanation for the
+// user.
 func forbiddenError(text string) error {
 	return &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden, Detail: text}
 }
 
-// kept is what the browser brings back. The caller encrypts it.
+// A loginState holds the secrets of a login in progress. The caller encrypts it and stores it in
+// the browser.
 type loginState struct{ State, Nonce, Verifier string }
 
-// Begin returns the provider's address at which a person logs in, and what their browser must keep until they come back.
+// BeginLogin returns the identity provider's login URL, and the state that the user's browser must
+// keep for [Provider.FinishLogin].
 func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, err error) {
 	client, _, err := p.discover(ctx)
 	if err != nil {
@@ -113,8 +122,9 @@ func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, 
 	return client.AuthCodeURL(ls.State, oidc.Nonce(ls.Nonce), oauth2.S256ChallengeOption(ls.Verifier)), string(text), err
 }
 
-// End returns an access token for a person who comes back with an answer of the provider. The error is an
-// *api.Problem with a sentence for that person if they may not log in.
+// FinishLogin completes a login with the query parameters of the identity provider's redirect, and
+// returns an access token. If the user may not log in, the error wraps an [api.Problem] with a
+// message for that user.
 func (p *Provider) FinishLogin(ctx context.Context, savedState string, params url.Values) (token string, err error) {
 	var ls loginState
 	if json.Unmarshal([]byte(savedState), &ls) != nil || ls.State == "" || subtle.ConstantTimeCompare([]byte(params.Get("state")), []byte(ls.State)) != 1 {
@@ -151,7 +161,8 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 	return p.config.IssueToken(ctx, userName(claims, id.Subject), scope)
 }
 
-// personData is all that the provider says of a person.
+// fetchClaims returns the claims of the ID token. If they lack the groups claim, it adds the claims
+// from the UserInfo endpoint.
 func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oauthToken *oauth2.Token, id *oidc.IDToken) (map[string]any, error) {
 	claims := map[string]any{}
 	if err := id.Claims(&claims); err != nil {
@@ -160,7 +171,7 @@ func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oau
 	if _, ok := claims[p.config.GroupsClaim]; ok || hasGroupOverage(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
 		return claims, nil
 	}
-	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(oauthToken)) // many providers have groups only there
+	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(oauthToken)) // many providers return groups only here
 	if err == nil && info.Subject == id.Subject {
 		err = info.Claims(&claims)
 	}
@@ -170,8 +181,8 @@ func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oau
 	return claims, nil
 }
 
-// personIn is how the audit calls a person. Anybody may write any e-mail address into some accounts, so only one that the
-// provider has checked counts.
+// userName returns the name under which a user appears in the audit log. It uses the email address
+// only if that is verified, because some providers let users enter any address.
 func userName(claims map[string]any, subject string) string {
 	email, _ := claims["email"].(string)
 	if verified, _ := claims["email_verified"].(bool); verified && email != "" {
@@ -181,12 +192,13 @@ func userName(claims map[string]any, subject string) string {
 	return strings.TrimSpace(name + " (" + subject + ")")
 }
 
-// provider asks for the provider's addresses and keys, once.
+// discover fetches and caches the identity provider's metadata, and returns it with the OAuth
+// configuration.
 func (p *Provider) discover(ctx context.Context) (*oauth2.Config, *oidc.Provider, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.discovered == nil {
-		// The provider keeps the context, to ask for new keys.
+		// The oidc.Provider keeps the context to fetch new keys later.
 		discovered, err := oidc.NewProvider(oidc.ClientContext(context.WithoutCancel(ctx), p.client), p.config.Issuer)
 		if err != nil {
 			return nil, nil, fmt.Errorf("asking the provider where people log in: %w", err)

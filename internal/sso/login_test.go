@@ -22,7 +22,8 @@ import (
 
 const testRedirectURL = "https://console.acme.test/login/return"
 
-// grants gives everybody a token, and notes for whom and what.
+// recordingIssuer returns a TokenIssuer that always succeeds and stores the user and scope in
+// issued.
 func recordingIssuer(issued *string) TokenIssuer {
 	return func(_ context.Context, person, scope string) (string, error) {
 		*issued = person + " " + scope
@@ -51,7 +52,7 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 	}
 }
 
-// Somebody may write any address into their own account.
+// Users can enter any email address in their own account.
 func TestUserNameRequiresVerifiedEmail(t *testing.T) {
 	for want, claims := range map[string]map[string]any{
 		"ada@acme.test": {"email": "ada@acme.test", "email_verified": true},
@@ -64,13 +65,13 @@ func TestUserNameRequiresVerifiedEmail(t *testing.T) {
 	}
 }
 
-// provider is one of OpenID Connect whose only person comes back at once. It says of that person what a test wants.
+// A fakeIdentityProvider is an OpenID Connect provider with one user, whose claims the test sets.
 type fakeIdentityProvider struct {
 	*testing.T
 	key            *rsa.PrivateKey
-	url            string // its address
+	url            string
 	tokenClaims    map[string]any
-	userInfo       map[string]any // what it says only where somebody asks again; nil: it has no such place
+	userInfo       map[string]any // claims at the UserInfo endpoint; nil if there is none
 	nonce, subject string
 }
 
@@ -125,7 +126,7 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 	return p
 }
 
-// logIn has the person log in, and returns what they get.
+// logIn performs a complete login and returns the user and scope for which a token was issued.
 func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (granted string, err error) {
 	p.Helper()
 	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, GroupScopes: groups, GroupsClaim: claim, IssueToken: recordingIssuer(&granted)})
@@ -145,7 +146,7 @@ func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (gr
 	return granted, err
 }
 
-// Each provider tells groups in a way of its own.
+// Identity providers differ in how they report groups.
 func TestGroupClaimsOfCommonProviders(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -157,8 +158,8 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		tokenClaims, userInfo claimSet
 		claim                 string
 		groups                map[string]string
-		want                  string // the scope; otherwise what the person reads
-		log                   string // what the log has besides
+		want                  string // the scope, or else the message for the user
+		log                   string // additional text in the logged error
 	}{
 		"Keycloak":                       {tokenClaims: claimSet{"groups": list("/staff", "/dns-admins")}, want: "admin"},
 		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "support"}, want: "support"},
