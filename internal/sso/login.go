@@ -68,7 +68,7 @@ func New(c Config) (*Provider, error) {
 		return nil, err
 	}
 	if c.IssueToken == nil {
-		return nil, errors.New("nothing makes access tokens: Grant is not set")
+		return nil, errors.New("invalid login configuration: IssueToken is not set")
 	}
 	c.GroupsClaim = cmp.Or(c.GroupsClaim, "groups")
 	return &Provider{config: c, client: &http.Client{Timeout: 10 * time.Second}}, nil
@@ -79,18 +79,18 @@ func (c *Config) Check() error {
 	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.RedirectURL} {
 		u, err := url.Parse(address)
 		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !isLoopbackHost(u.Hostname())) {
-			return fmt.Errorf("%s: %q is not an address that begins with https://", name, address)
+			return fmt.Errorf("%s: %q is not an https:// URL", name, address)
 		}
 	}
 	if c.ClientID == "" || c.ClientSecret == "" {
-		return errors.New("client_id and client_secret_file are needed: the provider has them")
+		return errors.New("client_id and client_secret_file are required: get them from the identity provider")
 	}
 	if len(c.GroupScopes) == 0 {
-		return errors.New(`groups are needed, such as dns-admins = "admin": without them, nobody may log in`)
+		return errors.New(`groups are required, such as dns-admins = "admin": without them, no user can log in`)
 	}
 	for group, scope := range c.GroupScopes {
 		if !slices.Contains(allowedScopes, scope) {
-			return fmt.Errorf("group %q: %q is none of %s", group, scope, strings.Join(allowedScopes, ", "))
+			return fmt.Errorf("group %q: scope %q is not one of %s", group, scope, strings.Join(allowedScopes, ", "))
 		}
 	}
 	return nil
@@ -131,7 +131,7 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 		return "", forbiddenError("This log-in did not begin in this browser, or it took too long. Begin again.")
 	}
 	if errCode := params.Get("error"); errCode != "" {
-		return "", fmt.Errorf("the provider refused the log-in: %.200q", errCode+": "+params.Get("error_description"))
+		return "", fmt.Errorf("identity provider rejected the login: %.200q", errCode+": "+params.Get("error_description"))
 	}
 	client, provider, err := p.discover(ctx)
 	if err != nil {
@@ -140,15 +140,15 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 	ctx = oidc.ClientContext(ctx, p.client)
 	oauthToken, err := client.Exchange(ctx, params.Get("code"), oauth2.VerifierOption(ls.Verifier))
 	if err != nil {
-		return "", fmt.Errorf("asking the provider who logged in: %w", err)
+		return "", fmt.Errorf("exchange authorization code: %w", err)
 	}
 	raw, _ := oauthToken.Extra("id_token").(string)
 	id, err := provider.Verifier(&oidc.Config{ClientID: p.config.ClientID}).Verify(ctx, raw)
 	if err != nil {
-		return "", fmt.Errorf("checking what the provider says of a person: %w", err)
+		return "", fmt.Errorf("verify ID token: %w", err)
 	}
 	if subtle.ConstantTimeCompare([]byte(id.Nonce), []byte(ls.Nonce)) != 1 {
-		return "", errors.New("the provider answered another log-in")
+		return "", errors.New("verify ID token: nonce does not match this login")
 	}
 	claims, err := p.fetchClaims(ctx, provider, oauthToken, id)
 	if err != nil {
@@ -166,7 +166,7 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oauthToken *oauth2.Token, id *oidc.IDToken) (map[string]any, error) {
 	claims := map[string]any{}
 	if err := id.Claims(&claims); err != nil {
-		return nil, fmt.Errorf("reading what the provider says of a person: %w", err)
+		return nil, fmt.Errorf("decode ID token claims: %w", err)
 	}
 	if _, ok := claims[p.config.GroupsClaim]; ok || hasGroupOverage(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
 		return claims, nil
@@ -176,7 +176,7 @@ func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oau
 		err = info.Claims(&claims)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("asking the provider for a person's groups: %w", err)
+		return nil, fmt.Errorf("fetch groups from UserInfo endpoint: %w", err)
 	}
 	return claims, nil
 }
@@ -201,7 +201,7 @@ func (p *Provider) discover(ctx context.Context) (*oauth2.Config, *oidc.Provider
 		// The oidc.Provider keeps the context to fetch new keys later.
 		discovered, err := oidc.NewProvider(oidc.ClientContext(context.WithoutCancel(ctx), p.client), p.config.Issuer)
 		if err != nil {
-			return nil, nil, fmt.Errorf("asking the provider where people log in: %w", err)
+			return nil, nil, fmt.Errorf("discover OpenID Connect provider: %w", err)
 		}
 		p.discovered = discovered
 	}

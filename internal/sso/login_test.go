@@ -37,17 +37,17 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, change := range map[string]func(*Config){
-		"issuer":             func(c *Config) { c.Issuer = "http://login.acme.test" },
-		"address":            func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
-		"client_secret_file": func(c *Config) { c.ClientSecret = "" },
-		"groups are needed":  func(c *Config) { c.GroupScopes = nil },
-		"Grant is not set":   func(c *Config) { c.IssueToken = nil },
-		`"root" is none of`:  func(c *Config) { c.GroupScopes = map[string]string{"a": "root"} },
+		"issuer":                func(c *Config) { c.Issuer = "http://login.acme.test" },
+		"address":               func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
+		"client_secret_file":    func(c *Config) { c.ClientSecret = "" },
+		"groups are required":   func(c *Config) { c.GroupScopes = nil },
+		"IssueToken is not set": func(c *Config) { c.IssueToken = nil },
+		`"root" is not one of`:  func(c *Config) { c.GroupScopes = map[string]string{"a": "root"} },
 	} {
 		c := good
 		change(&c)
 		if _, err := New(c); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("want an error with %q: %v", want, err)
+			t.Errorf("New() error = %v, want %q in it", err, want)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func TestUserNameRequiresVerifiedEmail(t *testing.T) {
 		"(7)":           {"email": "ada@acme.test", "email_verified": "true"},
 	} {
 		if got := userName(claims, "7"); got != want {
-			t.Errorf("%v is %q, want %q", claims, got, want)
+			t.Errorf("userName(%v) = %q, want %q", claims, got, want)
 		}
 	}
 }
@@ -164,21 +164,21 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		"Keycloak":                       {tokenClaims: claimSet{"groups": list("/staff", "/dns-admins")}, want: "admin"},
 		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "support"}, want: "support"},
 		"Keycloak without the full path": {tokenClaims: claimSet{"groups": list("staff", "dns-admins")}, want: "admin"},
-		"a group of that name within another one": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
+		"nested group with the same name": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
 			want: `None of your groups may use this console. Your company's log-in says that you are in "/sales/dns-admins".`, log: `pages.login.groups has only "dns-admins"`},
 		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "read"}, want: "read"},
 		"Entra, too many groups": {tokenClaims: claimSet{"_claim_names": claimSet{"groups": "src1"}, "_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}}}, userInfo: claimSet{},
 			want: "because you are in too many", log: "Groups assigned to the application"},
 		"Entra, too many groups, in a short token": {tokenClaims: claimSet{"hasgroups": true}, want: "because you are in too many", log: "Groups assigned to the application"},
 		"Entra, roles of the application":          {tokenClaims: claimSet{"hasgroups": true, "roles": list("dns-admins")}, claim: "roles", want: "admin"},
-		"groups only for those who ask again":      {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins")}, want: "admin"},
-		"one group is no list":                     {tokenClaims: claimSet{"groups": "dns-admins"}, want: "admin"},
+		"groups only in UserInfo":                  {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins")}, want: "admin"},
+		"single group as a string":                 {tokenClaims: claimSet{"groups": "dns-admins"}, want: "admin"},
 		"no groups are sent": {tokenClaims: claimSet{"email": "ada@acme.test"}, userInfo: claimSet{"name": "Ada"}, want: "did not send your groups",
 			log: `sent no claim "groups", but only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`},
-		"groups are numbers":                {tokenClaims: claimSet{"groups": list(7)}, want: "does not understand", log: `the claim "groups" is not a list of names, but "[7]"`},
-		"null":                              {tokenClaims: claimSet{"groups": nil}, want: "You are in no group. Ask"},
-		"a person without groups":           {tokenClaims: claimSet{"groups": []any{}}, want: "You are in no group. Ask"},
-		"the answer is about somebody else": {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "sent no claim"},
+		"groups are numbers":           {tokenClaims: claimSet{"groups": list(7)}, want: "does not understand", log: `the claim "groups" is not a list of names, but "[7]"`},
+		"null":                         {tokenClaims: claimSet{"groups": nil}, want: "You are in no group. Ask"},
+		"user without groups":          {tokenClaims: claimSet{"groups": []any{}}, want: "You are in no group. Ask"},
+		"UserInfo for another subject": {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "sent no claim"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProvider(t)
@@ -193,10 +193,10 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 			granted, err := p.logIn(groups, tt.claim)
 			if problem, denied := errors.AsType[*api.Problem](err); denied {
 				if !strings.Contains(problem.Detail, tt.want) || !strings.Contains(err.Error(), tt.log) || granted != "" {
-					t.Errorf("the person reads %q, and the log %v", problem.Detail, err)
+					t.Errorf("user message = %q, logged error = %v, want %q and %q in them", problem.Detail, err, tt.want, tt.log)
 				}
 			} else if err != nil || granted != "(7) "+tt.want {
-				t.Errorf("the person gets %q: %v", granted, err)
+				t.Errorf("logIn() = %q, %v, want scope %s", granted, err, tt.want)
 			}
 		})
 	}
