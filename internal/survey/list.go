@@ -14,7 +14,7 @@ import (
 )
 
 // maxKeyFile is more than any private key has, in bytes.
-const maxKeyFile = 16 << 10
+const maxKeyFileSize = 16 << 10
 
 // KeyFiles are private keys: their files, by the payload of the record that has the public key.
 type KeyFiles map[string]string
@@ -27,7 +27,7 @@ func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 			return err
 		}
 		info, err := fs.Stat(files, path) // of the file behind a link
-		if err != nil || !info.Mode().IsRegular() || info.Size() > maxKeyFile {
+		if err != nil || !info.Mode().IsRegular() || info.Size() > maxKeyFileSize {
 			return err
 		}
 		text, err := fs.ReadFile(files, path)
@@ -62,7 +62,7 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
 	for i := range r.Customers {
 		c := &r.Customers[i]
-		if c.ExclusionReason = c.obstacle(files); c.ExclusionReason != "" {
+		if c.ExclusionReason = c.exclusionReason(files); c.ExclusionReason != "" {
 			continue
 		}
 		var targets string
@@ -75,7 +75,7 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 }
 
 // obstacle is why the import can't take a customer.
-func (c *Customer) obstacle(files KeyFiles) string {
+func (c *Customer) exclusionReason(files KeyFiles) string {
 	switch {
 	case c.Kind == KindUnknown:
 		return "nobody answered for them: run this command again"
@@ -85,7 +85,7 @@ func (c *Customer) obstacle(files KeyFiles) string {
 		return "receivers refuse the key, because it has fewer than 1,024 bits"
 	case c.algorithm != keys.RSA2048:
 		return "the key is not an RSA key"
-	case !isTenant(c.Tenant):
+	case !isValidTenantID(c.Tenant):
 		return "the column tenant does not have 1 to 63 of a-z, 0-9 and hyphens"
 	case files[c.key] == "":
 		return "the private key is not in the directory"
@@ -94,7 +94,7 @@ func (c *Customer) obstacle(files KeyFiles) string {
 }
 
 // isTenant says whether a text can be the ID of a tenant.
-func isTenant(id string) bool {
+func isValidTenantID(id string) bool {
 	n, err := zone.ParseHost(id + ".test")
 	return err == nil && n.FirstLabel() == id && !strings.Contains(id, "_")
 }

@@ -49,7 +49,7 @@ func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list 
 			t.Fatal(err)
 		}
 	}
-	config := asking(func(name string, m *dns.Msg) error {
+	config := configWithResolver(func(name string, m *dns.Msg) error {
 		if target, ok := cnames[strings.ToLower(name)]; ok {
 			text := keystest.Pair(1).Payload()
 			m.Answer = []dns.RR{
@@ -87,7 +87,7 @@ func TestCustomerDNSCannotClaimOrRemoveTargets(t *testing.T) {
 				"mk1._domainkey.shop.example.": "MK1.Shop.old.test.",
 				"mk1._domainkey.evil.example.": "mk1.evil.old.test.",
 				"mk2._domainkey.evil.example.": target + ".",
-			}, customer(t, "evil", "evil.example", "mk1", "mk2"), customer(t, "shop", "shop.example", "mk1", "mk2"))
+			}, newCustomer(t, "evil", "evil.example", "mk1", "mk2"), newCustomer(t, "shop", "shop.example", "mk1", "mk2"))
 			for domain, want := range map[string]string{
 				"evil.example": "mk1=mk1.evil.old.test;mk2",
 				"shop.example": "mk1=mk1.shop.old.test;mk2",
@@ -108,7 +108,7 @@ func TestTargetsNeedAnUnambiguousPattern(t *testing.T) {
 		// Both customers expand to a-b-c.old.test. Being the only one to point there proves nothing.
 		for _, pattern := range []string{"", "{selector}-{tenant}.old.test"} {
 			_, got := surveyTargets(t, pattern, map[string]string{"a._domainkey.evil.example.": "a-b-c.old.test."},
-				customer(t, "b-c", "evil.example", "a"), customer(t, "c", "shop.example", "a-b"))
+				newCustomer(t, "b-c", "evil.example", "a"), newCustomer(t, "c", "shop.example", "a-b"))
 			if want := "a;a-2"; got["evil.example"] != want {
 				t.Errorf("with pattern %q, targets = %q, want %q", pattern, got["evil.example"], want)
 			}

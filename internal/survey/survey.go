@@ -27,10 +27,10 @@ import (
 
 // Public resolvers refuse clients that ask much more often, and each question makes them ask the customers' name servers.
 const (
-	perSecond = 500
-	atOnce    = 100 // questions without an answer yet
+	maxQueriesPerSecond  = 500
+	maxConcurrentQueries = 100 // questions without an answer yet
 	// patience is how long a resolver may look for an answer. Receivers wait about as long.
-	patience = 5 * time.Second
+	queryTimeout = 5 * time.Second
 )
 
 // Config is what Run needs.
@@ -99,7 +99,7 @@ var ErrResolverUnavailable = errors.New("asking the resolver for the root zone")
 
 // Run asks for the records of all customers.
 func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, error) {
-	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, patience
+	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, queryTimeout
 	prober, err := dnsprobe.New(c.prober)
 	if err != nil {
 		return nil, err
@@ -108,18 +108,18 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 	if _, err := prober.Lookup(ctx, zone.Question{Name: zone.Root, Type: zone.TypeSOA}); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrResolverUnavailable, err)
 	}
-	turn := time.NewTicker(time.Second / perSecond)
-	defer turn.Stop()
+	ticker := time.NewTicker(time.Second / maxQueriesPerSecond)
+	defer ticker.Stop()
 	r := &Report{Customers: make([]Customer, len(list))}
 	var mu sync.Mutex // guards done, and calls Told one by one
 	done := 0
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(atOnce)
+	group.SetLimit(maxConcurrentQueries)
 	for i, customer := range list {
 		group.Go(func() error {
-			r.Customers[i] = find(customer, func(q zone.Question) (dnsprobe.ServerView, error) {
+			r.Customers[i] = surveyCustomer(customer, func(q zone.Question) (dnsprobe.ServerView, error) {
 				select {
-				case <-turn.C:
+				case <-ticker.C:
 				case <-ctx.Done():
 				}
 				return prober.Lookup(ctx, q)
@@ -135,7 +135,7 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	r.count()
+	r.computeTotals()
 	if r.NumWithoutKey == len(r.Customers) { // a private network's resolver may say so of all names
 		return nil, errors.New("receivers find no key of any customer: are the selectors right, and does the resolver know the public DNS?")
 	}
@@ -143,13 +143,13 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 }
 
 // find asks for all selectors of a customer. The first one with a key is the one that signs.
-func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.ServerView, error)) Customer {
-	c := Customer{Line: of.Line, Tenant: of.Tenant, Domain: of.Domain.Host(), Selector: of.Selectors[0], Kind: KindNone, selectors: of.Selectors}
-	for _, selector := range of.Selectors {
+func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnsprobe.ServerView, error)) Customer {
+	c := Customer{Line: entry.Line, Tenant: entry.Tenant, Domain: entry.Domain.Host(), Selector: entry.Selectors[0], Kind: KindNone, selectors: entry.Selectors}
+	for _, selector := range entry.Selectors {
 		name, err := zone.ParseHost(selector + "._domainkey." + c.Domain)
 		var view dnsprobe.ServerView
 		if err == nil {
-			view, err = ask(zone.Question{Name: name, Type: zone.TypeTXT})
+			view, err = lookup(zone.Question{Name: name, Type: zone.TypeTXT})
 		}
 		if err != nil {
 			c.Selector, c.Kind, c.Reason = selector, KindUnknown, err.Error()
@@ -163,7 +163,7 @@ func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.ServerView, 
 		if c.Kind != KindNone {
 			continue
 		}
-		if err := c.read(view); err != nil {
+		if err := c.parseKey(view); err != nil {
 			c.Reason = cmp.Or(c.Reason, err.Error())
 			continue
 		}
@@ -176,7 +176,7 @@ func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.ServerView, 
 }
 
 // read reads the key that a receiver gets.
-func (c *Customer) read(view dnsprobe.ServerView) error {
+func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	switch {
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		return errors.New("the CNAMEs never end")
@@ -201,7 +201,7 @@ func (c *Customer) read(view dnsprobe.ServerView) error {
 }
 
 // count sums up what was found.
-func (r *Report) count() {
+func (r *Report) computeTotals() {
 	zones, sharing := map[string]int{}, map[string]int{}
 	for _, c := range r.Customers {
 		sharing[c.key]++
@@ -210,7 +210,7 @@ func (r *Report) count() {
 		c := &r.Customers[i]
 		switch c.Kind {
 		case KindCNAME:
-			zones[registered(c.PointsTo)]++
+			zones[registrableDomain(c.PointsTo)]++
 		case KindPasted:
 			r.NumPasted++
 		case KindNone:
@@ -221,9 +221,9 @@ func (r *Report) count() {
 		if c.key != "" {
 			c.SharedWith = sharing[c.key] - 1
 		}
-		r.NumWeakKeys += one(c.WeakKey)
-		r.NumUnusableKeys += one(c.UnusableKey)
-		r.NumSharingKeys += one(c.SharedWith > 0)
+		r.NumWeakKeys += boolToInt(c.WeakKey)
+		r.NumUnusableKeys += boolToInt(c.UnusableKey)
+		r.NumSharingKeys += boolToInt(c.SharedWith > 0)
 	}
 	r.TargetZones = []TargetZone{}
 	for _, name := range slices.Sorted(maps.Keys(zones)) {
@@ -232,17 +232,17 @@ func (r *Report) count() {
 	slices.SortStableFunc(r.TargetZones, func(a, b TargetZone) int { return b.NumCustomers - a.NumCustomers })
 }
 
-func one(is bool) int {
-	if is {
+func boolToInt(b bool) int {
+	if b {
 		return 1
 	}
 	return 0
 }
 
 // registered is the domain that somebody has registered, at or above a name.
-func registered(host string) string {
-	if of, err := publicsuffix.EffectiveTLDPlusOne(host); err == nil {
-		return of
+func registrableDomain(host string) string {
+	if domain, err := publicsuffix.EffectiveTLDPlusOne(host); err == nil {
+		return domain
 	}
 	return host
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // asking is a Config whose resolver answers with a function.
-func asking(answer func(name string, m *dns.Msg) error) (c Config) {
+func configWithResolver(answer func(name string, m *dns.Msg) error) (c Config) {
 	c.Resolvers = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.53:53")}
 	c.prober.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
 		m := new(dns.Msg).SetReply(q)
@@ -27,7 +27,7 @@ func asking(answer func(name string, m *dns.Msg) error) (c Config) {
 	return c
 }
 
-func customer(t *testing.T, tenant, domain string, selectors ...string) importfile.Customer {
+func newCustomer(t *testing.T, tenant, domain string, selectors ...string) importfile.Customer {
 	t.Helper()
 	n, err := zone.ParseHost(domain)
 	if err != nil {
@@ -37,9 +37,9 @@ func customer(t *testing.T, tenant, domain string, selectors ...string) importfi
 }
 
 // Silence is never a no: also if only one of a customer's selectors was not answered.
-func TestSilenceIsUnknown(t *testing.T) {
+func TestFailedLookupIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := asking(func(name string, m *dns.Msg) error {
+		c := configWithResolver(func(name string, m *dns.Msg) error {
 			switch {
 			case strings.HasPrefix(name, "silent."):
 				return errors.New("no answer")
@@ -52,46 +52,46 @@ func TestSilenceIsUnknown(t *testing.T) {
 			}
 			return nil
 		})
-		found, err := Run(t.Context(), c, []importfile.Customer{
-			customer(t, "a", "a.example", "silent"), customer(t, "b", "b.example", "broken"), customer(t, "c", "c.example", "s1", "silent"), customer(t, "d", "d.example", "s1", "s2"),
-			customer(t, "e", "e.example", "referred"),
+		report, err := Run(t.Context(), c, []importfile.Customer{
+			newCustomer(t, "a", "a.example", "silent"), newCustomer(t, "b", "b.example", "broken"), newCustomer(t, "c", "c.example", "s1", "silent"), newCustomer(t, "d", "d.example", "s1", "s2"),
+			newCustomer(t, "e", "e.example", "referred"),
 		})
-		if err != nil || found.NumUnknown != 4 || found.NumWithoutKey != 1 || found.Customers[3].Kind != KindNone {
-			t.Errorf("%+v, %v", found, err)
+		if err != nil || report.NumUnknown != 4 || report.NumWithoutKey != 1 || report.Customers[3].Kind != KindNone {
+			t.Errorf("%+v, %v", report, err)
 		}
-		if found, err := Run(t.Context(), c, []importfile.Customer{customer(t, "d", "d.example", "s1"), customer(t, "f", "f.example", "s1")}); err == nil {
-			t.Errorf("a resolver that knows no name: %+v", found)
+		if report, err := Run(t.Context(), c, []importfile.Customer{newCustomer(t, "d", "d.example", "s1"), newCustomer(t, "f", "f.example", "s1")}); err == nil {
+			t.Errorf("a resolver that knows no name: %+v", report)
 		}
 	})
 }
 
 // A wrong address must not make all customers unknown, each after some seconds.
-func TestWithoutAResolverNobodyIsAskedFor(t *testing.T) {
+func TestRunFailsEarlyWithoutResolver(t *testing.T) {
 	for name, answer := range map[string]func(m *dns.Msg) error{
 		"silent":  func(*dns.Msg) error { return errors.New("no answer") },
 		"refuses": func(m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil },
 	} {
-		c := asking(func(asked string, m *dns.Msg) error {
-			if asked != "." {
-				t.Errorf("%s: asked for %s", name, asked)
+		c := configWithResolver(func(qname string, m *dns.Msg) error {
+			if qname != "." {
+				t.Errorf("%s: asked for %s", name, qname)
 			}
 			return answer(m)
 		})
-		if found, err := Run(t.Context(), c, []importfile.Customer{customer(t, "a", "a.example", "s1")}); err == nil {
-			t.Errorf("%s: %+v", name, found)
+		if report, err := Run(t.Context(), c, []importfile.Customer{newCustomer(t, "a", "a.example", "s1")}); err == nil {
+			t.Errorf("%s: %+v", name, report)
 		}
 	}
 }
 
 // The list has customers who share a key with others, also if the CNAMEs of all point to one name.
-func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
+func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 	files, err := FindKeyFiles(fstest.MapFS{
 		"a/mk1.private": {Data: keystest.Pair(1).PKCS8()}, "b.pem": {Data: keystest.Pair(2).PKCS8()}, "mk1.txt": {Data: []byte("mk1._domainkey IN TXT")},
 	}, "/keys")
 	if err != nil || len(files) != 2 {
 		t.Fatal(files, err)
 	}
-	c := asking(func(name string, m *dns.Msg) error {
+	c := configWithResolver(func(name string, m *dns.Msg) error {
 		pair := map[byte]int{'a': 1, 'b': 2, 'c': 3}[name[0]]
 		if pair == 0 {
 			return nil
@@ -104,9 +104,9 @@ func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
 		m.Answer = append(m.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{text[:200], text[200:]}})
 		return nil
 	})
-	found, err := Run(t.Context(), c, []importfile.Customer{
-		customer(t, "acme", "one.example", "a1"), customer(t, "acme", "two.example", "a1"), customer(t, "globex", "globex.example", "b1"), customer(t, "hooli", "hooli.example", "b1"),
-		customer(t, "initech", "initech.example", "c1"),
+	report, err := Run(t.Context(), c, []importfile.Customer{
+		newCustomer(t, "acme", "one.example", "a1"), newCustomer(t, "acme", "two.example", "a1"), newCustomer(t, "globex", "globex.example", "b1"), newCustomer(t, "hooli", "hooli.example", "b1"),
+		newCustomer(t, "initech", "initech.example", "c1"),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -114,19 +114,19 @@ func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
 	const want = "tenant,domain,mode,targets,key_file,selector\n" +
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
-	if list := found.ImportList(files, Pattern{}); string(list) != want {
+	if list := report.ImportList(files, Pattern{}); string(list) != want {
 		t.Errorf("%s", list)
 	}
 	for i, want := range []string{"", "", "", "", "not in the directory"} {
-		if got := found.Customers[i].ExclusionReason; !strings.Contains(got, want) || (got == "") != (want == "") {
-			t.Errorf("%s is left out because %q, not %q", found.Customers[i].Domain, got, want)
+		if got := report.Customers[i].ExclusionReason; !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s is left out because %q, not %q", report.Customers[i].Domain, got, want)
 		}
 	}
 }
 
-func TestNamesOfTenants(t *testing.T) {
+func TestIsValidTenantID(t *testing.T) {
 	for id, want := range map[string]bool{"acme": true, "7": true, "a-7": true, "": false, "Acme": false, "a b": false, "a_7": false, "a.b": false, "-a": false, strings.Repeat("a", 64): false} {
-		if isTenant(id) != want {
+		if isValidTenantID(id) != want {
 			t.Errorf("%q: %t", id, !want)
 		}
 	}
