@@ -13,20 +13,21 @@ import (
 	"authd/zone"
 )
 
-// maxKeyFile is more than any private key has, in bytes.
+// maxKeyFileSize is the size in bytes above which a file cannot be a private key.
 const maxKeyFileSize = 16 << 10
 
-// KeyFiles are private keys: their files, by the payload of the record that has the public key.
+// KeyFiles maps the DKIM record of a public key to the path of the file that holds its private key.
 type KeyFiles map[string]string
 
-// ReadKeys finds the private keys in a directory and all below it. dir is its path.
+// FindKeyFiles searches files recursively for PEM private keys. The dir argument is the path of
+// files, and is prepended to the paths in the result.
 func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 	found := KeyFiles{}
 	err := fs.WalkDir(files, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
-		info, err := fs.Stat(files, path) // of the file behind a link
+		info, err := fs.Stat(files, path) // follow symbolic links
 		if err != nil || !info.Mode().IsRegular() || info.Size() > maxKeyFileSize {
 			return err
 		}
@@ -34,7 +35,7 @@ func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 		if err != nil {
 			return err
 		}
-		if key, err := keys.PublicKeyFromPrivatePEM(string(text)); err == nil { // other files are there, too
+		if key, err := keys.PublicKeyFromPrivatePEM(string(text)); err == nil { // skip files that are not keys
 			found[key.Payload()] = filepath.Join(dir, path)
 		}
 		return nil
@@ -48,7 +49,8 @@ func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 	return found, nil
 }
 
-// List returns the CSV file for "authd domain import", and sets LeftOut and Unbound in r.All.
+// ImportList returns the CSV file for "authd domain import", and sets ExclusionReason and
+// UnboundTargets in r.Customers.
 //
 // A customer's targets come from pattern and the operator's list alone. The customer's DNS can only
 // confirm them, so it can neither claim another customer's name nor take that name off the list.
@@ -70,11 +72,11 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 		rows = append(rows, []string{c.Tenant, c.Domain, "cname", targets, files[c.key], c.Selector})
 	}
 	var text bytes.Buffer
-	_ = csv.NewWriter(&text).WriteAll(rows) // a buffer takes everything
+	_ = csv.NewWriter(&text).WriteAll(rows) // writing to a buffer cannot fail
 	return text.Bytes()
 }
 
-// obstacle is why the import can't take a customer.
+// exclusionReason returns why the customer cannot be imported, or "" if it can.
 func (c *Customer) exclusionReason(files KeyFiles) string {
 	switch {
 	case c.Kind == KindUnknown:
@@ -93,7 +95,7 @@ func (c *Customer) exclusionReason(files KeyFiles) string {
 	return ""
 }
 
-// isTenant says whether a text can be the ID of a tenant.
+// isValidTenantID reports whether id is a valid tenant ID.
 func isValidTenantID(id string) bool {
 	n, err := zone.ParseHost(id + ".test")
 	return err == nil && n.FirstLabel() == id && !strings.Contains(id, "_")

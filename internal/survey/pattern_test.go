@@ -77,10 +77,10 @@ func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list 
 func TestCustomerDNSCannotClaimOrRemoveTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, target := range []string{
-			"mk1.shop.old.test",   // of a customer in the list
-			"mk2.shop.old.test",   // of that customer, but unused
-			"mk2.bank.old.test",   // of a customer in a later batch
-			"www.old.test",        // of the platform
+			"mk1.shop.old.test",   // belongs to a customer in the list
+			"mk2.shop.old.test",   // belongs to that customer, but is unused
+			"mk2.bank.old.test",   // belongs to a customer in a later batch
+			"www.old.test",        // belongs to the platform
 			"x.mk2.evil.old.test", // below the attacker's own name
 		} {
 			report, got := surveyTargets(t, "{selector}.{tenant}.old.test", map[string]string{
@@ -105,7 +105,8 @@ func TestCustomerDNSCannotClaimOrRemoveTargets(t *testing.T) {
 
 func TestTargetsNeedAnUnambiguousPattern(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// Both customers expand to a-b-c.old.test. Being the only one to point there proves nothing.
+		// Both customers expand to a-b-c.old.test. Being the only one to point there proves
+		// nothing.
 		for _, pattern := range []string{"", "{selector}-{tenant}.old.test"} {
 			_, got := surveyTargets(t, pattern, map[string]string{"a._domainkey.evil.example.": "a-b-c.old.test."},
 				newCustomer(t, "b-c", "evil.example", "a"), newCustomer(t, "c", "shop.example", "a-b"))

@@ -1,7 +1,9 @@
-// Package survey reads the DKIM records of a platform's customers as receivers of their mail see them. It says what a stolen key would
-// cost the customers (survey.go), and writes the list with which they move to authd (list.go).
+// Package survey looks up the DKIM records of a platform's customers as mail receivers see them,
+// before a migration to authd. It reports weak and shared keys and where CNAME records point, and
+// writes the list for importing the customers.
 //
-// It needs no node, and changes nothing. It asks resolvers alone, and not too often.
+// It needs no node and changes nothing. It queries only recursive resolvers, at a limited rate.
+// Start with [Run] and [Report.ImportList].
 package survey
 
 import (
@@ -25,35 +27,36 @@ import (
 	"authd/zone"
 )
 
-// Public resolvers refuse clients that ask much more often, and each question makes them ask the customers' name servers.
+// Public resolvers block clients that query much faster, and each query also reaches a customer's
+// name servers.
 const (
 	maxQueriesPerSecond  = 500
-	maxConcurrentQueries = 100 // questions without an answer yet
-	// patience is how long a resolver may look for an answer. Receivers wait about as long.
+	maxConcurrentQueries = 100
+	// queryTimeout is how long a resolver may take to answer. Mail receivers wait about as long.
 	queryTimeout = 5 * time.Second
 )
 
-// Config is what Run needs.
+// A Config configures [Run].
 type Config struct {
-	// Resolvers are asked. None: those of this machine.
+	// Resolvers lists the resolvers to query. If it is empty, the system's resolvers are used.
 	Resolvers []netip.AddrPort
-	// Progress hears how many customers are done. It may be nil.
+	// Progress, if not nil, is called with the number of customers surveyed so far.
 	Progress func(done int)
 
-	prober dnsprobe.Config // only tests fill it
+	prober dnsprobe.Config // set only by tests
 }
 
-// Record is what the customer's DNS has at the selector.
+// A RecordKind classifies what a customer's DNS has at a DKIM selector.
 type RecordKind string
 
 const (
-	KindCNAME   RecordKind = "cname"   // a CNAME, behind which is a key
-	KindPasted  RecordKind = "pasted"  // the key itself
-	KindNone    RecordKind = "none"    // no key that a receiver can use
-	KindUnknown RecordKind = "unknown" // nobody answered
+	KindCNAME   RecordKind = "cname"   // a CNAME record that leads to a key
+	KindPasted  RecordKind = "pasted"  // a TXT record with the key itself
+	KindNone    RecordKind = "none"    // no key that a receiver can parse
+	KindUnknown RecordKind = "unknown" // the lookup failed
 )
 
-// Customer is what was found of one customer.
+// A Customer is the survey result for one customer's domain.
 type Customer struct {
 	Line            int        `json:"line"`
 	Tenant          string     `json:"tenant,omitempty"`
@@ -62,56 +65,61 @@ type Customer struct {
 	Kind            RecordKind `json:"record"`
 	PointsTo        string     `json:"points_to,omitempty"` // the target of the CNAME
 	WeakKey         bool       `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
-	UnusableKey     bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers refuse
-	SharedWith      int        `json:"sharing,omitempty"`   // how many other customers have the same key
-	Reason          string     `json:"reason,omitempty"`    // why there is no key, or nobody knows
-	ExclusionReason string     `json:"left_out,omitempty"`  // why List leaves out the customer
+	UnusableKey     bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers reject
+	SharedWith      int        `json:"sharing,omitempty"`   // number of other customers with the same key
+	Reason          string     `json:"reason,omitempty"`    // why the kind is KindNone or KindUnknown
+	ExclusionReason string     `json:"left_out,omitempty"`  // why Report.ImportList omits the customer
 
-	// Unbound holds the targets of the customer's CNAMEs that List did not assign to the customer.
+	// UnboundTargets holds the targets of the customer's CNAME records that [Report.ImportList] did
+	// not assign to the customer.
 	UnboundTargets []string `json:"unbound,omitempty"`
 
 	selectors []string
-	targets   []string // of the CNAMEs at the selectors; empty: there is none
-	key       string   // the payload of the record
+	targets   []string // CNAME target of each selector, or ""
+	key       string   // the DKIM record of the active key
 	algorithm keys.Algorithm
 }
 
-// Report is what a survey found. Each customer is in one of Zones, Pasted, None and Unknown.
+// A Report is the result of a survey. Each customer is counted in exactly one of TargetZones,
+// NumPasted, NumWithoutKey and NumUnknown.
 type Report struct {
-	TargetZones     []TargetZone `json:"zones"` // to which CNAMEs point; that of most customers first
+	TargetZones     []TargetZone `json:"zones"` // most customers first
 	NumPasted       int          `json:"pasted"`
 	NumWithoutKey   int          `json:"none"`
 	NumUnknown      int          `json:"unknown"`
-	NumWeakKeys     int          `json:"short"` // TooShort are among them
+	NumWeakKeys     int          `json:"short"` // includes NumUnusableKeys
 	NumUnusableKeys int          `json:"too_short"`
 	NumSharingKeys  int          `json:"sharing"`
 	Customers       []Customer   `json:"customers"`
 }
 
-// Zone is a registered domain, and how many customers' CNAMEs point there.
+// A TargetZone is a registrable domain and the number of customers whose CNAME records point into
+// it.
 type TargetZone struct {
 	Name         string `json:"name"`
 	NumCustomers int    `json:"customers"`
 }
 
-// ErrResolver is why no survey begins if the resolver does not answer.
+// ErrResolverUnavailable means that a survey did not start because the resolver failed a test
+// query.
 var ErrResolverUnavailable = errors.New("asking the resolver for the root zone")
 
-// Run asks for the records of all customers.
+// Run looks up the DKIM records of all customers in list. It returns an error if none of them has a
+// key, which suggests wrong selectors or an unsuitable resolver.
 func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, error) {
 	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, queryTimeout
 	prober, err := dnsprobe.New(c.prober)
 	if err != nil {
 		return nil, err
 	}
-	// Without a resolver, all customers would be unknown, and that would take long.
+	// Test the resolver first. Otherwise every lookup would time out, which would take a long time.
 	if _, err := prober.Lookup(ctx, zone.Question{Name: zone.Root, Type: zone.TypeSOA}); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrResolverUnavailable, err)
 	}
 	ticker := time.NewTicker(time.Second / maxQueriesPerSecond)
 	defer ticker.Stop()
 	r := &Report{Customers: make([]Customer, len(list))}
-	var mu sync.Mutex // guards done, and calls Told one by one
+	var mu sync.Mutex // guards done and serializes calls of Progress
 	done := 0
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentQueries)
@@ -136,13 +144,14 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 		return nil, err
 	}
 	r.computeTotals()
-	if r.NumWithoutKey == len(r.Customers) { // a private network's resolver may say so of all names
+	if r.NumWithoutKey == len(r.Customers) { // a private network's resolver may deny all public names
 		return nil, errors.New("receivers find no key of any customer: are the selectors right, and does the resolver know the public DNS?")
 	}
 	return r, nil
 }
 
-// find asks for all selectors of a customer. The first one with a key is the one that signs.
+// surveyCustomer looks up all selectors of a customer. The first that has a key is taken as the
+// active one.
 func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnsprobe.ServerView, error)) Customer {
 	c := Customer{Line: entry.Line, Tenant: entry.Tenant, Domain: entry.Domain.Host(), Selector: entry.Selectors[0], Kind: KindNone, selectors: entry.Selectors}
 	for _, selector := range entry.Selectors {
@@ -175,7 +184,7 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 	return c
 }
 
-// read reads the key that a receiver gets.
+// parseKey records in c the key that a receiver would get from view, or returns why there is none.
 func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	switch {
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
@@ -200,7 +209,7 @@ func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	return nil
 }
 
-// count sums up what was found.
+// computeTotals sets the report's counters and each customer's SharedWith.
 func (r *Report) computeTotals() {
 	zones, sharing := map[string]int{}, map[string]int{}
 	for _, c := range r.Customers {
@@ -239,7 +248,8 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// registered is the domain that somebody has registered, at or above a name.
+// registrableDomain returns the registrable domain of host according to the public suffix list, or
+// host itself if it has none.
 func registrableDomain(host string) string {
 	if domain, err := publicsuffix.EffectiveTLDPlusOne(host); err == nil {
 		return domain

@@ -16,7 +16,7 @@ import (
 	"authd/zone"
 )
 
-// asking is a Config whose resolver answers with a function.
+// configWithResolver returns a Config whose resolver calls answer to fill in each response.
 func configWithResolver(answer func(name string, m *dns.Msg) error) (c Config) {
 	c.Resolvers = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.53:53")}
 	c.prober.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
@@ -36,7 +36,8 @@ func newCustomer(t *testing.T, tenant, domain string, selectors ...string) impor
 	return importfile.Customer{Tenant: tenant, Domain: n, Selectors: selectors}
 }
 
-// Silence is never a no: also if only one of a customer's selectors was not answered.
+// A failed lookup must not count as a missing key, even if only one of a customer's selectors
+// failed.
 func TestFailedLookupIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := configWithResolver(func(name string, m *dns.Msg) error {
@@ -45,7 +46,7 @@ func TestFailedLookupIsUnknown(t *testing.T) {
 				return errors.New("no answer")
 			case strings.HasPrefix(name, "broken."):
 				m.Rcode = dns.RcodeServerFailure
-			case strings.HasPrefix(name, "referred."): // the answer of a server that is no resolver
+			case strings.HasPrefix(name, "referred."): // a referral, as from a non-recursive server
 				m.Ns = []dns.RR{&dns.NS{Hdr: dns.RR_Header{Name: "example.", Rrtype: dns.TypeNS, Class: dns.ClassINET}, Ns: "ns.example."}}
 			case name != ".":
 				m.Rcode = dns.RcodeNameError
@@ -65,7 +66,7 @@ func TestFailedLookupIsUnknown(t *testing.T) {
 	})
 }
 
-// A wrong address must not make all customers unknown, each after some seconds.
+// With a wrong resolver address, Run must fail at once instead of timing out for every customer.
 func TestRunFailsEarlyWithoutResolver(t *testing.T) {
 	for name, answer := range map[string]func(m *dns.Msg) error{
 		"silent":  func(*dns.Msg) error { return errors.New("no answer") },
@@ -83,7 +84,7 @@ func TestRunFailsEarlyWithoutResolver(t *testing.T) {
 	}
 }
 
-// The list has customers who share a key with others, also if the CNAMEs of all point to one name.
+// Customers who share a key stay on the list, even if their CNAME records all point to one name.
 func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 	files, err := FindKeyFiles(fstest.MapFS{
 		"a/mk1.private": {Data: keystest.Pair(1).PKCS8()}, "b.pem": {Data: keystest.Pair(2).PKCS8()}, "mk1.txt": {Data: []byte("mk1._domainkey IN TXT")},
