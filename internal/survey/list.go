@@ -41,10 +41,10 @@ func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 		return nil
 	})
 	if err == nil && len(found) == 0 {
-		err = errors.New("there is no private key in PEM")
+		err = errors.New("no PEM private key found")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reading the private keys in %s: %w", dir, err)
+		return nil, fmt.Errorf("read private keys in %s: %w", dir, err)
 	}
 	return found, nil
 }

@@ -20,11 +20,11 @@ func ParsePattern(text string) (Pattern, error) {
 		return Pattern{}, errors.New("want a host name whose only placeholders are {selector}, {tenant} and {domain}")
 	}
 	if !strings.Contains(p.text, "{tenant}") && !strings.Contains(p.text, "{domain}") {
-		return Pattern{}, errors.New("want {tenant} or {domain} in it: a name that all customers share belongs to none of them")
+		return Pattern{}, errors.New("want {tenant} or {domain} in the pattern: a name that all customers share cannot be assigned to one")
 	}
 	_, suffix, _ := strings.Cut(p.text[strings.LastIndex(p.text, "}"):], ".")
 	if _, err := zone.ParseHost(suffix); err != nil {
-		return Pattern{}, errors.New("want a domain of yours at its end, as in {selector}.{tenant}.dkim.mailer.test")
+		return Pattern{}, errors.New("want the pattern to end in a domain that you own, as in {selector}.{tenant}.dkim.mailer.test")
 	}
 	return p, nil
 }

@@ -97,7 +97,7 @@ func TestCustomerDNSCannotClaimOrRemoveTargets(t *testing.T) {
 				}
 			}
 			if got := report.Customers[0].UnboundTargets; !slices.Equal(got, []string{target}) {
-				t.Errorf("Unbound = %q, want %q", got, target)
+				t.Errorf("UnboundTargets = %q, want %q", got, target)
 			}
 		}
 	})

@@ -102,7 +102,7 @@ type TargetZone struct {
 
 // ErrResolverUnavailable means that a survey did not start because the resolver failed a test
 // query.
-var ErrResolverUnavailable = errors.New("asking the resolver for the root zone")
+var ErrResolverUnavailable = errors.New("query resolver for the root zone")
 
 // Run looks up the DKIM records of all customers in list. It returns an error if none of them has a
 // key, which suggests wrong selectors or an unsuitable resolver.
@@ -145,7 +145,7 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 	}
 	r.computeTotals()
 	if r.NumWithoutKey == len(r.Customers) { // a private network's resolver may deny all public names
-		return nil, errors.New("receivers find no key of any customer: are the selectors right, and does the resolver know the public DNS?")
+		return nil, errors.New("no customer has a DKIM key: check the selectors, and that the resolver can resolve public names")
 	}
 	return r, nil
 }
@@ -188,13 +188,13 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	switch {
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
-		return errors.New("the CNAMEs never end")
+		return errors.New("CNAME chain loops or is too long")
 	case len(view.Records) == 0 && len(view.Aliases) > 0:
-		return fmt.Errorf("there is no key at %s, to which the CNAME points", view.Aliases[len(view.Aliases)-1].Host())
+		return fmt.Errorf("no key at CNAME target %s", view.Aliases[len(view.Aliases)-1].Host())
 	case len(view.Records) == 0:
-		return errors.New("there is no record")
+		return errors.New("no TXT record")
 	case len(view.Records) > 1:
-		return fmt.Errorf("there are %d TXT records, and a receiver may read the wrong one", len(view.Records))
+		return fmt.Errorf("found %d TXT records, and a receiver may read the wrong one", len(view.Records))
 	}
 	payload := strings.Join(view.Records[0].Strings, "")
 	key, err := keys.ParseRecord(payload)

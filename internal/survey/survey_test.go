@@ -58,10 +58,10 @@ func TestFailedLookupIsUnknown(t *testing.T) {
 			newCustomer(t, "e", "e.example", "referred"),
 		})
 		if err != nil || report.NumUnknown != 4 || report.NumWithoutKey != 1 || report.Customers[3].Kind != KindNone {
-			t.Errorf("%+v, %v", report, err)
+			t.Errorf("Run() = %+v, %v, want 4 unknown customers and d.example without a key", report, err)
 		}
 		if report, err := Run(t.Context(), c, []importfile.Customer{newCustomer(t, "d", "d.example", "s1"), newCustomer(t, "f", "f.example", "s1")}); err == nil {
-			t.Errorf("a resolver that knows no name: %+v", report)
+			t.Errorf("Run() = %+v with a resolver that denies all names, want an error", report)
 		}
 	})
 }
@@ -69,17 +69,17 @@ func TestFailedLookupIsUnknown(t *testing.T) {
 // With a wrong resolver address, Run must fail at once instead of timing out for every customer.
 func TestRunFailsEarlyWithoutResolver(t *testing.T) {
 	for name, answer := range map[string]func(m *dns.Msg) error{
-		"silent":  func(*dns.Msg) error { return errors.New("no answer") },
-		"refuses": func(m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil },
+		"unresponsive": func(*dns.Msg) error { return errors.New("no answer") },
+		"refuses":      func(m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil },
 	} {
 		c := configWithResolver(func(qname string, m *dns.Msg) error {
 			if qname != "." {
-				t.Errorf("%s: asked for %s", name, qname)
+				t.Errorf("%s: unexpected query for %s, want only the root", name, qname)
 			}
 			return answer(m)
 		})
 		if report, err := Run(t.Context(), c, []importfile.Customer{newCustomer(t, "a", "a.example", "s1")}); err == nil {
-			t.Errorf("%s: %+v", name, report)
+			t.Errorf("%s: Run() = %+v, want an error", name, report)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 		"a/mk1.private": {Data: keystest.Pair(1).PKCS8()}, "b.pem": {Data: keystest.Pair(2).PKCS8()}, "mk1.txt": {Data: []byte("mk1._domainkey IN TXT")},
 	}, "/keys")
 	if err != nil || len(files) != 2 {
-		t.Fatal(files, err)
+		t.Fatalf("FindKeyFiles() = %v, %v, want 2 files", files, err)
 	}
 	c := configWithResolver(func(name string, m *dns.Msg) error {
 		pair := map[byte]int{'a': 1, 'b': 2, 'c': 3}[name[0]]
@@ -116,11 +116,11 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
 	if list := report.ImportList(files, Pattern{}); string(list) != want {
-		t.Errorf("%s", list)
+		t.Errorf("ImportList() =\n%s\nwant:\n%s", list, want)
 	}
 	for i, want := range []string{"", "", "", "", "not in the directory"} {
 		if got := report.Customers[i].ExclusionReason; !strings.Contains(got, want) || (got == "") != (want == "") {
-			t.Errorf("%s is left out because %q, not %q", report.Customers[i].Domain, got, want)
+			t.Errorf("%s: ExclusionReason = %q, want %q", report.Customers[i].Domain, got, want)
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestImportListOmitsCustomersWithoutPrivateKey(t *testing.T) {
 func TestIsValidTenantID(t *testing.T) {
 	for id, want := range map[string]bool{"acme": true, "7": true, "a-7": true, "": false, "Acme": false, "a b": false, "a_7": false, "a.b": false, "-a": false, strings.Repeat("a", 64): false} {
 		if isValidTenantID(id) != want {
-			t.Errorf("%q: %t", id, !want)
+			t.Errorf("isValidTenantID(%q) = %t, want %t", id, !want, want)
 		}
 	}
 }
