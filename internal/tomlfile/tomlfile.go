@@ -41,38 +41,38 @@ func Read(path string) ([]byte, error) {
 
 // Parse reads a text into a pointer to a struct. path is for messages alone.
 // If the only errors are unknown keys, Parse still sets the fields of the known ones.
-func Parse(path string, text []byte, into any) error {
+func Parse(path string, text []byte, v any) error {
 	text = bytes.TrimPrefix(text, []byte("\ufeff")) // as some editors write it
-	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(into)
+	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(v)
 	if err == nil {
 		return nil
 	}
-	if missing, ok := errors.AsType[*toml.StrictMissingError](err); ok {
-		lines := make([]string, len(missing.Errors))
-		for i := range missing.Errors {
-			row, column := missing.Errors[i].Position()
-			lines[i] = fmt.Sprintf("%s:%d:%d: unknown key %q", path, row, column, strings.Join(missing.Errors[i].Key(), "."))
+	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok {
+		lines := make([]string, len(unknown.Errors))
+		for i := range unknown.Errors {
+			row, column := unknown.Errors[i].Position()
+			lines[i] = fmt.Sprintf("%s:%d:%d: unknown key %q", path, row, column, strings.Join(unknown.Errors[i].Key(), "."))
 		}
 		return errors.New(strings.Join(lines, "\n"))
 	}
-	if bad, ok := errors.AsType[*toml.DecodeError](err); ok {
-		row, column := bad.Position()
+	if decodeErr, ok := errors.AsType[*toml.DecodeError](err); ok {
+		row, column := decodeErr.Position()
 		key := ""
-		if k := bad.Key(); len(k) > 0 {
+		if k := decodeErr.Key(); len(k) > 0 {
 			key = strings.Join(k, ".") + ": "
 		}
-		why := strings.TrimPrefix(bad.Error(), "toml: ")
-		if kind, ok := strings.CutPrefix(why, "cannot decode TOML "); ok { // the rest is of our types
+		reason := strings.TrimPrefix(decodeErr.Error(), "toml: ")
+		if kind, ok := strings.CutPrefix(reason, "cannot decode TOML "); ok { // the rest is of our types
 			kind, _, _ = strings.Cut(kind, " into ")
-			why = "cannot be a " + kind
+			reason = "cannot be a " + kind
 		}
-		return fmt.Errorf("%s:%d:%d: %s%s%s", path, row, column, key, why, quotedLine(text, row))
+		return fmt.Errorf("%s:%d:%d: %s%s%s", path, row, column, key, reason, lineExcerpt(text, row))
 	}
 	return fmt.Errorf("%s: %w", path, err)
 }
 
 // quotedLine is a line of the file for a message; empty where it would not help.
-func quotedLine(text []byte, row int) string {
+func lineExcerpt(text []byte, row int) string {
 	lines := strings.Split(string(text), "\n")
 	if row < 1 || row > len(lines) {
 		return ""
@@ -94,16 +94,16 @@ func (d *Duration) UnmarshalText(text []byte) error {
 		return nil
 	}
 	if days, ok := strings.CutSuffix(string(text), "d"); ok {
-		const most = 100 * 365
+		const maxDays = 100 * 365
 		n, err := strconv.ParseUint(days, 10, 32)
-		if err != nil || n > most {
-			return fmt.Errorf("%q is not a number of days up to %d, such as 400d", text, most)
+		if err != nil || n > maxDays {
+			return fmt.Errorf("%q is not a number of days up to %d, such as 400d", text, maxDays)
 		}
 		*d = Duration(time.Duration(n) * 24 * time.Hour)
 		return nil
 	}
-	v, err := time.ParseDuration(string(text))
-	*d = Duration(v)
+	parsed, err := time.ParseDuration(string(text))
+	*d = Duration(parsed)
 	return err
 }
 
