@@ -1,8 +1,9 @@
-// Package tomlfile reads configuration files. Each error names the file, the line and the key, and quotes what is
-// there. An unknown key is an error, because a key with a typing mistake would otherwise do nothing.
+// Package tomlfile reads TOML configuration files strictly. Errors name the file, line and key, and
+// quote the offending line. An unknown key is an error, because a misspelled key would otherwise be
+// ignored.
 //
-// What the keys mean is known to the packages that have the types: internal/node, internal/agent and
-// internal/connector.
+// The package does not validate values. That is left to the packages that define the configuration
+// types: internal/node, internal/agent and internal/connector. Start with [Read] and [Parse].
 package tomlfile
 
 import (
@@ -39,10 +40,10 @@ func Read(path string) ([]byte, error) {
 	return text, nil
 }
 
-// Parse reads a text into a pointer to a struct. path is for messages alone.
+// Parse decodes text into v, which must point to a struct. The path appears only in error messages.
 // If the only errors are unknown keys, Parse still sets the fields of the known ones.
 func Parse(path string, text []byte, v any) error {
-	text = bytes.TrimPrefix(text, []byte("\ufeff")) // as some editors write it
+	text = bytes.TrimPrefix(text, []byte("\ufeff")) // some editors write a byte order mark
 	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(v)
 	if err == nil {
 		return nil
@@ -62,7 +63,8 @@ func Parse(path string, text []byte, v any) error {
 			key = strings.Join(k, ".") + ": "
 		}
 		reason := strings.TrimPrefix(decodeErr.Error(), "toml: ")
-		if kind, ok := strings.CutPrefix(reason, "cannot decode TOML "); ok { // the rest is of our types
+		if kind, ok := strings.CutPrefix(reason, "cannot decode TOML "); ok {
+			// The rest of the message names Go types, which mean nothing to the user.
 			kind, _, _ = strings.Cut(kind, " into ")
 			reason = "cannot be a " + kind
 		}
@@ -71,7 +73,8 @@ func Parse(path string, text []byte, v any) error {
 	return fmt.Errorf("%s: %w", path, err)
 }
 
-// quotedLine is a line of the file for a message; empty where it would not help.
+// lineExcerpt returns a suffix for an error message that quotes the given line of text, counting
+// from 1. It returns "" if the line is missing, empty or unprintable.
 func lineExcerpt(text []byte, row int) string {
 	lines := strings.Split(string(text), "\n")
 	if row < 1 || row > len(lines) {
@@ -84,10 +87,11 @@ func lineExcerpt(text []byte, row int) string {
 	return ", in: " + line[:min(len(line), 100)]
 }
 
-// Duration is a time.Duration written "10s" in TOML.
+// A Duration is a [time.Duration] that is written in TOML as a string such as "10s".
 type Duration time.Duration
 
-// UnmarshalText reads "10s", and "400d" for 400 times 24 hours. No text is 0.
+// UnmarshalText accepts the syntax of [time.ParseDuration], or a number of 24-hour days such as
+// "400d". Empty text means zero.
 func (d *Duration) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		*d = 0
@@ -107,5 +111,5 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return err
 }
 
-// MarshalText writes what UnmarshalText reads.
+// MarshalText formats d like [time.Duration.String].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
