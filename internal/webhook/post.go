@@ -30,30 +30,30 @@ import (
 
 const (
 	// patience is how long a receiver may take, the connection included.
-	patience = 15 * time.Second
+	requestTimeout = 15 * time.Second
 	// maxReply is how much of a reply is read, and maxHead how long its header may be.
-	maxReply = 1 << 10
-	maxHead  = 16 << 10
+	maxResponseBodySize   = 1 << 10
+	maxResponseHeaderSize = 16 << 10
 	// secretPrefix begins the text of a secret.
 	secretPrefix = "whsec_"
 )
 
 // Sender posts messages. Safe for concurrent use.
 type Sender struct {
-	allow  dnsprobe.Allowlist
-	now    func() time.Time
-	client *http.Client
+	allowlist dnsprobe.Allowlist
+	now       func() time.Time
+	client    *http.Client
 }
 
 // New makes a sender. Receivers may be on the Internet and in the allowed networks. In those, any port and plain HTTP are
 // allowed too. now is the clock of signatures.
-func New(allow []netip.Prefix, now func() time.Time) *Sender {
-	s := &Sender{allow: allow, now: now}
-	dialer := &net.Dialer{Timeout: patience, Control: s.allow.DialControl(errNotPublic)}
+func New(allowlist []netip.Prefix, now func() time.Time) *Sender {
+	s := &Sender{allowlist: allowlist, now: now}
+	dialer := &net.Dialer{Timeout: requestTimeout, Control: s.allowlist.DialControl(errNotPublic)}
 	s.client = &http.Client{
 		Transport: &http.Transport{
 			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // and no Proxy
-			MaxResponseHeaderBytes: maxHead, MaxIdleConns: 100, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second,
+			MaxResponseHeaderBytes: maxResponseHeaderSize, MaxIdleConns: 100, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second,
 			DisableCompression: true,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -86,14 +86,14 @@ func FormatSecret(secret [32]byte) string {
 
 // Post sends a message once.
 func (s *Sender) Post(ctx context.Context, m Message) Result {
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r, err := s.post(ctx, m)
 	if err != nil {
-		r.Failure = problemOf(err)
+		r.Failure = describeFailure(err)
 	}
-	r.Duration = time.Since(began)
+	r.Duration = time.Since(start)
 	return r
 }
 
@@ -101,46 +101,46 @@ func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 	if err := s.CheckURL(m.URL); err != nil {
 		return r, err // the node's configuration may be another than when the webhook was added
 	}
-	ask, err := http.NewRequestWithContext(ctx, http.MethodPost, m.URL, bytes.NewReader(m.Body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, m.URL, bytes.NewReader(m.Body))
 	if err != nil {
 		return r, err
 	}
-	at := strconv.FormatInt(s.now().Unix(), 10)
-	ask.Header.Set("Content-Type", "application/json")
-	ask.Header.Set("User-Agent", "authd")
-	ask.Header.Set("Webhook-Id", m.ID)
-	ask.Header.Set("Webhook-Timestamp", at)
-	ask.Header.Set("Webhook-Signature", sign(m, at))
-	reply, err := s.client.Do(ask)
+	timestamp := strconv.FormatInt(s.now().Unix(), 10)
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("User-Agent", "authd")
+	req.Header.Set("Webhook-Id", m.ID)
+	req.Header.Set("Webhook-Timestamp", timestamp)
+	req.Header.Set("Webhook-Signature", sign(m, timestamp))
+	resp, err := s.client.Do(req)
 	if err != nil {
 		return r, err
 	}
-	defer reply.Body.Close()
+	defer resp.Body.Close()
 	// The status counts, also if the rest does not come.
-	body, _ := io.ReadAll(io.LimitReader(reply.Body, maxReply))
-	r.Status, r.Body, r.RetryAfter = reply.StatusCode, strings.ToValidUTF8(string(body), "?"), s.retryAfter(reply.Header.Get("Retry-After"))
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBodySize))
+	r.Status, r.Body, r.RetryAfter = resp.StatusCode, strings.ToValidUTF8(string(body), "?"), s.parseRetryAfter(resp.Header.Get("Retry-After"))
 	return r, nil
 }
 
 // sign gives the signatures of a message, one for each secret.
-func sign(m Message, at string) string {
-	var all []string
+func sign(m Message, timestamp string) string {
+	var signatures []string
 	for _, secret := range m.Secrets {
 		mac := hmac.New(sha256.New, secret[:])
-		mac.Write([]byte(m.ID + "." + at + "."))
+		mac.Write([]byte(m.ID + "." + timestamp + "."))
 		mac.Write(m.Body)
-		all = append(all, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
+		signatures = append(signatures, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
 	}
-	return strings.Join(all, " ")
+	return strings.Join(signatures, " ")
 }
 
 // retryAfter reads the header of that name: seconds, or a time (RFC 9110 section 10.2.3).
-func (s *Sender) retryAfter(text string) time.Duration {
+func (s *Sender) parseRetryAfter(text string) time.Duration {
 	if seconds, err := strconv.ParseUint(text, 10, 31); err == nil {
 		return time.Duration(seconds) * time.Second
 	}
-	if at, err := http.ParseTime(text); err == nil {
-		return max(0, at.Sub(s.now()))
+	if t, err := http.ParseTime(text); err == nil {
+		return max(0, t.Sub(s.now()))
 	}
 	return 0
 }
@@ -155,25 +155,25 @@ func (s *Sender) CheckURL(text string) error {
 	if err != nil || u.Hostname() == "" || u.Opaque != "" {
 		return errors.New("this is not a URL such as https://hooks.example/authd")
 	}
-	inside := len(s.allow) > 0
-	address, literal := netip.ParseAddr(u.Hostname())
+	hasAllowlist := len(s.allowlist) > 0
+	address, addrErr := netip.ParseAddr(u.Hostname())
 	switch port := u.Port(); {
-	case u.Scheme != "https" && !(u.Scheme == "http" && inside):
+	case u.Scheme != "https" && !(u.Scheme == "http" && hasAllowlist):
 		return fmt.Errorf("the URL begins with %q: use https, so that nobody can read the events on their way", u.Scheme+":")
 	case u.User != nil:
 		return errors.New("the URL has a user or password: receivers know authd by its signature instead")
 	case u.Fragment != "":
 		return errors.New("the URL has a part after #, which is never sent: leave it out")
-	case port != "" && port != "443" && !inside:
+	case port != "" && port != "443" && !hasAllowlist:
 		return fmt.Errorf("the URL has port %s: receivers must use port 443", port)
-	case literal == nil && !s.allow.Permits(address):
+	case addrErr == nil && !s.allowlist.Permits(address):
 		return errNotPublic
 	}
 	return nil
 }
 
 // problemOf says why there was no reply.
-func problemOf(err error) string {
+func describeFailure(err error) string {
 	if outer, ok := errors.AsType[*url.Error](err); ok {
 		err = outer.Err // without the URL
 	}
@@ -181,7 +181,7 @@ func problemOf(err error) string {
 		return errNotPublic.Error()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("no reply within %s", patience)
+		return fmt.Sprintf("no reply within %s", requestTimeout)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err.Error() // without the addresses, one of which is the node's own

@@ -11,9 +11,9 @@ import (
 )
 
 // Each is a way in which a name, or the text of an address, leads into the platform's own network.
-func TestNoConnectionGoesInside(t *testing.T) {
+func TestNonPublicAddressesAreRejected(t *testing.T) {
 	s := New(nil, time.Now)
-	control := s.allow.DialControl(errNotPublic)
+	control := s.allowlist.DialControl(errNotPublic)
 	for _, address := range []string{
 		"0.0.0.0", "10.1.2.3", "100.64.0.1", "127.0.0.1", "127.8.9.1", "169.254.169.254", "172.16.0.1", "192.0.0.8", "192.0.2.1",
 		"192.168.1.1", "198.18.0.1", "198.51.100.7", "203.0.113.7", "224.0.0.1", "255.255.255.255",
@@ -39,8 +39,8 @@ func TestNoConnectionGoesInside(t *testing.T) {
 	}
 }
 
-func TestURLsOfReceivers(t *testing.T) {
-	open, inside := New(nil, time.Now), New(loopback, time.Now)
+func TestCheckURL(t *testing.T) {
+	publicOnly, withLoopback := New(nil, time.Now), New(loopback, time.Now)
 	for text, want := range map[string]string{
 		"https://hooks.example/authd?key=1": "",
 		"https://hooks.example:443/":        "",
@@ -54,13 +54,13 @@ func TestURLsOfReceivers(t *testing.T) {
 		"https://[::1/":                     "not a URL",
 		"":                                  "not a URL",
 	} {
-		err := open.CheckURL(text)
+		err := publicOnly.CheckURL(text)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", text, err, want)
 		}
 	}
 	for text, want := range map[string]bool{"http://127.0.0.1:8080/": true, "https://hooks.test:8443/": true, "http://10.0.0.1/": false, "ftp://127.0.0.1/": false} {
-		if got := inside.CheckURL(text) == nil; got != want {
+		if got := withLoopback.CheckURL(text) == nil; got != want {
 			t.Errorf("with loopback allowed, %s passes %t, want %t", text, got, want)
 		}
 	}
@@ -69,18 +69,18 @@ func TestURLsOfReceivers(t *testing.T) {
 var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
 // receive starts a receiver on loopback.
-func receive(t *testing.T, answer http.HandlerFunc) string {
+func startReceiver(t *testing.T, handler http.HandlerFunc) string {
 	t.Helper()
-	s := httptest.NewServer(answer)
+	s := httptest.NewServer(handler)
 	t.Cleanup(s.Close)
 	return s.URL + "/hook"
 }
 
-func TestARedirectIsNotFollowed(t *testing.T) {
+func TestRedirectsAreNotFollowed(t *testing.T) {
 	followed := false
-	target := receive(t, func(http.ResponseWriter, *http.Request) { followed = true })
+	target := startReceiver(t, func(http.ResponseWriter, *http.Request) { followed = true })
 	for _, status := range []int{301, 302, 303, 307, 308} {
-		to := receive(t, func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, target, status) })
+		to := startReceiver(t, func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, target, status) })
 		if r := New(loopback, time.Now).Post(t.Context(), Message{URL: to}); r.Status != status {
 			t.Errorf("%d: %+v", status, r)
 		}
@@ -95,31 +95,31 @@ func TestARedirectIsNotFollowed(t *testing.T) {
 }
 
 // A name that resolves to loopback is refused at the connection, and the reply tells nothing of the name.
-func TestANameThatLeadsInsideIsRefused(t *testing.T) {
+func TestNameResolvingToLoopbackIsRejected(t *testing.T) {
 	s := New(nil, time.Now)
-	there, nowhere := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
-	if there.Status != 0 || there.Failure != errNotPublic.Error() || nowhere.Failure != there.Failure {
-		t.Errorf("localhost: %+v\na name that does not exist: %+v", there, nowhere)
+	private, nonexistent := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
+	if private.Status != 0 || private.Failure != errNotPublic.Error() || nonexistent.Failure != private.Failure {
+		t.Errorf("localhost: %+v\na name that does not exist: %+v", private, nonexistent)
 	}
 }
 
-func TestRepliesAreBounded(t *testing.T) {
-	at := time.Unix(1_800_000_000, 0)
-	s := New(loopback, func() time.Time { return at })
+func TestResponseLimitsAndRetryAfter(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	s := New(loopback, func() time.Time { return now })
 	for header, want := range map[string]time.Duration{
-		"": 0, "120": 2 * time.Minute, "-5": 0, "soon": 0, at.Add(time.Hour).UTC().Format(http.TimeFormat): time.Hour, at.Add(-time.Hour).UTC().Format(http.TimeFormat): 0,
+		"": 0, "120": 2 * time.Minute, "-5": 0, "soon": 0, now.Add(time.Hour).UTC().Format(http.TimeFormat): time.Hour, now.Add(-time.Hour).UTC().Format(http.TimeFormat): 0,
 	} {
-		to := receive(t, func(w http.ResponseWriter, _ *http.Request) {
+		to := startReceiver(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Retry-After", header)
 			w.WriteHeader(http.StatusServiceUnavailable)
 			_, _ = io.WriteString(w, "\xff"+strings.Repeat("x", 1<<20))
 		})
 		r := s.Post(t.Context(), Message{URL: to})
-		if r.Status != 503 || r.RetryAfter != want || len(r.Body) != maxReply || r.Body[0] != '?' {
+		if r.Status != 503 || r.RetryAfter != want || len(r.Body) != maxResponseBodySize || r.Body[0] != '?' {
 			t.Errorf("Retry-After %q: status %d, again after %s, %d bytes", header, r.Status, r.RetryAfter, len(r.Body))
 		}
 	}
-	to := receive(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Long", strings.Repeat("x", 1<<20)) })
+	to := startReceiver(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Long", strings.Repeat("x", 1<<20)) })
 	if r := s.Post(t.Context(), Message{URL: to}); r.Status != 0 || r.Failure == "" {
 		t.Errorf("a header of a megabyte: %+v", r)
 	}
