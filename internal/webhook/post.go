@@ -1,11 +1,13 @@
 // Package webhook posts signed messages to receivers, as specified by Standard Webhooks 1.0.0.
+// Start with [Sender].
 //
-// Customers choose the addresses of receivers, and nodes stand in the platform's own network. So it connects to
-// public addresses alone, over HTTPS, and looks at the address when it connects: not before, because a name may
-// lead elsewhere a moment later. It follows no redirect, uses no proxy, and reads little of a reply.
+// Customers choose the receivers' URLs, and nodes run inside the platform's network. To prevent
+// server-side request forgery, the package connects only to public addresses over HTTPS. It checks
+// each address when it connects, because a name can resolve differently a moment later. It follows
+// no redirects, uses no proxy, and reads only the start of a response.
 //
-// It knows nothing of events, and tries each message once. Read internal/leader next (webhooks.go): it says what is
-// sent, and when again. internal/apiserver writes the messages.
+// The package knows nothing about events and does not retry. Package internal/leader decides what
+// to send and when, and internal/apiserver builds the messages.
 package webhook
 
 import (
@@ -29,30 +31,30 @@ import (
 )
 
 const (
-	// patience is how long a receiver may take, the connection included.
+	// requestTimeout limits one delivery attempt, including the connection setup.
 	requestTimeout = 15 * time.Second
-	// maxReply is how much of a reply is read, and maxHead how long its header may be.
+	// These limit how many bytes of a response are read.
 	maxResponseBodySize   = 1 << 10
 	maxResponseHeaderSize = 16 << 10
-	// secretPrefix begins the text of a secret.
+	// secretPrefix precedes the base64 text of a secret.
 	secretPrefix = "whsec_"
 )
 
-// Sender posts messages. Safe for concurrent use.
+// A Sender posts webhook messages. It is safe for concurrent use.
 type Sender struct {
 	allowlist dnsprobe.Allowlist
 	now       func() time.Time
 	client    *http.Client
 }
 
-// New makes a sender. Receivers may be on the Internet and in the allowed networks. In those, any port and plain HTTP are
-// allowed too. now is the clock of signatures.
+// New returns a Sender for receivers on the Internet and in the allowlisted networks, where any
+// port and plain HTTP are also permitted. The now function supplies the timestamps of signatures.
 func New(allowlist []netip.Prefix, now func() time.Time) *Sender {
 	s := &Sender{allowlist: allowlist, now: now}
 	dialer := &net.Dialer{Timeout: requestTimeout, Control: s.allowlist.DialControl(errNotPublic)}
 	s.client = &http.Client{
 		Transport: &http.Transport{
-			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // and no Proxy
+			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // deliberately no Proxy
 			MaxResponseHeaderBytes: maxResponseHeaderSize, MaxIdleConns: 100, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second,
 			DisableCompression: true,
 		},
@@ -61,30 +63,31 @@ func New(allowlist []netip.Prefix, now func() time.Time) *Sender {
 	return s
 }
 
-// Message is what a receiver gets.
+// A Message is one webhook request.
 type Message struct {
 	URL     string
-	ID      string     // without a full stop; the same for each attempt
-	Secrets [][32]byte // each makes a signature
+	ID      string     // the same for every attempt; must not contain "."
+	Secrets [][32]byte // each produces one signature
 	Body    []byte     // JSON
 }
 
-// Reply is what came of a message.
+// A Result is the outcome of one delivery attempt.
 type Result struct {
-	Status     int    // 0: there was none
-	Failure    string // why there was none
-	Body       string // its first kilobyte
+	Status  int    // HTTP status, or 0 if there was no response
+	Failure string // why there was no response
+	Body    string // the first kilobyte of the response body
+	// Duration is how long the attempt took.
 	Duration   time.Duration
-	RetryAfter time.Duration // what the receiver asks for; 0: nothing
-	Throttled  bool          // it was not sent, because others had their turn
+	RetryAfter time.Duration // the delay that the receiver requested, or 0
+	Throttled  bool          // the caller did not send the message because of a rate limit
 }
 
-// SecretText is a secret as receivers get it.
+// FormatSecret returns a secret in the "whsec_" text format that receivers configure.
 func FormatSecret(secret [32]byte) string {
 	return secretPrefix + base64.StdEncoding.EncodeToString(secret[:])
 }
 
-// Post sends a message once.
+// Post makes one attempt to deliver m.
 func (s *Sender) Post(ctx context.Context, m Message) Result {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -99,7 +102,7 @@ func (s *Sender) Post(ctx context.Context, m Message) Result {
 
 func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 	if err := s.CheckURL(m.URL); err != nil {
-		return r, err // the node's configuration may be another than when the webhook was added
+		return r, err // the allowlist may have changed since the webhook was added
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, m.URL, bytes.NewReader(m.Body))
 	if err != nil {
@@ -116,13 +119,13 @@ func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 		return r, err
 	}
 	defer resp.Body.Close()
-	// The status counts, also if the rest does not come.
+	// The status counts even if reading the body fails.
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBodySize))
 	r.Status, r.Body, r.RetryAfter = resp.StatusCode, strings.ToValidUTF8(string(body), "?"), s.parseRetryAfter(resp.Header.Get("Retry-After"))
 	return r, nil
 }
 
-// sign gives the signatures of a message, one for each secret.
+// sign returns the value of the Webhook-Signature header, which has one signature for each secret.
 func sign(m Message, timestamp string) string {
 	var signatures []string
 	for _, secret := range m.Secrets {
@@ -134,7 +137,8 @@ func sign(m Message, timestamp string) string {
 	return strings.Join(signatures, " ")
 }
 
-// retryAfter reads the header of that name: seconds, or a time (RFC 9110 section 10.2.3).
+// parseRetryAfter parses a Retry-After header, which holds seconds or a date (RFC 9110, section
+// 10.2.3). It returns 0 if the value is invalid.
 func (s *Sender) parseRetryAfter(text string) time.Duration {
 	if seconds, err := strconv.ParseUint(text, 10, 31); err == nil {
 		return time.Duration(seconds) * time.Second
@@ -145,11 +149,12 @@ func (s *Sender) parseRetryAfter(text string) time.Duration {
 	return 0
 }
 
-// errNotPublic does not say whether the name exists, nor where it leads: whoever adds a webhook must not learn of
-// a network that only nodes see.
+// errNotPublic reveals neither whether the name exists nor what it resolves to, so that a webhook
+// cannot be used to probe networks that only the nodes can reach.
 var errNotPublic = errors.New("the receiver's name has no public address: it must be reachable from the Internet over port 443, or its network allowed with [webhooks] allow")
 
-// CheckURL says whether a URL can be a receiver's, as far as the URL shows.
+// CheckURL returns an error if text is not an acceptable receiver URL. It does not resolve the host
+// name.
 func (s *Sender) CheckURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Opaque != "" {
@@ -172,10 +177,11 @@ func (s *Sender) CheckURL(text string) error {
 	return nil
 }
 
-// problemOf says why there was no reply.
+// describeFailure explains for the webhook's owner why an attempt got no response, without
+// disclosing internal addresses.
 func describeFailure(err error) string {
 	if outer, ok := errors.AsType[*url.Error](err); ok {
-		err = outer.Err // without the URL
+		err = outer.Err // omit the URL
 	}
 	if _, ok := errors.AsType[*net.DNSError](err); ok || errors.Is(err, errNotPublic) {
 		return errNotPublic.Error()
@@ -184,7 +190,7 @@ func describeFailure(err error) string {
 		return fmt.Sprintf("no reply within %s", requestTimeout)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
-		return op.Err.Error() // without the addresses, one of which is the node's own
+		return op.Err.Error() // omit the addresses, which include the node's own
 	}
 	return err.Error()
 }

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// Each is a way in which a name, or the text of an address, leads into the platform's own network.
+// Each of these addresses could reach the platform's own network, whether a name resolves to it or
+// a URL contains it.
 func TestNonPublicAddressesAreRejected(t *testing.T) {
 	s := New(nil, time.Now)
 	control := s.allowlist.DialControl(errNotPublic)
@@ -68,7 +69,7 @@ func TestCheckURL(t *testing.T) {
 
 var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
-// receive starts a receiver on loopback.
+// startReceiver starts a webhook receiver on loopback and returns its URL.
 func startReceiver(t *testing.T, handler http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(handler)
@@ -94,7 +95,8 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 	}
 }
 
-// A name that resolves to loopback is refused at the connection, and the reply tells nothing of the name.
+// A name that resolves to loopback is rejected when connecting, with the same result as a name that
+// does not exist.
 func TestNameResolvingToLoopbackIsRejected(t *testing.T) {
 	s := New(nil, time.Now)
 	private, nonexistent := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
