@@ -158,7 +158,7 @@ var errNotPublic = errors.New("the receiver's name has no public address: it mus
 func (s *Sender) CheckURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Opaque != "" {
-		return errors.New("this is not a URL such as https://hooks.example/authd")
+		return errors.New("not a URL such as https://hooks.example/authd")
 	}
 	hasAllowlist := len(s.allowlist) > 0
 	address, addrErr := netip.ParseAddr(u.Hostname())

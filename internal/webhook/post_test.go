@@ -23,19 +23,19 @@ func TestNonPublicAddressesAreRejected(t *testing.T) {
 	} {
 		to := netip.AddrPortFrom(netip.MustParseAddr(address), 443).String()
 		if control("tcp", to, nil) == nil {
-			t.Errorf("it would connect to %s", to)
+			t.Errorf("dial control permits %s, want an error", to)
 		}
 		host := address
 		if strings.Contains(address, ":") {
 			host = "[" + address + "]"
 		}
 		if s.CheckURL("https://"+host+"/") == nil {
-			t.Errorf("https://%s/ can be a webhook", host)
+			t.Errorf("CheckURL(https://%s/) = nil, want an error", host)
 		}
 	}
 	for to, want := range map[string]bool{"8.8.8.8:443": true, "[2606:4700::1]:443": true, "8.8.8.8:80": false, "8.8.8.8:22": false, "no address": false} {
 		if got := control("tcp", to, nil) == nil; got != want {
-			t.Errorf("%s: it connects %t, want %t", to, got, want)
+			t.Errorf("dial control permits %s = %t, want %t", to, got, want)
 		}
 	}
 }
@@ -57,12 +57,12 @@ func TestCheckURL(t *testing.T) {
 	} {
 		err := publicOnly.CheckURL(text)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("%s: %v, want %q", text, err, want)
+			t.Errorf("CheckURL(%s) = %v, want %q", text, err, want)
 		}
 	}
 	for text, want := range map[string]bool{"http://127.0.0.1:8080/": true, "https://hooks.test:8443/": true, "http://10.0.0.1/": false, "ftp://127.0.0.1/": false} {
 		if got := withLoopback.CheckURL(text) == nil; got != want {
-			t.Errorf("with loopback allowed, %s passes %t, want %t", text, got, want)
+			t.Errorf("with loopback allowed, CheckURL(%s) succeeds = %t, want %t", text, got, want)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 	for _, status := range []int{301, 302, 303, 307, 308} {
 		to := startReceiver(t, func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, target, status) })
 		if r := New(loopback, time.Now).Post(t.Context(), Message{URL: to}); r.Status != status {
-			t.Errorf("%d: %+v", status, r)
+			t.Errorf("Post() = %+v, want status %d", r, status)
 		}
 	}
 	if followed {
@@ -91,7 +91,7 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 	}
 	// The node's configuration may have changed since the webhook was added.
 	if r := New(nil, time.Now).Post(t.Context(), Message{URL: target}); r.Status != 0 || r.Failure == "" || followed {
-		t.Errorf("without an allowance: %+v", r)
+		t.Errorf("Post() to loopback without an allowlist = %+v, want a failure", r)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestNameResolvingToLoopbackIsRejected(t *testing.T) {
 	s := New(nil, time.Now)
 	private, nonexistent := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
 	if private.Status != 0 || private.Failure != errNotPublic.Error() || nonexistent.Failure != private.Failure {
-		t.Errorf("localhost: %+v\na name that does not exist: %+v", private, nonexistent)
+		t.Errorf("Post() = %+v for localhost and %+v for a nonexistent name, want errNotPublic for both", private, nonexistent)
 	}
 }
 
@@ -118,11 +118,11 @@ func TestResponseLimitsAndRetryAfter(t *testing.T) {
 		})
 		r := s.Post(t.Context(), Message{URL: to})
 		if r.Status != 503 || r.RetryAfter != want || len(r.Body) != maxResponseBodySize || r.Body[0] != '?' {
-			t.Errorf("Retry-After %q: status %d, again after %s, %d bytes", header, r.Status, r.RetryAfter, len(r.Body))
+			t.Errorf("Retry-After %q: got status %d, delay %s and %d body bytes, want 503, %s and %d", header, r.Status, r.RetryAfter, len(r.Body), want, maxResponseBodySize)
 		}
 	}
 	to := startReceiver(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Long", strings.Repeat("x", 1<<20)) })
 	if r := s.Post(t.Context(), Message{URL: to}); r.Status != 0 || r.Failure == "" {
-		t.Errorf("a header of a megabyte: %+v", r)
+		t.Errorf("Post() with a 1 MiB response header = %+v, want a failure", r)
 	}
 }
