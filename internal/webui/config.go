@@ -38,14 +38,14 @@ func (c Config) Language(r *http.Request) *i18n.Language {
 
 // Client returns a client that calls the API with token on behalf of the sender of r.
 // If careful is not nil, it must confirm changes that affect many domains.
-func (c Config) Client(r *http.Request, token string, careful *api.ConfirmOptions) *api.Client {
+func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOptions) *api.Client {
 	client, err := api.NewClient(api.Config{
 		Nodes:          []string{"http://localhost"},
 		Transport:      c.API(r.RemoteAddr),
 		Token:          token,
 		UserAgent:      "authd-pages",
 		RetryTimeout:   2 * time.Second,
-		ConfirmOptions: careful,
+		ConfirmOptions: confirm,
 		Language:       c.Language(r).Tag, // the API puts it in the DNS provider's return URL
 	})
 	if err != nil {

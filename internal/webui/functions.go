@@ -13,13 +13,13 @@ import (
 )
 
 // functions are available in the templates of every site.
-var functions = template.FuncMap{
-	"breaks":  breaks,
+var templateFuncs = template.FuncMap{
+	"breaks":  breakRecordValue,
 	"counts":  RelativeTime,
 	"dots":    BreakAtDots,
-	"initial": initial,
+	"initial": initialLetter,
 	"iso":     ISOTime,
-	"logo":    logo,
+	"logo":    newLogoView,
 	"until":   Countdown,
 }
 
@@ -67,12 +67,12 @@ func BreakAtDots(name string) template.HTML {
 }
 
 // breaks lets a browser break a name behind the domain's ID and around "_domainkey", and not within a word.
-func breaks(value string) template.HTML {
-	const long = 20 // characters of a label
+func breakRecordValue(value string) template.HTML {
+	const longLabelLen = 20 // characters of a label
 	var b strings.Builder
 	labels := strings.Split(value, ".")
 	for i, label := range labels {
-		if i > 0 && (len(labels[i-1]) > long || strings.HasPrefix(label, "_") || strings.HasPrefix(labels[i-1], "_")) {
+		if i > 0 && (len(labels[i-1]) > longLabelLen || strings.HasPrefix(label, "_") || strings.HasPrefix(labels[i-1], "_")) {
 			b.WriteString("<wbr>")
 		}
 		if i > 0 {
@@ -85,17 +85,17 @@ func breaks(value string) template.HTML {
 
 // TruncateValue shortens a long DNS record value for display.
 func TruncateValue(value string) string {
-	const longest = 160 // two values, with what a DNS panel added to them
-	if len(value) <= longest {
+	const maxLen = 160 // two values, with what a DNS panel added to them
+	if len(value) <= maxLen {
 		return value
 	}
-	return strings.ToValidUTF8(value[:longest], "") + "…"
+	return strings.ToValidUTF8(value[:maxLen], "") + "…"
 }
 
-func gamma(x float64) float64 { return math.Pow(x, 2.2) }
+func gammaExpand(x float64) float64 { return math.Pow(x, 2.2) }
 
 // initial is the first letter of a name, as a capital.
-func initial(name string) string {
+func initialLetter(name string) string {
 	r, _ := utf8.DecodeRuneInString(strings.TrimSpace(name))
 	if r == utf8.RuneError {
 		return ""
@@ -104,16 +104,16 @@ func initial(name string) string {
 }
 
 // shownLogo is a logo for a template.
-type shownLogo struct {
+type logoView struct {
 	URL        template.URL // templates allow no data URLs by themselves
 	IsWordmark bool
 }
 
 // logo reads a data URL; nil: there is no logo, or it is something else.
-func logo(url string) *shownLogo {
+func newLogoView(url string) *logoView {
 	l, err := api.ParseLogoSize(url)
 	if err != nil {
 		return nil
 	}
-	return &shownLogo{template.URL(url), l.IsWordmark()}
+	return &logoView{template.URL(url), l.IsWordmark()}
 }

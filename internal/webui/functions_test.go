@@ -9,8 +9,8 @@ import (
 	"authd/api"
 )
 
-func TestTheBrandIsALogoOrALetter(t *testing.T) {
-	shared, err := template.New("").Funcs(functions).ParseFS(files, "templates/brand.html")
+func TestBrandShowsLogoOrInitial(t *testing.T) {
+	shared, err := template.New("").Funcs(templateFuncs).ParseFS(templateFiles, "templates/brand.html")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestTheBrandIsALogoOrALetter(t *testing.T) {
 	}
 }
 
-func TestTimesAreSeenFromNow(t *testing.T) {
+func TestRelativeTime(t *testing.T) {
 	now := time.Date(2026, 12, 18, 14, 32, 30, 0, time.UTC)
 	for d, want := range map[time.Duration]string{
 		0: "just now", 900 * time.Millisecond: "just now", -time.Second: "1 second ago", -20 * time.Second: "20 seconds ago", 40 * time.Second: "in 40 seconds",

@@ -14,7 +14,7 @@ import (
 )
 
 //go:embed templates
-var files embed.FS
+var templateFiles embed.FS
 
 // MaxBodyBytes limits the size of a request body, because forms are parsed in memory.
 const MaxBodyBytes = 64 << 10
@@ -29,23 +29,23 @@ type Site interface {
 }
 
 type handler struct {
-	logger  *slog.Logger
-	mux     *http.ServeMux
-	colored *template.Template // files that contain the platform's color
-	assets  map[string]asset   // by file name
+	logger         *slog.Logger
+	mux            *http.ServeMux
+	brandTemplates *template.Template // files that contain the platform's color
+	assets         map[string]asset   // by file name
 }
 
 // NewHandler returns a handler that serves the pages of sites, and their static files under
 // /static/. It sets the security headers, limits request bodies to [MaxBodyBytes], and logs panics.
 func NewHandler(logger *slog.Logger, sites ...Site) (http.Handler, error) {
-	colored, err := template.ParseFS(files, "templates/brand.css", "templates/icon.svg")
+	brandTemplates, err := template.ParseFS(templateFiles, "templates/brand.css", "templates/icon.svg")
 	if err != nil {
 		return nil, fmt.Errorf("parse brand templates: %w", err)
 	}
-	h := &handler{logger: logger, mux: http.NewServeMux(), colored: colored, assets: bundleAssets(sites)}
-	h.mux.HandleFunc("GET /static/{file}", h.asset)
-	h.mux.HandleFunc("GET /static/brand.css", h.branded("brand.css"))
-	h.mux.HandleFunc("GET /static/icon.svg", h.branded("icon.svg"))
+	h := &handler{logger: logger, mux: http.NewServeMux(), brandTemplates: brandTemplates, assets: bundleAssets(sites)}
+	h.mux.HandleFunc("GET /static/{file}", h.serveAsset)
+	h.mux.HandleFunc("GET /static/brand.css", h.brandedFileHandler("brand.css"))
+	h.mux.HandleFunc("GET /static/icon.svg", h.brandedFileHandler("icon.svg"))
 	for _, site := range sites {
 		site.Register(h.mux)
 	}
@@ -61,19 +61,19 @@ func ContentSecurityPolicy(frameAncestors string) string {
 
 // ServeHTTP implements http.Handler.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	head := w.Header()
-	head.Set("Content-Security-Policy", ContentSecurityPolicy("'none'"))
-	head.Set("Referrer-Policy", "no-referrer") // a set-up link is a secret
-	head.Set("X-Content-Type-Options", "nosniff")
-	head.Set("Cache-Control", "no-store")
-	head.Set("X-Robots-Tag", "noindex")
+	header := w.Header()
+	header.Set("Content-Security-Policy", ContentSecurityPolicy("'none'"))
+	header.Set("Referrer-Policy", "no-referrer") // a set-up link is a secret
+	header.Set("X-Content-Type-Options", "nosniff")
+	header.Set("Cache-Control", "no-store")
+	header.Set("X-Robots-Tag", "noindex")
 	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
 	defer func() {
-		if fault := recover(); fault != nil {
-			if err, ok := fault.(error); ok && errors.Is(err, http.ErrAbortHandler) {
-				panic(fault)
+		if recovered := recover(); recovered != nil {
+			if err, ok := recovered.(error); ok && errors.Is(err, http.ErrAbortHandler) {
+				panic(recovered)
 			}
-			h.logger.Error("a page hit a defect", "method", r.Method, "page", r.Pattern, "fault", fault, "stack", string(debug.Stack()))
+			h.logger.Error("a page hit a defect", "method", r.Method, "page", r.Pattern, "fault", recovered, "stack", string(debug.Stack()))
 			http.Error(w, "Something went wrong here. The node's log says more.", http.StatusInternalServerError)
 		}
 	}()

@@ -38,31 +38,31 @@ func newHandler(t *testing.T) http.Handler {
 }
 
 // counted is a body without an end that counts what was read of it.
-type counted struct {
+type countingReader struct {
 	io.Reader
 	read int
 }
 
-func (c *counted) Read(into []byte) (n int, err error) {
-	n, err = c.Reader.Read(into)
+func (c *countingReader) Read(p []byte) (n int, err error) {
+	n, err = c.Reader.Read(p)
 	c.read += n
 	return n, err
 }
 
 // Whoever reaches the pages can send a form, and a form is kept in memory.
-func TestAStrangerCannotHaveANodeKeepALongForm(t *testing.T) {
+func TestFormSizeIsLimited(t *testing.T) {
 	h := newHandler(t)
 	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/way", "POST /s/x/check", "POST /new/token", "GET /domains"} {
-		for kind, start := range map[string]string{
+		for contentType, start := range map[string]string{
 			"application/x-www-form-urlencoded": "token=",
 			"multipart/form-data; boundary=x":   "--x\r\nContent-Disposition: form-data; name=\"token\"; filename=\"f\"\r\n\r\n",
 		} {
 			method, path, _ := strings.Cut(target, " ")
-			body := &counted{Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(endless{}, 40<<20))}
+			body := &countingReader{Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(infiniteReader{}, 40<<20))}
 			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
-			r.Header.Set("Content-Type", kind)
+			r.Header.Set("Content-Type", contentType)
 			if h.ServeHTTP(httptest.NewRecorder(), r); body.read > webui.MaxBodyBytes+8<<10 {
-				t.Errorf("%s, %s: %d bytes were read", target, kind, body.read)
+				t.Errorf("%s, %s: %d bytes were read", target, contentType, body.read)
 			}
 			if r.MultipartForm != nil {
 				_ = r.MultipartForm.RemoveAll()
@@ -71,17 +71,17 @@ func TestAStrangerCannotHaveANodeKeepALongForm(t *testing.T) {
 	}
 }
 
-type endless struct{}
+type infiniteReader struct{}
 
-func (endless) Read(into []byte) (int, error) {
-	for i := range into {
-		into[i] = 'a'
+func (infiniteReader) Read(p []byte) (int, error) {
+	for i := range p {
+		p[i] = 'a'
 	}
-	return len(into), nil
+	return len(p), nil
 }
 
 // Tenants may have a colour of their own, so the files that have it are not the same for all pages.
-func TestPagesHaveTheirPlatformsColour(t *testing.T) {
+func TestBrandedFilesUseRequestedColor(t *testing.T) {
 	h := newHandler(t)
 	for target, want := range map[string]string{
 		"brand.css?color=%23ffee00":          "--on-accent: #000000;",
@@ -121,7 +121,7 @@ func TestAssetsIncludeEverySite(t *testing.T) {
 }
 
 // TestTheScriptHasNoWords keeps English out of what the script says.
-func TestTheScriptHasNoWords(t *testing.T) {
+func TestScriptContainsNoEnglishText(t *testing.T) {
 	text := webuitest.Browse(newHandler(t), "/static/pages.js", nil).Body.String()
 	for _, found := range regexp.MustCompile(`"[A-Z][a-z]+ [^"]*"`).FindAllString(text, -1) {
 		t.Errorf("pages.js says %s: put it into internal/i18n/en.json", found)

@@ -35,7 +35,7 @@ type Templates map[string]*template.Template
 // templates "brand" and "mark", the shared functions, and funcs.
 func ParseTemplates(site fs.FS, funcs template.FuncMap) (Templates, error) {
 	const partials = "templates/partials.html"
-	shared, err := template.New("").Funcs(functions).Funcs(funcs).ParseFS(files, "templates/*.html")
+	shared, err := template.New("").Funcs(templateFuncs).Funcs(funcs).ParseFS(templateFiles, "templates/*.html")
 	if err != nil {
 		return nil, err
 	}
