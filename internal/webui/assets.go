@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// asset is a file that pages load.
+// An asset is a static file that pages load.
 type asset struct {
 	mediaType string
 	body      []byte
@@ -50,8 +50,8 @@ func (h *handler) serveAsset(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(a.body))
 }
 
-// branded writes a file of templates with the colour and the letter that its address has. A style within the page would need a
-// weaker policy.
+// brandedFileHandler returns a handler that renders the named template with the color and name in
+// the URL's query. Inline styles would be simpler, but would need a weaker Content-Security-Policy.
 func (h *handler) brandedFileHandler(file string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		color := r.URL.Query().Get("color")
@@ -74,8 +74,8 @@ func isHexColor(text string) bool {
 	return ok && len(digits) == 6 && strings.Trim(digits, "0123456789abcdef") == ""
 }
 
-// readableOn is white or black, whichever reads better on a colour such as #1d56c9 (WCAG 2.2, relative
-// luminance, approximated with a gamma of 2.2).
+// textColorOn returns white or black, whichever has more contrast on a background color such as
+// #1d56c9. It approximates the relative luminance of WCAG 2.2 with a gamma of 2.2.
 func textColorOn(color string) string {
 	luminance := 0.0
 	for i, weight := range []float64{0.2126, 0.7152, 0.0722} {
@@ -85,7 +85,7 @@ func textColorOn(color string) string {
 		}
 		luminance += weight * gammaExpand(float64(n)/255)
 	}
-	// Contrast is (a+0.05)/(b+0.05) with the lighter one as a.
+	// The contrast ratio is (a+0.05)/(b+0.05), where a is the luminance of the lighter color.
 	if 1.05/(luminance+0.05) >= (luminance+0.05)/0.05 {
 		return "#ffffff"
 	}

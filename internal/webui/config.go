@@ -17,7 +17,7 @@ type Config struct {
 	API func(client string) http.RoundTripper
 	// Logger receives server-side errors.
 	Logger *slog.Logger
-	// Words holds the translations of the text that customers read.
+	// Catalog holds the translations of the text that customers read.
 	Catalog *i18n.Catalog
 	// Now returns the current time.
 	Now func() time.Time
@@ -36,8 +36,8 @@ func (c Config) Language(r *http.Request) *i18n.Language {
 	return c.Catalog.Negotiate(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
 }
 
-// Client returns a client that calls the API with token on behalf of the sender of r.
-// If careful is not nil, it must confirm changes that affect many domains.
+// Client returns a client that calls the API with token on behalf of the sender of r. If confirm is
+// not nil, it must confirm changes that affect many domains.
 func (c Config) Client(r *http.Request, token string, confirm *api.ConfirmOptions) *api.Client {
 	client, err := api.NewClient(api.Config{
 		Nodes:          []string{"http://localhost"},

@@ -12,7 +12,7 @@ import (
 	"authd/internal/i18n"
 )
 
-// functions are available in the templates of every site.
+// templateFuncs are available in the templates of every site.
 var templateFuncs = template.FuncMap{
 	"breaks":  breakRecordValue,
 	"counts":  RelativeTime,
@@ -66,9 +66,10 @@ func BreakAtDots(name string) template.HTML {
 	return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(name), ".", "<wbr>."))
 }
 
-// breaks lets a browser break a name behind the domain's ID and around "_domainkey", and not within a word.
+// breakRecordValue escapes a DNS name or value, and allows line breaks only after long labels, such
+// as a domain's ID, and around labels such as "_domainkey".
 func breakRecordValue(value string) template.HTML {
-	const longLabelLen = 20 // characters of a label
+	const longLabelLen = 20
 	var b strings.Builder
 	labels := strings.Split(value, ".")
 	for i, label := range labels {
@@ -85,7 +86,7 @@ func breakRecordValue(value string) template.HTML {
 
 // TruncateValue shortens a long DNS record value for display.
 func TruncateValue(value string) string {
-	const maxLen = 160 // two values, with what a DNS panel added to them
+	const maxLen = 160 // fits two values and a suffix that a control panel appended
 	if len(value) <= maxLen {
 		return value
 	}
@@ -94,7 +95,7 @@ func TruncateValue(value string) string {
 
 func gammaExpand(x float64) float64 { return math.Pow(x, 2.2) }
 
-// initial is the first letter of a name, as a capital.
+// initialLetter returns the first letter of name in upper case.
 func initialLetter(name string) string {
 	r, _ := utf8.DecodeRuneInString(strings.TrimSpace(name))
 	if r == utf8.RuneError {
@@ -103,13 +104,13 @@ func initialLetter(name string) string {
 	return string(unicode.ToUpper(r))
 }
 
-// shownLogo is a logo for a template.
+// A logoView is a logo as templates use it.
 type logoView struct {
-	URL        template.URL // templates allow no data URLs by themselves
+	URL        template.URL // html/template rejects data URLs in plain strings
 	IsWordmark bool
 }
 
-// logo reads a data URL; nil: there is no logo, or it is something else.
+// newLogoView parses a logo's data URL. It returns nil if the URL is empty or invalid.
 func newLogoView(url string) *logoView {
 	l, err := api.ParseLogoSize(url)
 	if err != nil {

@@ -63,7 +63,7 @@ func ContentSecurityPolicy(frameAncestors string) string {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Security-Policy", ContentSecurityPolicy("'none'"))
-	header.Set("Referrer-Policy", "no-referrer") // a set-up link is a secret
+	header.Set("Referrer-Policy", "no-referrer") // the URL of a setup page is secret
 	header.Set("X-Content-Type-Options", "nosniff")
 	header.Set("Cache-Control", "no-store")
 	header.Set("X-Robots-Tag", "noindex")

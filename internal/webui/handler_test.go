@@ -37,7 +37,7 @@ func newHandler(t *testing.T) http.Handler {
 	return webuitest.Handler(t, setup, staff)
 }
 
-// counted is a body without an end that counts what was read of it.
+// A countingReader counts the bytes that are read from it.
 type countingReader struct {
 	io.Reader
 	read int
@@ -49,7 +49,7 @@ func (c *countingReader) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// Whoever reaches the pages can send a form, and a form is kept in memory.
+// Unauthenticated clients can post forms, and forms are parsed in memory.
 func TestFormSizeIsLimited(t *testing.T) {
 	h := newHandler(t)
 	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/way", "POST /s/x/check", "POST /new/token", "GET /domains"} {
@@ -80,7 +80,7 @@ func (infiniteReader) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Tenants may have a colour of their own, so the files that have it are not the same for all pages.
+// Tenants may have their own color, so the files that contain it differ between pages.
 func TestBrandedFilesUseRequestedColor(t *testing.T) {
 	h := newHandler(t)
 	for target, want := range map[string]string{
@@ -120,7 +120,7 @@ func TestAssetsIncludeEverySite(t *testing.T) {
 	}
 }
 
-// TestTheScriptHasNoWords keeps English out of what the script says.
+// Text in the script would not be translated.
 func TestScriptContainsNoEnglishText(t *testing.T) {
 	text := webuitest.Browse(newHandler(t), "/static/pages.js", nil).Body.String()
 	for _, found := range regexp.MustCompile(`"[A-Z][a-z]+ [^"]*"`).FindAllString(text, -1) {
