@@ -64,7 +64,7 @@ func (h *handler) brandedFileHandler(file string) http.HandlerFunc {
 		if err := h.brandTemplates.ExecuteTemplate(w, file, struct{ Accent, OnAccent, Initial string }{
 			color, textColorOn(color), html.EscapeString(initialLetter(r.URL.Query().Get("name"))),
 		}); err != nil {
-			h.logger.Debug("a file of the pages was not sent whole", "file", file, "error", err)
+			h.logger.Debug("write branded file", "file", file, "error", err)
 		}
 	}
 }

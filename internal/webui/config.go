@@ -26,7 +26,7 @@ type Config struct {
 // Validate returns an error if a field is missing.
 func (c Config) Validate() error {
 	if c.API == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
-		return errors.New("API, Logger, Words and Now are required")
+		return errors.New("API, Logger, Catalog and Now are required")
 	}
 	return nil
 }

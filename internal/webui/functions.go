@@ -14,13 +14,13 @@ import (
 
 // templateFuncs are available in the templates of every site.
 var templateFuncs = template.FuncMap{
-	"breaks":  breakRecordValue,
-	"counts":  RelativeTime,
-	"dots":    BreakAtDots,
-	"initial": initialLetter,
-	"iso":     ISOTime,
-	"logo":    newLogoView,
-	"until":   Countdown,
+	"breakRecordValue": breakRecordValue,
+	"relativeTime":     RelativeTime,
+	"breakAtDots":      BreakAtDots,
+	"initial":          initialLetter,
+	"iso":              ISOTime,
+	"logo":             newLogoView,
+	"countdown":        Countdown,
 }
 
 // ISOTime formats t in UTC, as in RFC 3339.

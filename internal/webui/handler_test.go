@@ -62,7 +62,7 @@ func TestFormSizeIsLimited(t *testing.T) {
 			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
 			r.Header.Set("Content-Type", contentType)
 			if h.ServeHTTP(httptest.NewRecorder(), r); body.read > webui.MaxBodyBytes+8<<10 {
-				t.Errorf("%s, %s: %d bytes were read", target, contentType, body.read)
+				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most", target, contentType, body.read)
 			}
 			if r.MultipartForm != nil {
 				_ = r.MultipartForm.RemoveAll()
@@ -91,11 +91,11 @@ func TestBrandedFilesUseRequestedColor(t *testing.T) {
 		"brand.css":                          "six hexadecimal digits",
 	} {
 		if w := webuitest.Browse(h, "/static/"+target, nil); !strings.Contains(w.Body.String(), want) {
-			t.Errorf("%s: %d %s", target, w.Code, w.Body)
+			t.Errorf("GET %s = %d %s, want a body containing %q", target, w.Code, w.Body, want)
 		}
 	}
 	if page := webuitest.Browse(h, "/login", nil).Body.String(); !strings.Contains(page, `href="/static/brand.css?color=%23`) {
-		t.Errorf("the page's style has no colour:\n%s", page)
+		t.Errorf("login page does not link brand.css with a color:\n%s", page)
 	}
 }
 
@@ -124,6 +124,6 @@ func TestAssetsIncludeEverySite(t *testing.T) {
 func TestScriptContainsNoEnglishText(t *testing.T) {
 	text := webuitest.Browse(newHandler(t), "/static/pages.js", nil).Body.String()
 	for _, found := range regexp.MustCompile(`"[A-Z][a-z]+ [^"]*"`).FindAllString(text, -1) {
-		t.Errorf("pages.js says %s: put it into internal/i18n/en.json", found)
+		t.Errorf("pages.js contains the English text %s: move it to internal/i18n/en.json", found)
 	}
 }
