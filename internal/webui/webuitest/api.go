@@ -35,19 +35,19 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	f.Calls = append(f.Calls, strings.TrimSpace(call+" "+string(body)))
 	f.Tokens = append(f.Tokens, strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "))
-	answer, known := f.Responses[call]
-	if !known {
-		answer = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
+	response, ok := f.Responses[call]
+	if !ok {
+		response = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
 	}
 	status, header := http.StatusOK, http.Header{"Content-Type": {"application/json"}}
-	if p, is := answer.(*api.Problem); is {
+	if p, ok := response.(*api.Problem); ok {
 		status = p.Status
 		header.Set("Content-Type", "application/problem+json")
 		if p.RetryAfter > 0 {
 			header.Set("Retry-After", strconv.Itoa(int(p.RetryAfter.Seconds())))
 		}
 	}
-	text, err := json.Marshal(answer)
+	text, err := json.Marshal(response)
 	return &http.Response{
 		Status: http.StatusText(status), StatusCode: status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
 		Header: header, Body: io.NopCloser(bytes.NewReader(text)), ContentLength: int64(len(text)), Request: r,
@@ -60,14 +60,14 @@ func Now() time.Time { return time.Date(2026, 12, 18, 14, 32, 30, 0, time.UTC) }
 // Config returns a configuration that calls f, discards logs, and has a clock that is fixed at [Now].
 func Config(t testing.TB, f *FakeAPI) webui.Config {
 	t.Helper()
-	words, err := i18n.Load("")
+	catalog, err := i18n.Load("")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return webui.Config{
 		API:     func(string) http.RoundTripper { return f },
 		Logger:  slog.New(slog.DiscardHandler),
-		Catalog: words,
+		Catalog: catalog,
 		Now:     Now,
 	}
 }

@@ -20,9 +20,9 @@ func Parse(t testing.TB, text string) *html.Node {
 }
 
 // FindAll returns the elements below root for which want returns true.
-func FindAll(root *html.Node, want func(*html.Node) bool) (list []*html.Node) {
+func FindAll(root *html.Node, match func(*html.Node) bool) (list []*html.Node) {
 	for n := range root.Descendants() {
-		if n.Type == html.ElementNode && want(n) {
+		if n.Type == html.ElementNode && match(n) {
 			list = append(list, n)
 		}
 	}
@@ -45,7 +45,7 @@ func HasAttr(n *html.Node, name string) bool {
 }
 
 // blocks begin a line of their own.
-var blocks = []atom.Atom{
+var blockElements = []atom.Atom{
 	atom.Title, atom.Header, atom.Footer, atom.H1, atom.H2, atom.H3, atom.P, atom.Li, atom.Tr, atom.Form, atom.Summary, atom.Section, atom.Table, atom.Br, atom.Div,
 }
 
@@ -61,7 +61,7 @@ func Text(root *html.Node) string {
 		if HasAttr(n, "hidden") || n.DataAtom == atom.Script || n.DataAtom == atom.Meta {
 			return
 		}
-		if slices.Contains(blocks, n.DataAtom) {
+		if slices.Contains(blockElements, n.DataAtom) {
 			b.WriteString("\n")
 		}
 		before, after := "", ""
@@ -89,7 +89,7 @@ func Text(root *html.Node) string {
 			walk(c)
 		}
 		b.WriteString(after)
-		if slices.Contains(blocks, n.DataAtom) {
+		if slices.Contains(blockElements, n.DataAtom) {
 			b.WriteString("\n")
 		}
 	}
