@@ -57,7 +57,8 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 // Now returns the fixed time at which tests render pages.
 func Now() time.Time { return time.Date(2026, 12, 18, 14, 32, 30, 0, time.UTC) }
 
-// Config returns a configuration that calls f, discards logs, and has a clock that is fixed at [Now].
+// Config returns a configuration that calls f, discards logs, and has a clock that is fixed at
+// [Now].
 func Config(t testing.TB, f *FakeAPI) webui.Config {
 	t.Helper()
 	catalog, err := i18n.Load("")

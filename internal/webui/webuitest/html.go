@@ -19,7 +19,7 @@ func Parse(t testing.TB, text string) *html.Node {
 	return root
 }
 
-// FindAll returns the elements below root for which want returns true.
+// FindAll returns the elements below root for which match returns true.
 func FindAll(root *html.Node, match func(*html.Node) bool) (list []*html.Node) {
 	for n := range root.Descendants() {
 		if n.Type == html.ElementNode && match(n) {
@@ -44,7 +44,7 @@ func HasAttr(n *html.Node, name string) bool {
 	return slices.ContainsFunc(n.Attr, func(a html.Attribute) bool { return a.Key == name })
 }
 
-// blocks begin a line of their own.
+// blockElements are the elements that [Text] puts on their own line.
 var blockElements = []atom.Atom{
 	atom.Title, atom.Header, atom.Footer, atom.H1, atom.H2, atom.H3, atom.P, atom.Li, atom.Tr, atom.Form, atom.Summary, atom.Section, atom.Table, atom.Br, atom.Div,
 }
