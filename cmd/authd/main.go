@@ -12,8 +12,8 @@ import (
 )
 
 func main() {
-	// Whatever this process and its libraries create is for its own user alone. What
-	// others may read is made so by its name (newFile).
+	// Files that this process and its libraries create are private to its user. Code that needs a
+	// wider mode sets it explicitly.
 	syscall.Umask(0o077)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := cli.Run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
