@@ -1,5 +1,5 @@
 // Command authd-connector registers customers' domains at Amazon SES, Mailgun and Postmark, and
-// keeps their DKIM keys in step with an authd cluster.
+// keeps their DKIM keys in sync with an authd cluster.
 package main
 
 import (
