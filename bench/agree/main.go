@@ -28,11 +28,11 @@ import (
 )
 
 // shown is how many differences are told in full.
-const shown = 5
+const maxReportedDiffs = 5
 
 type question struct {
-	name string
-	kind uint16
+	name  string
+	qtype uint16
 }
 
 func main() {
@@ -45,58 +45,58 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: agree [-count N] FILE ADDRESS...")
 		os.Exit(2)
 	}
-	asked, wrong, err := run(flag.Arg(0), flag.Args()[1:], *loose, *count, *tries)
+	numQueries, numDiffs, err := run(flag.Arg(0), flag.Args()[1:], *loose, *count, *tries)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "agree:", err)
 		os.Exit(1)
 	}
-	if !*quiet || wrong > 0 {
-		fmt.Printf("agree: %s: %d questions, %d servers, %d differences\n", flag.Arg(0), asked, flag.NArg()-1, wrong)
+	if !*quiet || numDiffs > 0 {
+		fmt.Printf("agree: %s: %d questions, %d servers, %d differences\n", flag.Arg(0), numQueries, flag.NArg()-1, numDiffs)
 	}
-	if wrong > 0 {
+	if numDiffs > 0 {
 		os.Exit(1)
 	}
 }
 
-func run(file string, servers []string, loose string, count, tries int) (asked, wrong int, err error) {
-	questions, err := read(file, count)
+func run(file string, servers []string, loose string, count, tries int) (numQueries, numDiffs int, err error) {
+	questions, err := readQuestions(file, count)
 	if err != nil {
 		return 0, 0, err
 	}
 	for _, q := range questions {
 		first := ""
 		for i, server := range servers {
-			got, err := ask(server, q, tries)
+			got, err := queryCanonical(server, q, tries)
 			if err != nil {
-				return asked, wrong, fmt.Errorf("%s %s at %s: %w", q.name, dns.TypeToString[q.kind], server, err)
+				return numQueries, numDiffs, fmt.Errorf("%s %s at %s: %w", q.name, dns.TypeToString[q.qtype], server, err)
 			}
 			if i == 0 {
 				first = got
-				if !expected(q, got) {
-					wrong++
-					fmt.Printf("%s %s: unexpected at %s:\n%s\n", q.name, dns.TypeToString[q.kind], server, got)
+				if !isExpectedAnswer(q, got) {
+					numDiffs++
+					fmt.Printf("%s %s: unexpected at %s:\n%s\n", q.name, dns.TypeToString[q.qtype], server, got)
 				}
 			}
 			want := first
 			if server == loose {
-				got, want = negativeTTL.ReplaceAllString(got, "$1"), negativeTTL.ReplaceAllString(want, "$1")
+				got, want = negativeTTLRE.ReplaceAllString(got, "$1"), negativeTTLRE.ReplaceAllString(want, "$1")
 			}
 			if got != want {
-				if wrong++; wrong <= shown {
-					fmt.Printf("%s %s: %s says\n%s\nand %s says\n%s\n", q.name, dns.TypeToString[q.kind], servers[0], first, server, got)
+				if numDiffs++; numDiffs <= maxReportedDiffs {
+					fmt.Printf("%s %s: %s says\n%s\nand %s says\n%s\n", q.name, dns.TypeToString[q.qtype], servers[0], first, server, got)
 				}
 			}
 		}
-		asked++
+		numQueries++
 	}
-	return asked, wrong, nil
+	return numQueries, numDiffs, nil
 }
 
 // negativeTTL finds the TTL of the SOA of a negative answer.
-var negativeTTL = regexp.MustCompile(`(?m)^(\S+\t)\d+(?:\tin\tsoa\t)`)
+var negativeTTLRE = regexp.MustCompile(`(?m)^(\S+\t)\d+(?:\tin\tsoa\t)`)
 
 // read takes count questions, evenly spread.
-func read(file string, count int) ([]question, error) {
+func readQuestions(file string, count int) ([]question, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -105,25 +105,25 @@ func read(file string, count int) ([]question, error) {
 	var all []question
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
-		name, kind, ok := strings.Cut(lines.Text(), " ")
-		if t, known := dns.StringToType[kind]; ok && known {
+		name, qtype, ok := strings.Cut(lines.Text(), " ")
+		if t, known := dns.StringToType[qtype]; ok && known {
 			all = append(all, question{dns.Fqdn(name), t})
 		}
 	}
 	if len(all) == 0 {
 		return nil, fmt.Errorf("%s has no questions", file)
 	}
-	var some []question
+	var sample []question
 	for i := range min(count, len(all)) {
-		some = append(some, all[i*len(all)/min(count, len(all))])
+		sample = append(sample, all[i*len(all)/min(count, len(all))])
 	}
-	return some, lines.Err()
+	return sample, lines.Err()
 }
 
 // ask gives an answer in a form that is the same for equal answers.
-func ask(server string, q question, tries int) (string, error) {
+func queryCanonical(server string, q question, tries int) (string, error) {
 	m := new(dns.Msg)
-	m.SetQuestion(q.name, q.kind)
+	m.SetQuestion(q.name, q.qtype)
 	m.RecursionDesired = false
 	m.SetEdns0(1232, false)
 	c := dns.Client{Timeout: time.Second, UDPSize: 1232}
@@ -141,16 +141,16 @@ func ask(server string, q question, tries int) (string, error) {
 		return "", fmt.Errorf("the question came back as %v", r.Question)
 	}
 	lines := []string{fmt.Sprintf("%s aa=%t tc=%t", dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated)}
-	answers := text(r.Answer)
+	answers := formatRecords(r.Answer)
 	if len(answers) == 0 {
-		answers = text(r.Ns)
+		answers = formatRecords(r.Ns)
 	}
 	return strings.Join(append(lines, answers...), "\n"), nil
 }
 
 // text sorts records. Names are compared as DNS compares them: compression may
 // give those in data the case of the question.
-func text(records []dns.RR) []string {
+func formatRecords(records []dns.RR) []string {
 	var lines []string
 	for _, r := range records {
 		r.Header().Name = strings.ToLower(r.Header().Name)
@@ -165,9 +165,9 @@ func text(records []dns.RR) []string {
 }
 
 // expected says whether an answer is what the file promises.
-func expected(q question, got string) bool {
+func isExpectedAnswer(q question, got string) bool {
 	if strings.HasPrefix(q.name, "nx-") {
 		return strings.HasPrefix(got, "NXDOMAIN aa=true tc=false\n")
 	}
-	return strings.HasPrefix(got, "NOERROR aa=true tc=false\n") && strings.Contains(strings.ToUpper(got), "\t"+dns.TypeToString[q.kind]+"\t")
+	return strings.HasPrefix(got, "NOERROR aa=true tc=false\n") && strings.Contains(strings.ToUpper(got), "\t"+dns.TypeToString[q.qtype]+"\t")
 }
