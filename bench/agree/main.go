@@ -1,17 +1,16 @@
-// Command agree asks several name servers the same questions and says where
-// their answers differ: response code, AA and TC, the answer section whatever
-// its order, and the SOA of a negative answer with its TTL. Sections that a
-// server may fill or leave out as it likes (RFC 1034 section 4.3.2, additional
-// data) are not compared.
+// Command agree sends the same queries to several name servers and reports where their answers
+// differ. It compares the response code, the AA and TC flags, the answer section in any order, and
+// the SOA record of a negative answer, including its TTL. It ignores optional data, such as the
+// additional section (RFC 1034, section 4.3.2).
 //
 //	agree [-count N] [-loose ADDRESS] FILE ADDRESS...
 //
-// Of the loose server the TTL of a negative answer's SOA is not compared: CoreDNS
-// has it without regard to the zone's minimum (RFC 2308 section 5).
+// For the server given with -loose, the TTL of the SOA record in negative answers is ignored,
+// because CoreDNS does not limit it to the zone's minimum (RFC 2308, section 5).
 //
-// FILE has a line "name TYPE" for each question. A name that begins with nx-
-// must not exist, any other must have what is asked for. With one address only
-// that is checked.
+// FILE has one query per line, in the form "name TYPE". Names that begin with "nx-" must not exist,
+// and all others must have records of the given type. With a single address, agree checks only
+// that.
 package main
 
 import (
@@ -27,7 +26,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// shown is how many differences are told in full.
+// maxReportedDiffs limits the differences that are printed in full.
 const maxReportedDiffs = 5
 
 type question struct {
@@ -92,10 +91,10 @@ func run(file string, servers []string, loose string, count, tries int) (numQuer
 	return numQueries, numDiffs, nil
 }
 
-// negativeTTL finds the TTL of the SOA of a negative answer.
+// negativeTTLRE matches the TTL of the SOA record in a negative answer.
 var negativeTTLRE = regexp.MustCompile(`(?m)^(\S+\t)\d+(?:\tin\tsoa\t)`)
 
-// read takes count questions, evenly spread.
+// readQuestions returns up to count questions, spread evenly over the file.
 func readQuestions(file string, count int) ([]question, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -120,7 +119,8 @@ func readQuestions(file string, count int) ([]question, error) {
 	return sample, lines.Err()
 }
 
-// ask gives an answer in a form that is the same for equal answers.
+// queryCanonical sends q to server and returns the answer in a canonical text format, in which
+// equivalent answers are equal.
 func queryCanonical(server string, q question, tries int) (string, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.qtype)
@@ -148,8 +148,8 @@ func queryCanonical(server string, q question, tries int) (string, error) {
 	return strings.Join(append(lines, answers...), "\n"), nil
 }
 
-// text sorts records. Names are compared as DNS compares them: compression may
-// give those in data the case of the question.
+// formatRecords returns the records as sorted lines of text. Names are converted to lower case,
+// also in RDATA, where compression may give them the case of the question.
 func formatRecords(records []dns.RR) []string {
 	var lines []string
 	for _, r := range records {
@@ -164,7 +164,8 @@ func formatRecords(records []dns.RR) []string {
 	return lines
 }
 
-// expected says whether an answer is what the file promises.
+// isExpectedAnswer reports whether got is an authoritative NXDOMAIN if the name begins with "nx-",
+// or else an authoritative answer of the requested type.
 func isExpectedAnswer(q question, got string) bool {
 	if strings.HasPrefix(q.name, "nx-") {
 		return strings.HasPrefix(got, "NXDOMAIN aa=true tc=false\n")
