@@ -35,10 +35,10 @@ type question struct {
 }
 
 func main() {
-	count := flag.Int("count", 1000, "questions to ask, spread over the file")
-	tries := flag.Int("tries", 3, "of each question")
-	loose := flag.String("loose", "", "address of the loose server")
-	quiet := flag.Bool("quiet", false, "say nothing where all is well")
+	count := flag.Int("count", 1000, "number of queries, spread evenly over the file")
+	tries := flag.Int("tries", 3, "attempts per query")
+	loose := flag.String("loose", "", "address of a server whose negative TTLs are not compared")
+	quiet := flag.Bool("quiet", false, "print nothing if all answers agree")
 	flag.Parse()
 	if flag.NArg() < 2 {
 		fmt.Fprintln(os.Stderr, "usage: agree [-count N] FILE ADDRESS...")
@@ -50,7 +50,7 @@ func main() {
 		os.Exit(1)
 	}
 	if !*quiet || numDiffs > 0 {
-		fmt.Printf("agree: %s: %d questions, %d servers, %d differences\n", flag.Arg(0), numQueries, flag.NArg()-1, numDiffs)
+		fmt.Printf("agree: %s: %d queries, %d servers, %d differences\n", flag.Arg(0), numQueries, flag.NArg()-1, numDiffs)
 	}
 	if numDiffs > 0 {
 		os.Exit(1)
@@ -73,7 +73,7 @@ func run(file string, servers []string, loose string, count, tries int) (numQuer
 				first = got
 				if !isExpectedAnswer(q, got) {
 					numDiffs++
-					fmt.Printf("%s %s: unexpected at %s:\n%s\n", q.name, dns.TypeToString[q.qtype], server, got)
+					fmt.Printf("%s %s: unexpected answer from %s:\n%s\n", q.name, dns.TypeToString[q.qtype], server, got)
 				}
 			}
 			want := first
@@ -82,7 +82,7 @@ func run(file string, servers []string, loose string, count, tries int) (numQuer
 			}
 			if got != want {
 				if numDiffs++; numDiffs <= maxReportedDiffs {
-					fmt.Printf("%s %s: %s says\n%s\nand %s says\n%s\n", q.name, dns.TypeToString[q.qtype], servers[0], first, server, got)
+					fmt.Printf("%s %s: %s answered\n%s\nbut %s answered\n%s\n", q.name, dns.TypeToString[q.qtype], servers[0], first, server, got)
 				}
 			}
 		}
@@ -110,7 +110,7 @@ func readQuestions(file string, count int) ([]question, error) {
 		}
 	}
 	if len(all) == 0 {
-		return nil, fmt.Errorf("%s has no questions", file)
+		return nil, fmt.Errorf("%s contains no queries", file)
 	}
 	var sample []question
 	for i := range min(count, len(all)) {
@@ -138,7 +138,7 @@ func queryCanonical(server string, q question, tries int) (string, error) {
 		return "", err
 	}
 	if len(r.Question) != 1 || r.Question[0].Name != q.name {
-		return "", fmt.Errorf("the question came back as %v", r.Question)
+		return "", fmt.Errorf("response has the wrong question section: %v", r.Question)
 	}
 	lines := []string{fmt.Sprintf("%s aa=%t tc=%t", dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated)}
 	answers := formatRecords(r.Answer)
