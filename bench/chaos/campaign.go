@@ -16,7 +16,7 @@ import (
 )
 
 // result is one run of one fault, as a line of the progress file.
-type result struct {
+type trialResult struct {
 	Fault           string        `json:"fault"`
 	Seed            uint64        `json:"seed"`
 	Ops             int           `json:"ops"`
@@ -40,44 +40,44 @@ type result struct {
 }
 
 // good says whether nothing was found.
-func (r *result) good() bool {
+func (r *trialResult) passed() bool {
 	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer && r.HealthyFailures == 0 && r.AbortReason == ""
 }
 
 // counts says whether enough succeeded for the run to prove anything.
-func (r *result) counts() bool { return r.AbortReason == "" && 2*r.Succeeded >= r.Ops }
+func (r *trialResult) isConclusive() bool { return r.AbortReason == "" && 2*r.Succeeded >= r.Ops }
 
 // campaign is runs of faults, one after the other.
 type campaign struct {
-	dir    string
-	binary string
-	seed   uint64
-	plain  bool
-	busy   bool // an answer that comes late is no failure
-	rate   int  // queries a second to each node
+	dir              string
+	binary           string
+	seed             uint64
+	plainDirs        bool
+	allowLateAnswers bool // an answer that comes late is no failure
+	queryRate        int  // queries a second to each node
 	// queries is how many each fault is repeated for, at nodes that are left alone;
 	// 0: it goes by runs.
-	queries int64
-	out     io.Writer
+	queriesPerFault int64
+	out             io.Writer
 
-	ctx     context.Context
-	world   *world
-	load    *load
-	probes  *probes
-	trials  int // of this world
-	worlds  int
-	results []result
+	ctx           context.Context
+	cluster       *testCluster
+	workload      *workload
+	probes        *probeSet
+	clusterTrials int // of this world
+	numClusters   int
+	results       []trialResult
 
-	mu         sync.Mutex // guards complaints: the probes' goroutines take it
-	complaints []string
+	mu       sync.Mutex // guards complaints: the probes' goroutines take it
+	problems []string
 }
 
 // worldTrials is how many runs a cluster lives through before there is a new one. Thirty runs have filled the disks.
-const worldTrials = 20
+const maxTrialsPerCluster = 20
 
 // plan is what is run, the same for the same seed: of each selected fault the
 // given number, or, where that is 0, each once and then by weight without end.
-func plan(selected []fault, runs int, seed uint64) func(yield func(fault) bool) {
+func faultSchedule(selected []fault, runs int, seed uint64) func(yield func(fault) bool) {
 	random := rand.New(rand.NewPCG(seed, 1))
 	return func(yield func(fault) bool) {
 		for round := 0; runs == 0 || round < runs; round++ {
@@ -94,10 +94,10 @@ func plan(selected []fault, runs int, seed uint64) func(yield func(fault) bool) 
 }
 
 // untilAsked is each selected fault until enough queries were sent meanwhile.
-func (c *campaign) untilAsked(selected []fault) func(yield func(fault) bool) {
+func (c *campaign) scheduleByQueryCount(selected []fault) func(yield func(fault) bool) {
 	return func(yield func(fault) bool) {
 		for _, f := range selected {
-			for c.asked(f) < c.queries {
+			for c.healthyQueryCount(f) < c.queriesPerFault {
 				if !yield(f) {
 					return
 				}
@@ -106,13 +106,13 @@ func (c *campaign) untilAsked(selected []fault) func(yield func(fault) bool) {
 	}
 }
 
-func (c *campaign) asked(f fault) (sum int64) {
+func (c *campaign) healthyQueryCount(f fault) (total int64) {
 	for i := range c.results {
 		if c.results[i].Fault == f.name {
-			sum += c.results[i].HealthyQueries
+			total += c.results[i].HealthyQueries
 		}
 	}
-	return sum
+	return total
 }
 
 // progressFile is where results are kept until they are added to the totals.
@@ -142,7 +142,7 @@ func (c *campaign) resume(seedGiven bool) error {
 			c.seed = seed
 			continue
 		}
-		var r result
+		var r trialResult
 		if json.Unmarshal(s.Bytes(), &r) == nil { // the last may be half a line
 			c.results = append(c.results, r)
 		}
@@ -151,7 +151,7 @@ func (c *campaign) resume(seedGiven bool) error {
 }
 
 // keep adds one result to the progress file.
-func (c *campaign) keep(r result) error {
+func (c *campaign) saveResult(r trialResult) error {
 	f, err := os.OpenFile(c.progressFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
@@ -165,13 +165,13 @@ func (c *campaign) keep(r result) error {
 
 // run goes through the plan until it ends or the time is over.
 func (c *campaign) run(selected []fault, runs int, deadline time.Time) error {
-	defer c.abandon()
+	defer c.tearDownCluster()
 	skip, number := len(c.results), 0
-	all := plan(selected, runs, c.seed)
-	if c.queries > 0 {
-		all, number = c.untilAsked(selected), skip
+	schedule := faultSchedule(selected, runs, c.seed)
+	if c.queriesPerFault > 0 {
+		schedule, number = c.scheduleByQueryCount(selected), skip
 	}
-	for f := range all {
+	for f := range schedule {
 		if number++; number <= skip {
 			continue
 		}
@@ -179,185 +179,185 @@ func (c *campaign) run(selected []fault, runs int, deadline time.Time) error {
 			return nil
 		}
 		seed := c.seed + uint64(number)
-		r := c.one(f, seed)
+		r := c.runTrial(f, seed)
 		if c.ctx.Err() != nil {
 			return nil // interrupted: this one does not count
 		}
 		c.results = append(c.results, r)
-		if err := c.keep(r); err != nil {
+		if err := c.saveResult(r); err != nil {
 			return err
 		}
-		c.show(number, r)
+		c.printResult(number, r)
 	}
 	return nil
 }
 
-func (c *campaign) show(number int, r result) {
-	state := "good"
-	if !r.good() {
-		state = "BAD"
+func (c *campaign) printResult(number int, r trialResult) {
+	status := "good"
+	if !r.passed() {
+		status = "BAD"
 		if r.HealthyFailures > 0 {
-			state = fmt.Sprintf("BAD, %d of %d queries that failed were answered late", r.LateAnswers, r.HealthyFailures)
+			status = fmt.Sprintf("BAD, %d of %d queries that failed were answered late", r.LateAnswers, r.HealthyFailures)
 		}
-	} else if !r.counts() {
-		state = "good, but too little succeeded to count"
+	} else if !r.isConclusive() {
+		status = "good, but too little succeeded to count"
 	}
 	fmt.Fprintf(c.out, "%4d %-20s seed %-20d %5d of %5d writes, gap %6.2fs, back %6.2fs, %6d queries, %6d of them at nodes left alone, own failures %5d: %s\n", number, r.Fault, r.Seed,
-		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.WriteRecovery.Seconds(), r.Queries, r.HealthyQueries, r.FaultyFailures, state)
+		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.WriteRecovery.Seconds(), r.Queries, r.HealthyQueries, r.FaultyFailures, status)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	const most = 12
-	for i, line := range c.complaints {
-		if i == most {
-			fmt.Fprintf(c.out, "       … and %d more\n", len(c.complaints)-most)
+	const maxProblems = 12
+	for i, line := range c.problems {
+		if i == maxProblems {
+			fmt.Fprintf(c.out, "       … and %d more\n", len(c.problems)-maxProblems)
 			break
 		}
 		fmt.Fprintf(c.out, "       %s\n", line)
 	}
-	c.complaints = nil
+	c.problems = nil
 }
 
-func (c *campaign) complain(format string, args ...any) {
+func (c *campaign) reportProblem(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.complaints = append(c.complaints, fmt.Sprintf(format, args...))
+	c.problems = append(c.problems, fmt.Sprintf(format, args...))
 }
 
 // one runs a fault once, on the cluster there is or on a new one.
-func (c *campaign) one(f fault, seed uint64) (r result) {
-	r = result{Fault: f.name, Seed: seed}
-	stuck := func(err error) result {
+func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
+	r = trialResult{Fault: f.name, Seed: seed}
+	abort := func(err error) trialResult {
 		r.AbortReason = err.Error()
-		c.complain("%v", err)
-		c.complain("logs: %s", c.keepLogs(f.name))
-		c.abandon()
+		c.reportProblem("%v", err)
+		c.reportProblem("logs: %s", c.saveLogs(f.name))
+		c.tearDownCluster()
 		return r
 	}
-	if c.trials >= worldTrials {
-		c.abandon()
+	if c.clusterTrials >= maxTrialsPerCluster {
+		c.tearDownCluster()
 	}
-	if c.world == nil {
-		if err := c.begin(seed); err != nil {
-			return stuck(err)
+	if c.cluster == nil {
+		if err := c.setUpCluster(seed); err != nil {
+			return abort(err)
 		}
 	}
-	c.trials++
-	t := &trial{world: c.world, load: c.load, random: rand.New(rand.NewPCG(seed, 2))}
-	c.load.mu.Lock()
-	domains := len(c.load.domains)
-	c.load.mu.Unlock()
-	c.load.begin()
-	c.probes.take()
-	pause(c.ctx, 500*time.Millisecond)
-	err := f.strike(c.ctx, t)
+	c.clusterTrials++
+	t := &trial{testCluster: c.cluster, workload: c.workload, random: rand.New(rand.NewPCG(seed, 2))}
+	c.workload.mu.Lock()
+	domains := len(c.workload.domains)
+	c.workload.mu.Unlock()
+	c.workload.beginTrial()
+	c.probes.takeStats()
+	sleep(c.ctx, 500*time.Millisecond)
+	err := f.inject(c.ctx, t)
 	if err == nil {
-		err = c.world.whole(c.ctx, recoverLimit)
+		err = c.cluster.waitHealthy(c.ctx, recoveryTimeout)
 	}
 	if err != nil {
-		return stuck(fmt.Errorf("%s: %w", f.name, err))
+		return abort(fmt.Errorf("%s: %w", f.name, err))
 	}
-	pause(c.ctx, 300*time.Millisecond)
-	r.WriteGap, r.WriteRecovery = c.load.gaps()
+	sleep(c.ctx, 300*time.Millisecond)
+	r.WriteGap, r.WriteRecovery = c.workload.writeGaps()
 
-	c.load.running.Lock()
-	defer c.load.running.Unlock()
-	v, err := c.load.verify(c.ctx, domains)
+	c.workload.pauseMu.Lock()
+	defer c.workload.pauseMu.Unlock()
+	v, err := c.workload.verify(c.ctx, domains)
 	if err != nil {
-		return stuck(fmt.Errorf("checking after %s: %w", f.name, err))
+		return abort(fmt.Errorf("checking after %s: %w", f.name, err))
 	}
-	c.fill(&r, t, v)
-	c.load.carry()
-	if !r.good() {
-		dir := c.keepLogs(f.name)
-		c.complain("logs: %s", dir)
-		text := strings.Join(append(v.complaints, v.culprits...), "\n") + "\n"
+	c.summarizeTrial(&r, t, v)
+	c.workload.startNextHistory()
+	if !r.passed() {
+		dir := c.saveLogs(f.name)
+		c.reportProblem("logs: %s", dir)
+		text := strings.Join(append(v.problems, v.illegalOps...), "\n") + "\n"
 		if err := os.WriteFile(filepath.Join(dir, "complaints"), []byte(text), 0o644); err != nil {
-			c.complain("%v", err)
+			c.reportProblem("%v", err)
 		}
-		c.trials = worldTrials // the next run must not find what this one left
+		c.clusterTrials = maxTrialsPerCluster // the next run must not find what this one left
 	}
 	return r
 }
 
 // fill sums up a run.
-func (c *campaign) fill(r *result, t *trial, v verdict) {
-	r.Ops, r.Succeeded = c.load.past.Load().tallied()
-	r.LostWrites, r.WrongAnswers = v.lost+t.found.lost, v.wrong+t.found.wrong
-	r.NotLinearizable, r.CheckTimedOut, r.StatesDiffer, r.ForgottenWrites, r.ManualRestarts = v.illegal, v.undecided, v.differ, t.forgotten, t.byHand
-	for _, tally := range c.probes.take() {
-		r.Queries += tally.asked
-		r.HealthyQueries += tally.left
-		r.HealthyFailures += tally.failed
-		r.LateAnswers += tally.late
-		if c.busy {
-			r.HealthyFailures -= min(tally.late, tally.failed)
+func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
+	r.Ops, r.Succeeded = c.workload.history.Load().countOps()
+	r.LostWrites, r.WrongAnswers = v.lostWrites+t.findings.lostWrites, v.wrongAnswers+t.findings.wrongAnswers
+	r.NotLinearizable, r.CheckTimedOut, r.StatesDiffer, r.ForgottenWrites, r.ManualRestarts = v.notLinearizable, v.checkTimedOut, v.statesDiffer, t.forgottenWrites, t.manualRestarts
+	for _, stats := range c.probes.takeStats() {
+		r.Queries += stats.sent
+		r.HealthyQueries += stats.healthyQueries
+		r.HealthyFailures += stats.healthyFailures
+		r.LateAnswers += stats.lateAnswers
+		if c.allowLateAnswers {
+			r.HealthyFailures -= min(stats.lateAnswers, stats.healthyFailures)
 		}
-		r.FaultyFailures += tally.own
-		r.WrongAnswers += int(tally.wrong)
-		r.AnswerGap = max(r.AnswerGap, tally.gap)
+		r.FaultyFailures += stats.faultyFailures
+		r.WrongAnswers += int(stats.wrongAnswers)
+		r.AnswerGap = max(r.AnswerGap, stats.maxAnswerGap)
 	}
-	for _, line := range append(v.complaints, t.found.complaints...) {
-		c.complain("%s", line)
+	for _, line := range append(v.problems, t.findings.problems...) {
+		c.reportProblem("%s", line)
 	}
 }
 
 // begin starts a new cluster with its load and probes.
-func (c *campaign) begin(seed uint64) error {
-	c.worlds++
-	c.trials = 0
-	dir := filepath.Join(c.dir, fmt.Sprintf("world-%d", c.worlds))
+func (c *campaign) setUpCluster(seed uint64) error {
+	c.numClusters++
+	c.clusterTrials = 0
+	dir := filepath.Join(c.dir, fmt.Sprintf("world-%d", c.numClusters))
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	w, err := newWorld(c.ctx, dir, c.binary, c.plain, nil)
-	c.world = w
+	tc, err := startCluster(c.ctx, dir, c.binary, c.plainDirs, nil)
+	c.cluster = tc
 	if err != nil {
 		return fmt.Errorf("starting a cluster: %w", err)
 	}
-	c.load = &load{w: w, seed: seed}
-	c.load.past.Store(newHistory())
-	if err := c.load.setUp(c.ctx); err != nil {
+	c.workload = &workload{cluster: tc, seed: seed}
+	c.workload.history.Store(newHistory())
+	if err := c.workload.setUp(c.ctx); err != nil {
 		return fmt.Errorf("filling a cluster: %w", err)
 	}
-	c.load.start(c.ctx)
-	c.probes = &probes{w: w, each: time.Second / time.Duration(c.rate), registers: c.load.registers, report: c.complain}
+	c.workload.startClients(c.ctx)
+	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRate), registers: c.workload.registers, reportProblem: c.reportProblem}
 	return c.probes.start()
 }
 
 // abandon ends the cluster there is.
-func (c *campaign) abandon() {
-	if c.world == nil {
+func (c *campaign) tearDownCluster() {
+	if c.cluster == nil {
 		return
 	}
 	if c.probes != nil {
-		c.probes.end()
+		c.probes.stopProbing()
 	}
-	if err := c.world.close(); err != nil {
-		c.complain("ending a cluster: %v", err)
+	if err := c.cluster.close(); err != nil {
+		c.reportProblem("ending a cluster: %v", err)
 	}
-	if c.load != nil && c.load.stop != nil {
-		c.load.end()
+	if c.workload != nil && c.workload.stop != nil {
+		c.workload.stopClients()
 	}
-	c.world, c.load, c.probes = nil, nil, nil
+	c.cluster, c.workload, c.probes = nil, nil, nil
 }
 
 // keepLogs puts the nodes' logs aside and says where.
-func (c *campaign) keepLogs(name string) string {
-	if c.world == nil {
+func (c *campaign) saveLogs(name string) string {
+	if c.cluster == nil {
 		return "none"
 	}
 	dir := filepath.Join(c.dir, fmt.Sprintf("found-%03d-%s", len(c.results)+1, name))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err.Error()
 	}
-	for _, n := range c.world.nodes {
+	for _, n := range c.cluster.nodes {
 		if n == nil {
 			continue
 		}
-		text, err := os.ReadFile(n.log())
+		text, err := os.ReadFile(n.logPath())
 		if err == nil {
 			err = os.WriteFile(filepath.Join(dir, n.id()+".log"), text, 0o644)
 		}
@@ -368,10 +368,10 @@ func (c *campaign) keepLogs(name string) string {
 	return dir
 }
 
-func names(all []fault) string {
+func formatFaultList(all []fault) string {
 	var lines []string
 	for _, f := range all {
-		lines = append(lines, fmt.Sprintf("%-20s %s", f.name, f.what))
+		lines = append(lines, fmt.Sprintf("%-20s %s", f.name, f.description))
 	}
 	return strings.Join(lines, "\n")
 }

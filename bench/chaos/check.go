@@ -20,54 +20,54 @@ import (
 // a legal order (history.go). At the end, all nodes' snapshots must be equal, byte for byte.
 
 // verdict is what the checks after a fault found.
-type verdict struct {
-	lost, wrong int
-	illegal     bool
-	undecided   bool
-	differ      bool
-	complaints  []string
-	culprits    []string // the operations of an illegal history
+type findings struct {
+	lostWrites, wrongAnswers int
+	notLinearizable          bool
+	checkTimedOut            bool
+	statesDiffer             bool
+	problems                 []string
+	illegalOps               []string // the operations of an illegal history
 }
 
-func (v *verdict) complain(format string, args ...any) {
-	v.complaints = append(v.complaints, fmt.Sprintf(format, args...))
+func (f *findings) reportProblem(format string, args ...any) {
+	f.problems = append(f.problems, fmt.Sprintf(format, args...))
 }
 
 // verify holds the whole cluster, at rest, against what clients were told. from
 // is the first domain that no earlier check has covered.
-func (l *load) verify(ctx context.Context, from int) (v verdict, err error) {
-	if err := l.level(ctx); err != nil {
-		return v, err
+func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err error) {
+	if err := w.syncNodes(ctx); err != nil {
+		return f, err
 	}
-	h := l.past.Load()
-	l.verifyRegisters(&v)
-	l.verifyDomains(&v, from)
-	if err := l.readBack(ctx, h, &v); err != nil {
-		return v, err
+	h := w.history.Load()
+	w.verifyRegisters(&f)
+	w.verifyDomains(&f, firstDomain)
+	if err := w.recordFinalReads(ctx, h, &f); err != nil {
+		return f, err
 	}
-	if err := l.sameImages(ctx); errors.Is(err, errDiffer) {
-		v.differ = true
-		v.complain("%v", err)
+	if err := w.compareSnapshots(ctx); errors.Is(err, errStatesDiffer) {
+		f.statesDiffer = true
+		f.reportProblem("%v", err)
 	} else if err != nil {
-		return v, err
+		return f, err
 	}
-	switch h.check() {
+	switch h.checkLinearizable() {
 	case porcupine.Illegal:
-		v.illegal = true
-		v.complain("the history has no order")
-		v.culprits = h.culprits()
+		f.notLinearizable = true
+		f.reportProblem("the history has no order")
+		f.illegalOps = h.describeViolations()
 	case porcupine.Unknown:
-		v.undecided = true
-		v.complain("no order was found for the history in %s", checkTime)
+		f.checkTimedOut = true
+		f.reportProblem("no order was found for the history in %s", linearizabilityTimeout)
 	}
-	return v, nil
+	return f, nil
 }
 
 // level waits until all nodes have applied a write that begins now.
-func (l *load) level(ctx context.Context) error {
-	path := recordPath(delegation(0), "level") + "?wait=served"
-	return until(ctx, recoverLimit, "all nodes level", func() error {
-		r, err := l.w.request(ctx, l.w.nodes[0], http.MethodPut, path, recordBody(l.serial.Add(1)), nil)
+func (w *workload) syncNodes(ctx context.Context) error {
+	path := recordPath(delegatedName(0), "level") + "?wait=served"
+	return waitFor(ctx, recoveryTimeout, "all nodes level", func() error {
+		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.serial.Add(1)), nil)
 		if err != nil {
 			return err
 		}
@@ -79,53 +79,53 @@ func (l *load) level(ctx context.Context) error {
 }
 
 // verifyRegisters asks every node for every record.
-func (l *load) verifyRegisters(v *verdict) {
-	for _, r := range l.registers() {
+func (w *workload) verifyRegisters(f *findings) {
+	for _, r := range w.registers() {
 		values := map[string]bool{}
-		for i := range l.w.nodes {
-			text, err := askPatiently(i+1, r.query)
+		for i := range w.cluster.nodes {
+			text, err := queryWithRetry(i+1, r.query)
 			if err != nil {
-				v.wrong++
-				v.complain("node-%d, asked for %s: %v", i+1, r.name(), err)
+				f.wrongAnswers++
+				f.reportProblem("node-%d, asked for %s: %v", i+1, r.name(), err)
 				continue
 			}
 			values[text] = true
 			number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
-			switch acked := r.acked.Load(); {
-			case err != nil || number > r.ceiling.Load():
-				v.wrong++
-				v.complain("node-%d has %s as %q, and nobody wrote that", i+1, r.name(), text)
+			switch acked := r.maxAcked.Load(); {
+			case err != nil || number > r.maxSent.Load():
+				f.wrongAnswers++
+				f.reportProblem("node-%d has %s as %q, and nobody wrote that", i+1, r.name(), text)
 			case number < acked:
-				v.lost++
-				v.complain("node-%d has %s at %d, acknowledged was %d", i+1, r.name(), number, acked)
+				f.lostWrites++
+				f.reportProblem("node-%d has %s at %d, acknowledged was %d", i+1, r.name(), number, acked)
 			}
 		}
 		if len(values) > 1 {
-			v.wrong++
-			v.complain("nodes differ in %s: %v", r.name(), values)
+			f.wrongAnswers++
+			f.reportProblem("nodes differ in %s: %v", r.name(), values)
 		}
 	}
 }
 
 // verifyDomains asks every node for the key of every domain.
-func (l *load) verifyDomains(v *verdict, from int) {
-	l.mu.Lock()
-	domains := l.domains[from:]
-	l.mu.Unlock()
+func (w *workload) verifyDomains(f *findings, firstDomain int) {
+	w.mu.Lock()
+	domains := w.domains[firstDomain:]
+	w.mu.Unlock()
 	for _, c := range domains {
-		for i := range l.w.nodes {
-			if text, err := askPatiently(i+1, c.query); err != nil || !strings.HasPrefix(text, "v=DKIM1") {
-				v.lost++
-				v.complain("node-%d does not answer for domain %s of %s: %q %v", i+1, c.id, c.name, text, err)
+		for i := range w.cluster.nodes {
+			if text, err := queryWithRetry(i+1, c.query); err != nil || !strings.HasPrefix(text, "v=DKIM1") {
+				f.lostWrites++
+				f.reportProblem("node-%d does not answer for domain %s of %s: %q %v", i+1, c.id, c.name, text, err)
 			}
 		}
 	}
 }
 
 // askPatiently asks again where nothing came; what came counts at once.
-func askPatiently(n int, query []byte) (text string, err error) {
+func queryWithRetry(nodeNum int, query []byte) (text string, err error) {
 	for range 3 {
-		if text, err = ask(n, query); err == nil || !isTimeout(err) {
+		if text, err = queryNode(nodeNum, query); err == nil || !isTimeout(err) {
 			return text, err
 		}
 	}
@@ -139,101 +139,101 @@ func isTimeout(err error) bool {
 
 // readBack ends the history with what all that was written is now. All nodes
 // are level, so any will do.
-func (l *load) readBack(ctx context.Context, h *history, v *verdict) error {
-	n := l.w.nodes[0]
-	note := func(key, value string, from time.Time) {
-		h.note(operation{client: clients, key: key, kind: get, value: value, from: from, to: time.Now()})
+func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings) error {
+	n := w.cluster.nodes[0]
+	addRead := func(key, value string, start time.Time) {
+		h.record(operation{client: numClients, key: key, kind: opGet, value: value, start: start, end: time.Now()})
 	}
 	read := func(label, domain string) error {
-		from := time.Now()
-		got, err := l.w.record(ctx, n, domain, label)
+		start := time.Now()
+		got, err := w.cluster.getTXTRecord(ctx, n, domain, label)
 		if err == nil {
-			note(label+"."+domain, got, from)
+			addRead(label+"."+domain, got, start)
 		}
 		return err
 	}
-	for i := range delegations {
-		for k := range sharedRegisters {
-			if err := read(fmt.Sprintf("s%d", k), delegation(i)); err != nil {
+	for i := range numDelegatedDomains {
+		for k := range sharedRegistersPerDomain {
+			if err := read(fmt.Sprintf("s%d", k), delegatedName(i)); err != nil {
 				return err
 			}
 		}
 	}
-	for _, r := range l.registers() {
-		from := time.Now()
-		text, err := askPatiently(n.i, r.query)
+	for _, r := range w.registers() {
+		start := time.Now()
+		text, err := queryWithRetry(n.num, r.query)
 		if err != nil {
 			return err
 		}
-		note(r.name(), text, from)
+		addRead(r.name(), text, start)
 	}
-	for i := range contested {
-		from := time.Now()
-		got, err := l.w.idOf(ctx, n, contestedName(i))
+	for i := range numContestedNames {
+		start := time.Now()
+		got, err := w.cluster.getDomainID(ctx, n, contestedName(i))
 		if err != nil {
-			v.wrong++
-			v.complain("%s: %v", contestedName(i), err)
+			f.wrongAnswers++
+			f.reportProblem("%s: %v", contestedName(i), err)
 			continue
 		}
-		note(contestedName(i), got, from)
+		addRead(contestedName(i), got, start)
 	}
 	return nil
 }
 
 // carry starts the next history where this one ended: with what was read back,
 // and with what may yet happen.
-func (l *load) carry() {
-	old := l.past.Load()
+func (w *workload) startNextHistory() {
+	old := w.history.Load()
 	next := newHistory()
 	last := map[string]operation{}
 	old.mu.Lock()
 	for _, o := range old.ops {
-		if o.kind == get && o.client == clients {
+		if o.kind == opGet && o.client == numClients {
 			last[o.key] = o
 		}
 	}
 	old.mu.Unlock()
-	begin := next.start
+	start := next.start
 	for key, o := range last {
-		o.kind, o.carriedOff = put, true
+		o.kind, o.carriedOver = opPut, true
 		if strings.HasSuffix(key, ".contested.test") && o.value != "" {
-			o.kind = add
+			o.kind = opAddDomain
 		}
-		o.from, o.to = begin, begin.Add(1)
+		o.start, o.end = start, start.Add(1)
 		if o.value != "" {
-			next.note(o)
+			next.record(o)
 		}
 	}
-	for _, o := range old.unknowns(time.Now().Add(-2 * time.Minute)) {
-		o.from = begin.Add(2)
-		next.note(o)
+	for _, o := range old.unknownOpsSince(time.Now().Add(-2 * time.Minute)) {
+		o.start = start.Add(2)
+		next.record(o)
 	}
-	l.past.Store(next)
+	w.history.Store(next)
 }
 
-var errDiffer = errors.New("they have different data")
+var errStatesDiffer = errors.New("they have different data")
 
 // sameImages compares the machines of all nodes, as each would save it. A node without a leader may only be behind, so all are made level
 // before each attempt.
-func (l *load) sameImages(ctx context.Context) error {
-	return until(ctx, 20*time.Second, "equal machines", func() error {
-		if err := l.level(ctx); err != nil {
+func (w *workload) compareSnapshots(ctx context.Context) error {
+	return waitFor(ctx, 20*time.Second, "equal machines", func() error {
+		if err := w.syncNodes(ctx); err != nil {
 			return err
 		}
-		var sums [nodeCount][sha256.Size]byte
-		for i, n := range l.w.nodes {
-			r, err := l.w.request(ctx, n, http.MethodGet, "/v1/cluster/snapshot", nil, nil)
+		var checksums [numNodes][sha256.Size]byte
+		for i, n := range w.cluster.nodes {
+			r, err := w.cluster.request(ctx, n, http.MethodGet, "/v1/cluster/snapshot", nil, nil)
 			if err != nil {
 				return err
 			}
 			if r.status != http.StatusOK {
 				return fmt.Errorf("%d: %s", r.status, bytes.TrimSpace(r.body))
 			}
-			sums[i] = sha256.Sum256(r.body)
+			checksums[i] = sha256.Sum256(r.body)
 		}
-		for i := 1; i < nodeCount; i++ {
-			if sums[i] != sums[0] {
-				return fmt.Errorf("node-1 and node-%d: %w", i+1, errDiffer)
+		for i := 1; i < numNodes; i++ {
+			if checksums[i] != checksums[0] {
+				return fmt.Errorf("node-1 and node-%d: %w", i+1, errStatesDiffer)
 			}
 		}
 		return nil
@@ -243,29 +243,29 @@ func (l *load) sameImages(ctx context.Context) error {
 // dark asks one node that runs alone for all that it must still know: what it had
 // shown, and what every node had confirmed. Where it lost power, forgiven is what
 // it had shown: what it forgot of that is counted, and no fault.
-func (l *load) dark(n *node, forgiven map[*register]int64) (v verdict, forgotten int) {
-	for _, r := range l.registers() {
-		text, err := askPatiently(n.i, r.query)
+func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int64) (f findings, forgotten int) {
+	for _, r := range w.registers() {
+		text, err := queryWithRetry(n.num, r.query)
 		if err != nil {
-			v.wrong++
-			v.complain("%s alone, asked for %s: %v", n.id(), r.name(), err)
+			f.wrongAnswers++
+			f.reportProblem("%s alone, asked for %s: %v", n.id(), r.name(), err)
 			continue
 		}
 		number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
-		served, seen := r.served.Load(), r.seen[n.i-1].Load()
+		served, seen := r.maxServed.Load(), r.maxSeen[n.num-1].Load()
 		switch {
-		case err != nil || number > r.ceiling.Load():
-			v.wrong++
-			v.complain("%s alone has %s as %q, and nobody wrote that", n.id(), r.name(), text)
+		case err != nil || number > r.maxSent.Load():
+			f.wrongAnswers++
+			f.reportProblem("%s alone has %s as %q, and nobody wrote that", n.id(), r.name(), text)
 		case number < served:
-			v.lost++
-			v.complain("%s alone has %s at %d, confirmed by all was %d", n.id(), r.name(), number, served)
-		case number < forgiven[r]:
+			f.lostWrites++
+			f.reportProblem("%s alone has %s at %d, confirmed by all was %d", n.id(), r.name(), number, served)
+		case number < seenBeforePowerLoss[r]:
 			forgotten++
 		case number < seen:
-			v.lost++
-			v.complain("%s alone has %s at %d, it had answered %d", n.id(), r.name(), number, seen)
+			f.lostWrites++
+			f.reportProblem("%s alone has %s at %d, it had answered %d", n.id(), r.name(), number, seen)
 		}
 	}
-	return v, forgotten
+	return f, forgotten
 }

@@ -23,12 +23,12 @@ type disk struct {
 const diskSize = 192 << 20
 
 // newDisk makes a file system in dir.img and mounts it at dir; a plain one is dir.
-func newDisk(dir string, plain bool) (*disk, error) {
+func newDisk(dir string, plainDir bool) (*disk, error) {
 	d := &disk{image: dir + ".img", dir: dir}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if plain {
+	if plainDir {
 		d.image = ""
 		return d, nil
 	}
@@ -40,14 +40,14 @@ func newDisk(dir string, plain bool) (*disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.image); err != nil {
+	if err := runCommand("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.image); err != nil {
 		return nil, err
 	}
 	return d, d.mount()
 }
 
 func (d *disk) mount() error {
-	if err := run("mount", "-o", "loop,noatime", d.image, d.dir); err != nil {
+	if err := runCommand("mount", "-o", "loop,noatime", d.image, d.dir); err != nil {
 		return err
 	}
 	d.mounted = true
@@ -76,7 +76,7 @@ const (
 	ioctlShutdown = 0x8004587d
 
 	// noLogFlush: what is not on the disk at this moment never gets there.
-	noLogFlush = 2
+	shutdownNoLogFlush = 2
 )
 
 func (d *disk) ioctl(request uintptr, argument uint32) error {
@@ -118,14 +118,14 @@ func (d *disk) thaw() error {
 // fail makes every further write and sync an error (EIO), and loses what was
 // written and not synced: a disk that broke, or lost power.
 func (d *disk) fail() error {
-	if err := d.ioctl(ioctlShutdown, noLogFlush); err != nil {
+	if err := d.ioctl(ioctlShutdown, shutdownNoLogFlush); err != nil {
 		return fmt.Errorf("failing %s: %w", d.dir, err)
 	}
 	return nil
 }
 
 // repair mounts anew a disk that failed, once no process uses it.
-func (d *disk) repair() error {
+func (d *disk) remount() error {
 	if err := d.unmount(); err != nil {
 		return err
 	}
@@ -140,14 +140,14 @@ func (d *disk) remove() error {
 	return errors.Join(d.unmount(), os.Remove(d.image))
 }
 
-func (d *disk) filler() string { return filepath.Join(d.dir, "filler") }
+func (d *disk) fillerPath() string { return filepath.Join(d.dir, "filler") }
 
 // fill takes all the room there is.
 func (d *disk) fill() error {
 	if d.image == "" {
 		return errors.New("a plain directory cannot be filled: run without -plain")
 	}
-	f, err := os.Create(d.filler())
+	f, err := os.Create(d.fillerPath())
 	if err != nil {
 		return err
 	}
@@ -171,8 +171,8 @@ func (d *disk) fill() error {
 	return nil
 }
 
-func (d *disk) drain() error {
-	if err := os.Remove(d.filler()); err != nil && !errors.Is(err, os.ErrNotExist) {
+func (d *disk) removeFiller() error {
+	if err := os.Remove(d.fillerPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil

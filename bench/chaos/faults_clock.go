@@ -12,64 +12,64 @@ import (
 )
 
 // clockSteps are how wrong a clock is set.
-var clockSteps = [...]time.Duration{-10 * year, -time.Hour, time.Hour, 10 * year}
+var clockOffsets = [...]time.Duration{-10 * year, -time.Hour, time.Hour, 10 * year}
 
 const (
 	year = 365 * 24 * time.Hour
 	// clockApart is how far machine time may be from the clocks once all are right. A
 	// step is more.
-	clockApart = 5 * time.Minute
+	maxClockSkew = 5 * time.Minute
 )
 
 // clockStepped sets a node's wall clock wrong for a while. It answers all the time,
 // and machine time does not follow it.
-func (t *trial) clockStepped(ctx context.Context, n *node) error {
-	t.load.strike()
-	if err := n.setClock(clockSteps[t.random.IntN(len(clockSteps))]); err != nil {
+func (t *trial) stepClock(ctx context.Context, n *node) error {
+	t.workload.markFaultStart()
+	if err := n.setClockOffset(clockOffsets[t.random.IntN(len(clockOffsets))]); err != nil {
 		return err
 	}
-	pause(ctx, t.between(4*time.Second, 8*time.Second))
-	err := t.writing(ctx)
+	sleep(ctx, t.randomDuration(4*time.Second, 8*time.Second))
+	err := t.waitForWrites(ctx)
 	if err == nil && t.random.IntN(2) == 0 {
 		// It comes up with that clock, and makes connections anew.
-		n.touched.Store(true)
+		n.faulty.Store(true)
 		if err = n.kill(); err == nil {
 			err = n.start()
 		}
 		if err == nil {
-			pause(ctx, t.between(2*time.Second, 4*time.Second))
+			sleep(ctx, t.randomDuration(2*time.Second, 4*time.Second))
 		}
 	}
-	if e := n.setClock(0); err == nil {
+	if e := n.setClockOffset(0); err == nil {
 		err = e
 	}
 	if err != nil {
 		return err
 	}
-	pause(ctx, 500*time.Millisecond) // it is read again and again
-	if err := t.revive(ctx, n); err != nil {
+	sleep(ctx, 500*time.Millisecond) // it is read again and again
+	if err := t.waitRecovered(ctx, n); err != nil {
 		return err
 	}
-	if err := t.comeBack(ctx, n); err != nil {
+	if err := t.waitOrRestart(ctx, n); err != nil {
 		return err
 	}
 	for _, n := range t.nodes {
-		ahead, err := n.clockAhead(ctx)
+		skew, err := n.fetchClockSkew(ctx)
 		if err != nil {
 			return err
 		}
-		if ahead.Abs() > clockApart {
-			t.found.wrong++
-			t.found.complain("machine time is %s from the clock of %s after one was set wrong", -ahead, n.id())
+		if skew.Abs() > maxClockSkew {
+			t.findings.wrongAnswers++
+			t.findings.reportProblem("machine time is %s from the clock of %s after one was set wrong", -skew, n.id())
 		}
 	}
 	return nil
 }
 
 // clockAhead is how far a node's clock is ahead of machine time, as it says.
-func (n *node) clockAhead(ctx context.Context) (time.Duration, error) {
+func (n *node) fetchClockSkew(ctx context.Context) (time.Duration, error) {
 	const metric = "authd_clock_ahead_seconds "
-	r, err := n.w.request(ctx, n, http.MethodGet, "/metrics", nil, nil)
+	r, err := n.cluster.request(ctx, n, http.MethodGet, "/metrics", nil, nil)
 	if err != nil {
 		return 0, err
 	}

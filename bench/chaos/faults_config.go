@@ -12,7 +12,7 @@ import (
 )
 
 // mistakes are what happens to configuration files.
-var mistakes = [...]func(text []byte) []byte{
+var configCorruptions = [...]func(text []byte) []byte{
 	func(text []byte) []byte { return nil },
 	func(text []byte) []byte { return text[:len(text)/3] },
 	func(text []byte) []byte { return bytes.Replace(text, []byte("[dns]"), []byte("[dsn]"), 1) },
@@ -24,73 +24,73 @@ var mistakes = [...]func(text []byte) []byte{
 
 // misconfigured gives all nodes a configuration with the same mistake. A reload fails, and says so. A restart brings the node back with
 // its last good configuration.
-func misconfigured(ctx context.Context, t *trial) (err error) {
-	mistake := mistakes[t.random.IntN(len(mistakes))]
-	good := make(map[*node][]byte)
+func breakConfig(ctx context.Context, t *trial) (err error) {
+	corrupt := configCorruptions[t.random.IntN(len(configCorruptions))]
+	originals := make(map[*node][]byte)
 	defer func() {
-		for n, text := range good {
-			err = errors.Join(err, os.WriteFile(n.config, text, 0o600))
+		for n, text := range originals {
+			err = errors.Join(err, os.WriteFile(n.configPath, text, 0o600))
 		}
 	}()
-	t.load.strike()
+	t.workload.markFaultStart()
 	for _, n := range t.nodes {
-		if good[n], err = os.ReadFile(n.config); err != nil {
+		if originals[n], err = os.ReadFile(n.configPath); err != nil {
 			return err
 		}
-		if err := os.WriteFile(n.config, mistake(good[n]), 0o600); err != nil {
+		if err := os.WriteFile(n.configPath, corrupt(originals[n]), 0o600); err != nil {
 			return err
 		}
 	}
-	if err := t.refuse(ctx); err != nil {
+	if err := t.expectReloadFailure(ctx); err != nil {
 		return err
 	}
 	for _, n := range t.nodes {
-		n.touched.Store(true)
+		n.faulty.Store(true)
 	}
-	if err := t.restart(); err != nil {
+	if err := t.restartAll(); err != nil {
 		return err
 	}
-	if err := t.revive(ctx, t.nodes[:]...); err != nil {
+	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	if err := t.taking(ctx, t.nodes[:]...); err != nil {
+	if err := t.writeThroughEach(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	if err := t.older(ctx, true); err != nil {
+	if err := t.waitConfigFallback(ctx, true); err != nil {
 		return err
 	}
-	for n, text := range good {
-		if err := os.WriteFile(n.config, text, 0o600); err != nil {
+	for n, text := range originals {
+		if err := os.WriteFile(n.configPath, text, 0o600); err != nil {
 			return err
 		}
 	}
-	if err := handOver(ctx, t); err != nil {
+	if err := reloadEachNode(ctx, t); err != nil {
 		return err
 	}
-	return t.older(ctx, false)
+	return t.waitConfigFallback(ctx, false)
 }
 
 // refuse asks all nodes for a reload, which must fail.
-func (t *trial) refuse(ctx context.Context) error {
-	var before [nodeCount]int
+func (t *trial) expectReloadFailure(ctx context.Context) error {
+	var before [numNodes]int
 	for i, n := range t.nodes {
 		var err error
-		if before[i], err = n.pid(); err != nil {
+		if before[i], err = n.readPID(); err != nil {
 			return err
 		}
 		if err := syscall.Kill(before[i], syscall.SIGHUP); err != nil {
 			return fmt.Errorf("SIGHUP to %s: %w", n.id(), err)
 		}
 	}
-	if err := t.older(ctx, true); err != nil {
+	if err := t.waitConfigFallback(ctx, true); err != nil {
 		return err
 	}
 	for i, n := range t.nodes {
-		now, err := n.pid()
+		after, err := n.readPID()
 		if err != nil {
 			return err
 		}
-		if now != before[i] {
+		if after != before[i] {
 			return fmt.Errorf("%s reloaded a configuration with a mistake", n.id())
 		}
 	}
@@ -98,14 +98,14 @@ func (t *trial) refuse(ctx context.Context) error {
 }
 
 // older waits until all nodes say that they run with an older configuration, or none does.
-func (t *trial) older(ctx context.Context, all bool) error {
+func (t *trial) waitConfigFallback(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
-		err := until(ctx, recoverLimit, n.id()+" to judge its configuration", func() error {
-			r, err := n.w.request(ctx, n, http.MethodGet, "/ready", nil, nil)
+		err := waitFor(ctx, recoveryTimeout, n.id()+" to judge its configuration", func() error {
+			r, err := n.cluster.request(ctx, n, http.MethodGet, "/ready", nil, nil)
 			if err != nil {
 				return err
 			}
-			if older := strings.Contains(string(r.body), "older configuration"); older != all {
+			if got := strings.Contains(string(r.body), "older configuration"); got != want {
 				return fmt.Errorf("it says: %s", r.body)
 			}
 			return nil

@@ -11,83 +11,83 @@ import (
 
 // isolate cuts a node from its peers, both ways or one; rejoin undoes it. Those
 // who ask it, DNS and API, go on reaching it.
-func (t *trial) isolate(n *node, receives, sends bool) error {
+func (t *trial) isolate(n *node, canReceive, canSend bool) error {
 	var errs []error
-	for _, o := range t.others(n) {
-		if !sends {
-			errs = append(errs, cut(n, o))
+	for _, o := range t.otherNodes(n) {
+		if !canSend {
+			errs = append(errs, blockTraffic(n, o))
 		}
-		if !receives {
-			errs = append(errs, cut(o, n))
+		if !canReceive {
+			errs = append(errs, blockTraffic(o, n))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (w *world) rejoin(n *node) error {
+func (tc *testCluster) reconnect(n *node) error {
 	var errs []error
-	for _, o := range w.others(n) {
-		errs = append(errs, join(n, o), join(o, n))
+	for _, o := range tc.otherNodes(n) {
+		errs = append(errs, unblockTraffic(n, o), unblockTraffic(o, n))
 	}
 	return errors.Join(errs...)
 }
 
 // isolated cuts a node off for a while. It answers DNS all the time: it is not
 // touched.
-func isolated(receives, sends bool, least, most time.Duration) nodeStrike {
+func partitionNode(canReceive, canSend bool, minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
-		d := t.between(least, most)
-		t.load.strike()
-		if err := t.isolate(n, receives, sends); err != nil {
+		d := t.randomDuration(minDuration, maxDuration)
+		t.workload.markFaultStart()
+		if err := t.isolate(n, canReceive, canSend); err != nil {
 			return err
 		}
-		pause(ctx, d)
-		if err := t.rejoin(n); err != nil {
+		sleep(ctx, d)
+		if err := t.reconnect(n); err != nil {
 			return err
 		}
-		return t.writing(ctx)
+		return t.waitForWrites(ctx)
 	}
 }
 
 // flapping cuts single directions between single nodes, at random, and joins
 // them again.
-func flapping(ctx context.Context, t *trial) error {
-	t.load.strike()
+func flapLinks(ctx context.Context, t *trial) error {
+	t.workload.markFaultStart()
 	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); {
-		from := t.nodes[t.random.IntN(nodeCount)]
-		to := t.others(from)[t.random.IntN(nodeCount-1)]
-		if err := cut(from, to); err != nil {
+		from := t.nodes[t.random.IntN(numNodes)]
+		to := t.otherNodes(from)[t.random.IntN(numNodes-1)]
+		if err := blockTraffic(from, to); err != nil {
 			return err
 		}
-		pause(ctx, t.between(100*time.Millisecond, 1500*time.Millisecond))
+		sleep(ctx, t.randomDuration(100*time.Millisecond, 1500*time.Millisecond))
 		if t.random.IntN(3) > 0 {
-			if err := join(from, to); err != nil {
+			if err := unblockTraffic(from, to); err != nil {
 				return err
 			}
 		}
 	}
 	for _, n := range t.nodes {
-		if err := t.rejoin(n); err != nil {
+		if err := t.reconnect(n); err != nil {
 			return err
 		}
 	}
-	return t.writing(ctx)
+	return t.waitForWrites(ctx)
 }
 
 // unreachable has nobody connect to the leader, which still reaches all others. So they can't send it their changes.
-func (t *trial) unreachable(ctx context.Context, n *node) (err error) {
-	t.load.strike()
+func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
+	t.workload.markFaultStart()
 	if err := n.setFirewall(true); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, n.setFirewall(false)) }()
-	return t.taking(ctx, t.others(n)...)
+	return t.writeThroughEach(ctx, t.otherNodes(n)...)
 }
 
 // taking waits until each of these nodes takes a change.
-func (t *trial) taking(ctx context.Context, nodes ...*node) error {
+func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
-		if err := t.must(ctx, n, http.MethodPut, recordPath(delegation(0), "level"), recordBody(t.load.serial.Add(1)), nil); err != nil {
+		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedName(0), "level"), recordBody(t.workload.serial.Add(1)), nil); err != nil {
 			return fmt.Errorf("a change at %s: %w", n.id(), err)
 		}
 	}
@@ -96,55 +96,55 @@ func (t *trial) taking(ctx context.Context, nodes ...*node) error {
 
 // allMoved gives all nodes new homes at the same time. If only the network's number changes, they find each other. If the nodes have
 // changed places, an operator says where they are.
-func allMoved(ctx context.Context, t *trial) error {
-	network, shift, restart := 1+t.random.IntN(200), t.random.IntN(nodeCount), t.random.IntN(2) == 0
+func moveAllNodes(ctx context.Context, t *trial) error {
+	network, shift, restart := 1+t.random.IntN(200), t.random.IntN(numNodes), t.random.IntN(2) == 0
 	renumbered := true // no node has changed its place
-	t.load.strike()
+	t.workload.markFaultStart()
 	for i, n := range t.nodes {
-		n.touched.Store(restart)
-		next := home(network, 1+(i+shift)%nodeCount)
-		renumbered = renumbered && path.Ext(next) == path.Ext(n.home)
-		if err := n.settleAt(next); err != nil {
+		n.faulty.Store(restart)
+		next := peerAddress(network, 1+(i+shift)%numNodes)
+		renumbered = renumbered && path.Ext(next) == path.Ext(n.peerAddr)
+		if err := n.setPeerAddr(next); err != nil {
 			return err
 		}
-		if err := n.advertise(); err != nil {
+		if err := n.updateAdvertisedAddr(); err != nil {
 			return err
 		}
 	}
 	for _, n := range t.nodes {
-		if err := t.rejoin(n); err != nil {
+		if err := t.reconnect(n); err != nil {
 			return err
 		}
 	}
 	var err error
 	if restart {
-		err = t.restart()
+		err = t.restartAll()
 	} else {
 		err = t.reload(ctx, t.nodes[:]...)
 	}
 	if err != nil {
 		return err
 	}
-	one := t.nodes[t.random.IntN(nodeCount)]
-	for _, n := range t.others(one) {
+	chosen := t.nodes[t.random.IntN(numNodes)]
+	for _, n := range t.otherNodes(chosen) {
 		if renumbered {
 			break
 		}
-		body := map[string]any{"id": n.id(), "address": n.home + ":7301"}
-		if err := t.must(ctx, one, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
+		body := map[string]any{"id": n.id(), "address": n.peerAddr + ":7301"}
+		if err := t.retryRequest(ctx, chosen, http.MethodPost, "/v1/cluster/nodes", body, nil); err != nil {
 			return err
 		}
 	}
 	if restart {
-		if err := t.revive(ctx, t.nodes[:]...); err != nil {
+		if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
 			return err
 		}
 	}
-	return t.taking(ctx, t.nodes[:]...)
+	return t.writeThroughEach(ctx, t.nodes[:]...)
 }
 
 // restart kills all nodes at the same time, and starts them.
-func (t *trial) restart() error {
+func (t *trial) restartAll() error {
 	for _, n := range t.nodes {
 		if err := n.kill(); err != nil {
 			return err
@@ -160,28 +160,28 @@ func (t *trial) restart() error {
 
 // withoutIPv6 takes the IPv6 addresses from all nodes for a while, and restarts or reloads one meanwhile. They answer at their IPv4
 // addresses all the time, and at the others as soon as these are back.
-func withoutIPv6(ctx context.Context, t *trial) (err error) {
+func removeIPv6(ctx context.Context, t *trial) (err error) {
 	defer func() {
 		for _, n := range t.nodes {
 			err = errors.Join(err, n.setIPv6(true))
 		}
 	}()
-	t.load.strike()
+	t.workload.markFaultStart()
 	for _, n := range t.nodes {
 		if err := n.setIPv6(false); err != nil {
 			return err
 		}
 	}
-	one := t.nodes[t.random.IntN(nodeCount)]
+	chosen := t.nodes[t.random.IntN(numNodes)]
 	if t.random.IntN(2) == 0 {
-		one.renewing.Store(true) // it reloads by itself when its address is back
-		defer one.renewing.Store(false)
-		err = t.replace(ctx, one)
+		chosen.reloading.Store(true) // it reloads by itself when its address is back
+		defer chosen.reloading.Store(false)
+		err = t.killAndRestart(ctx, chosen)
 	} else {
-		err = t.reload(ctx, one)
+		err = t.reload(ctx, chosen)
 	}
 	if err == nil {
-		err = t.taking(ctx, t.nodes[:]...)
+		err = t.writeThroughEach(ctx, t.nodes[:]...)
 	}
 	if err != nil {
 		return err
@@ -192,8 +192,8 @@ func withoutIPv6(ctx context.Context, t *trial) (err error) {
 		}
 	}
 	for _, n := range t.nodes {
-		err := until(ctx, recoverLimit, n.id()+" answering over IPv6", func() error {
-			_, err := askAt(address6(n.i), t.load.registers()[0].query)
+		err := waitFor(ctx, recoveryTimeout, n.id()+" answering over IPv6", func() error {
+			_, err := queryServer(clientFacingAddr6(n.num), t.workload.registers()[0].query)
 			return err
 		})
 		if err != nil {

@@ -10,32 +10,32 @@ import (
 )
 
 // killOne kills a node, waits for writes at the others, and brings it back.
-func (t *trial) killOne(ctx context.Context, n *node) error {
-	if err := t.hurting(n, n.kill); err != nil {
+func (t *trial) crashNode(ctx context.Context, n *node) error {
+	if err := t.injectAt(n, n.kill); err != nil {
 		return err
 	}
-	if err := t.writing(ctx); err != nil {
+	if err := t.waitForWrites(ctx); err != nil {
 		return err
 	}
-	pause(ctx, t.between(0, 500*time.Millisecond))
+	sleep(ctx, t.randomDuration(0, 500*time.Millisecond))
 	if err := n.start(); err != nil {
 		return err
 	}
-	return t.revive(ctx, n)
+	return t.waitRecovered(ctx, n)
 }
 
 // allDown ends all nodes and starts one of them alone, to see what it knows.
-func (t *trial) allDown(ctx context.Context, powerless bool) error {
+func (t *trial) crashAllNodes(ctx context.Context, losePower bool) error {
 	for _, n := range t.nodes {
-		n.touched.Store(true)
+		n.faulty.Store(true)
 	}
-	t.load.strike()
+	t.workload.markFaultStart()
 	for _, n := range t.nodes {
 		if err := n.signal(syscall.SIGKILL); err != nil {
 			return err
 		}
 	}
-	if powerless {
+	if losePower {
 		for _, n := range t.nodes {
 			if err := n.disk.fail(); err != nil {
 				return err
@@ -46,129 +46,129 @@ func (t *trial) allDown(ctx context.Context, powerless bool) error {
 		if err := n.kill(); err != nil {
 			return err
 		}
-		if !powerless {
+		if !losePower {
 			continue
 		}
-		if err := n.disk.repair(); err != nil {
+		if err := n.disk.remount(); err != nil {
 			return err
 		}
 	}
-	one := t.nodes[t.random.IntN(nodeCount)]
-	if err := t.alone(ctx, one, powerless); err != nil {
+	first := t.nodes[t.random.IntN(numNodes)]
+	if err := t.startAndVerifyAlone(ctx, first, losePower); err != nil {
 		return err
 	}
-	for _, n := range t.others(one) {
+	for _, n := range t.otherNodes(first) {
 		if err := n.start(); err != nil {
 			return err
 		}
 	}
-	if err := t.revive(ctx, t.nodes[:]...); err != nil {
+	if err := t.waitRecovered(ctx, t.nodes[:]...); err != nil {
 		return err
 	}
-	return t.writing(ctx)
+	return t.waitForWrites(ctx)
 }
 
 // alone starts one node and holds what it answers against what it knew.
-func (t *trial) alone(ctx context.Context, n *node, forgiving bool) error {
-	var shown map[*register]int64
-	if forgiving {
+func (t *trial) startAndVerifyAlone(ctx context.Context, n *node, lostPower bool) error {
+	var seen map[*register]int64
+	if lostPower {
 		// What was not confirmed by all may be older from now on, here and at the others.
-		shown = t.load.forget(n)
+		seen = t.workload.resetSeenBounds(n)
 	}
 	if err := n.start(); err != nil {
 		return err
 	}
 	// Only its answers count: it cannot be ready without a leader.
-	err := until(ctx, startLimit, n.id()+" answering alone", func() error {
-		_, err := ask(n.i, t.load.registers()[0].query)
+	err := waitFor(ctx, startTimeout, n.id()+" answering alone", func() error {
+		_, err := queryNode(n.num, t.workload.registers()[0].query)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	t.found, t.forgotten = t.load.dark(n, shown)
+	t.findings, t.forgottenWrites = t.workload.verifyLoneNode(n, seen)
 	return nil
 }
 
 // forget takes back what nodes had shown and not confirmed, and says what one of
 // them had.
-func (l *load) forget(n *node) map[*register]int64 {
-	shown := map[*register]int64{}
-	for _, r := range l.registers() {
-		shown[r] = r.seen[n.i-1].Load()
-		for i := range r.seen {
-			r.seen[i].Store(r.served.Load())
+func (w *workload) resetSeenBounds(n *node) map[*register]int64 {
+	seen := map[*register]int64{}
+	for _, r := range w.registers() {
+		seen[r] = r.maxSeen[n.num-1].Load()
+		for i := range r.maxSeen {
+			r.maxSeen[i].Store(r.maxServed.Load())
 		}
 	}
-	return shown
+	return seen
 }
 
-func allKill(ctx context.Context, t *trial) error   { return t.allDown(ctx, false) }
-func powerLoss(ctx context.Context, t *trial) error { return t.allDown(ctx, true) }
+func killAllNodes(ctx context.Context, t *trial) error { return t.crashAllNodes(ctx, false) }
+func cutPower(ctx context.Context, t *trial) error     { return t.crashAllNodes(ctx, true) }
 
 // stopped holds a process still.
-func stopped(least, most time.Duration) nodeStrike {
+func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
-		d := t.between(least, most)
-		err := t.hurting(n, func() error { return n.signal(syscall.SIGSTOP) })
+		d := t.randomDuration(minDuration, maxDuration)
+		err := t.injectAt(n, func() error { return n.signal(syscall.SIGSTOP) })
 		if err != nil {
 			return err
 		}
-		pause(ctx, d)
+		sleep(ctx, d)
 		if err := n.signal(syscall.SIGCONT); err != nil {
 			return err
 		}
-		if err := t.writing(ctx); err != nil {
+		if err := t.waitForWrites(ctx); err != nil {
 			return err
 		}
-		return t.revive(ctx, n)
+		return t.waitRecovered(ctx, n)
 	}
 }
 
 // rollingRestart restarts node after node, as an upgrade does.
 func rollingRestart(ctx context.Context, t *trial) error {
-	t.load.strike()
+	t.workload.markFaultStart()
 	for _, n := range t.nodes {
-		n.touched.Store(true)
+		n.faulty.Store(true)
 		if err := n.stop(); err != nil {
 			return err
 		}
 		if err := n.start(); err != nil {
 			return err
 		}
-		if err := t.revive(ctx, n); err != nil {
+		if err := t.waitRecovered(ctx, n); err != nil {
 			return err
 		}
-		if err := t.whole(ctx, recoverLimit); err != nil {
+		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 			return err
 		}
 	}
-	return t.writing(ctx)
+	return t.waitForWrites(ctx)
 }
 
 // handOver asks each running node for a successor, as for an upgrade: no query may
 // fail, not even at the node itself.
-func handOver(ctx context.Context, t *trial) error {
-	t.load.strike()
+func reloadEachNode(ctx context.Context, t *trial) error {
+	t.workload.markFaultStart()
 	for _, n := range t.nodes {
 		if err := t.reload(ctx, n); err != nil {
 			return err
 		}
-		if err := t.whole(ctx, recoverLimit); err != nil {
+		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 			return err
 		}
 	}
-	return t.writing(ctx)
+	return t.waitForWrites(ctx)
 }
 
 // reload has nodes start their successors, and waits until the first processes have ended.
 func (t *trial) reload(ctx context.Context, nodes ...*node) error {
 	before := make(map[*node]int)
 	for _, n := range nodes {
-		n.renewing.Store(true)
-		defer n.renewing.Store(false)
+		n.reloading.Store(true)
+		defer n.reloading.Store(false)
 		var err error
-		if before[n], err = n.pid(); err != nil {
+		if before[n], err = n.readPID(); err != nil {
 			return err
 		}
 		if err := syscall.Kill(before[n], syscall.SIGHUP); err != nil {
@@ -176,8 +176,8 @@ func (t *trial) reload(ctx context.Context, nodes ...*node) error {
 		}
 	}
 	for _, n := range nodes {
-		err := until(ctx, startLimit, n.id()+" handing over", func() error {
-			after, err := n.pid()
+		err := waitFor(ctx, startTimeout, n.id()+" handing over", func() error {
+			after, err := n.readPID()
 			if err == nil && after == before[n] {
 				err = errors.New("the first process goes on")
 			}
@@ -193,15 +193,15 @@ func (t *trial) reload(ctx context.Context, nodes ...*node) error {
 	return nil
 }
 
-func transferLeader(ctx context.Context, t *trial) error {
-	n, err := t.leader(ctx)
+func transferLeadership(ctx context.Context, t *trial) error {
+	n, err := t.findLeader(ctx)
 	if err != nil {
 		return err
 	}
-	t.load.strike()
-	err = t.must(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
+	t.workload.markFaultStart()
+	err = t.retryRequest(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
 	if err != nil {
 		return err
 	}
-	return t.writing(ctx)
+	return t.waitForWrites(ctx)
 }

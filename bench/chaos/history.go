@@ -13,35 +13,35 @@ import (
 type outcome int
 
 const (
-	done    outcome = iota // it happened
-	refused                // it certainly did not
-	unknown                // it may have, or may yet
+	outcomeApplied    outcome = iota // it happened
+	outcomeNotApplied                // it certainly did not
+	outcomeUnknown                   // it may have, or may yet
 )
 
 // kind is what an operation does to its key.
-type kind int
+type opKind int
 
 const (
-	put  kind = iota // a record gets a value
-	add              // a name is claimed; the value is the domain's ID
-	drop             // the domain with an ID ends
-	get              // the value, or the ID; empty: none
+	opPut          opKind = iota // a record gets a value
+	opAddDomain                  // a name is claimed; the value is the domain's ID
+	opDeleteDomain               // the domain with an ID ends
+	opGet                        // the value, or the ID; empty: none
 )
 
 // operation is one call of a client, from before it was sent until after its
 // answer came.
 type operation struct {
-	client     int
-	key        string
-	kind       kind
-	value      string
-	from, to   time.Time
-	outcome    outcome
-	carriedOff bool // unknown, of an earlier history
+	client      int
+	key         string
+	kind        opKind
+	value       string
+	start, end  time.Time
+	outcome     outcome
+	carriedOver bool // unknown, of an earlier history
 }
 
 // unknownToken is a domain whose ID its client was never told.
-const unknownToken = "?"
+const unknownDomainID = "?"
 
 // history collects the operations of one run. Safe for concurrent use.
 type history struct {
@@ -52,44 +52,44 @@ type history struct {
 
 func newHistory() *history { return &history{start: time.Now()} }
 
-func (h *history) note(o operation) {
+func (h *history) record(o operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.ops = append(h.ops, o)
 }
 
 // tallied is how many operations there were, and how many succeeded.
-func (h *history) tallied() (all, succeeded int) {
+func (h *history) countOps() (total, succeeded int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, o := range h.ops {
-		if o.carriedOff {
+		if o.carriedOver {
 			continue
 		}
-		all++
-		if o.outcome == done {
+		total++
+		if o.outcome == outcomeApplied {
 			succeeded++
 		}
 	}
-	return all, succeeded
+	return total, succeeded
 }
 
 // unknowns are operations that may yet happen, for the history that follows.
-func (h *history) unknowns(since time.Time) (left []operation) {
+func (h *history) unknownOpsSince(since time.Time) (ops []operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, o := range h.ops {
-		if o.outcome == unknown && o.from.After(since) {
-			o.carriedOff = true
-			left = append(left, o)
+		if o.outcome == outcomeUnknown && o.start.After(since) {
+			o.carriedOver = true
+			ops = append(ops, o)
 		}
 	}
-	return left
+	return ops
 }
 
 // model is one key at a time: a register, or a name that is claimed or not. A
 // domain's ID is drawn by the server; one that got lost on its way is "?".
-func model() porcupine.Model {
+func linearizabilityModel() porcupine.Model {
 	return porcupine.Model{
 		Partition: func(all []porcupine.Operation) (parts [][]porcupine.Operation) {
 			byKey := map[string]int{}
@@ -106,7 +106,7 @@ func model() porcupine.Model {
 			return parts
 		},
 		Init: func() any { return "" },
-		Step: func(s, input, _ any) (bool, any) { return step(s.(string), input.(operation)) },
+		Step: func(s, input, _ any) (bool, any) { return stepModel(s.(string), input.(operation)) },
 		DescribeOperation: func(input, _ any) string {
 			o := input.(operation)
 			return o.key + ": " + o.String()
@@ -117,26 +117,26 @@ func model() porcupine.Model {
 
 // step applies one operation to a key's state, and says whether it can have had
 // its outcome there.
-func step(state string, o operation) (bool, string) {
+func stepModel(state string, o operation) (bool, string) {
 	switch o.kind {
-	case put:
+	case opPut:
 		return true, o.value
-	case add:
-		if o.outcome == unknown {
+	case opAddDomain:
+		if o.outcome == outcomeUnknown {
 			if state == "" {
-				return true, unknownToken
+				return true, unknownDomainID
 			}
 			return true, state
 		}
 		// Who adds the domain of another again is told its ID.
-		return state == "" || state == unknownToken || state == o.value, o.value
-	case drop:
-		if state != o.value && state != unknownToken {
+		return state == "" || state == unknownDomainID || state == o.value, o.value
+	case opDeleteDomain:
+		if state != o.value && state != unknownDomainID {
 			return true, state // it was gone: dropping it again is no fault
 		}
 		return true, ""
 	default:
-		if state == unknownToken && o.value != "" {
+		if state == unknownDomainID && o.value != "" {
 			return true, o.value
 		}
 		return state == o.value, state
@@ -144,32 +144,32 @@ func step(state string, o operation) (bool, string) {
 }
 
 // checkTime bounds the search for an order; what it ends without is not legal.
-const checkTime = 30 * time.Second
+const linearizabilityTimeout = 30 * time.Second
 
 // check looks for an order of the operations in which each had its outcome. What
 // is unknown stays open to the end: it may have happened at any time since it was
 // sent, and where it did not, it is as good as after everything.
-func (h *history) check() porcupine.CheckResult {
+func (h *history) checkLinearizable() porcupine.CheckResult {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var all []porcupine.Operation
 	for _, o := range h.ops {
-		if o.outcome == refused {
+		if o.outcome == outcomeNotApplied {
 			continue
 		}
-		to := o.to.Sub(h.start).Nanoseconds()
-		if o.outcome == unknown {
-			to = math.MaxInt64
+		end := o.end.Sub(h.start).Nanoseconds()
+		if o.outcome == outcomeUnknown {
+			end = math.MaxInt64
 		}
 		all = append(all, porcupine.Operation{
-			ClientId: o.client, Input: o, Call: o.from.Sub(h.start).Nanoseconds(), Return: to,
+			ClientId: o.client, Input: o, Call: o.start.Sub(h.start).Nanoseconds(), Return: end,
 		})
 	}
-	return porcupine.CheckOperationsTimeout(model(), all, checkTime)
+	return porcupine.CheckOperationsTimeout(linearizabilityModel(), all, linearizabilityTimeout)
 }
 
 // culprits are the keys whose part of the history is illegal, with their operations.
-func (h *history) culprits() (lines []string) {
+func (h *history) describeViolations() (lines []string) {
 	byKey := map[string]*history{}
 	for _, o := range h.ops {
 		if byKey[o.key] == nil {
@@ -178,12 +178,12 @@ func (h *history) culprits() (lines []string) {
 		byKey[o.key].ops = append(byKey[o.key].ops, o)
 	}
 	for key, part := range byKey {
-		if part.check() != porcupine.Illegal {
+		if part.checkLinearizable() != porcupine.Illegal {
 			continue
 		}
 		lines = append(lines, "no order for "+key+":")
 		for _, o := range part.ops {
-			lines = append(lines, fmt.Sprintf("  %.4f to %.4f client %d %s", o.from.Sub(h.start).Seconds(), o.to.Sub(h.start).Seconds(), o.client, o))
+			lines = append(lines, fmt.Sprintf("  %.4f to %.4f client %d %s", o.start.Sub(h.start).Seconds(), o.end.Sub(h.start).Seconds(), o.client, o))
 		}
 	}
 	return lines

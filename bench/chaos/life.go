@@ -19,18 +19,18 @@ import (
 // The policy of every pool, in the time of the run: the shortest that is allowed,
 // so that keys turn fast, and the default of what protects mail.
 const (
-	signerHold = 24 * time.Hour
-	retireMin  = 7 * 24 * time.Hour
+	signerHoldDuration = 24 * time.Hour
+	minRetireDuration  = 7 * 24 * time.Hour
 )
 
 // lifePools are what the domains are in. Slots turn slower: a key has to stay retired
 // before its slot is free.
-var lifePools = []struct {
-	name   string
-	share  int // of the domains
-	slots  bool
-	period time.Duration
-	dkim   map[string]any
+var lifecyclePools = []struct {
+	name      string
+	weight    int // of the domains
+	usesSlots bool
+	period    time.Duration
+	dkim      map[string]any
 }{
 	{"minted-rsa", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"rsa2048"}, "retire": "240h", "retire_max": "288h"}},
 	{"minted-ed", 3, false, 120 * time.Hour, map[string]any{"algorithms": []string{"ed25519"}, "retire": "168h", "retire_max": "288h"}},
@@ -40,183 +40,185 @@ var lifePools = []struct {
 
 // Kinds of transitions, in the order of the table.
 const (
-	published   = "standby published"
-	refilled    = "slot refilled"
-	confirmed   = "standby confirmed"
-	activated   = "activated by schedule"
-	byHand      = "activated by hand"
-	emergency   = "emergency"
-	rolledBack  = "rolled back"
-	putOff      = "revocation put off"
-	revoked     = "revoked after its retirement"
-	onRequest   = "revoked by request"
-	removed     = "removed"
-	endOfRights = "end of a mail's rights"
-	atRest      = "at rest"
+	transitionPublished       = "standby published"
+	transitionSlotRefilled    = "slot refilled"
+	transitionConfirmed       = "standby confirmed"
+	transitionScheduledSwitch = "activated by schedule"
+	transitionManualSwitch    = "activated by hand"
+	transitionEmergency       = "emergency"
+	transitionRolledBack      = "rolled back"
+	transitionRevokePostponed = "revocation put off"
+	transitionScheduledRevoke = "revoked after its retirement"
+	transitionManualRevoke    = "revoked by request"
+	transitionRemoved         = "removed"
+	transitionMailExpiry      = "end of a mail's rights"
+	transitionNone            = "at rest"
 )
 
-var kinds = []string{published, refilled, confirmed, activated, byHand, emergency, rolledBack, putOff, revoked, onRequest, removed, endOfRights, atRest}
+var transitionKinds = []string{transitionPublished, transitionSlotRefilled, transitionConfirmed, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency, transitionRolledBack, transitionRevokePostponed, transitionScheduledRevoke, transitionManualRevoke, transitionRemoved, transitionMailExpiry, transitionNone}
 
 // stepKind is the kind of a step of the schedule.
-func stepKind(step string, slots bool) string {
+func transitionForStep(step string, usesSlots bool) string {
 	switch step {
 	case "publish":
-		if slots {
-			return refilled
+		if usesSlots {
+			return transitionSlotRefilled
 		}
-		return published
+		return transitionPublished
 	case "confirm":
-		return confirmed
+		return transitionConfirmed
 	case "activate":
-		return activated
+		return transitionScheduledSwitch
 	case "revoke":
-		return revoked
+		return transitionScheduledRevoke
 	case "remove":
-		return removed
+		return transitionRemoved
 	}
 	return ""
 }
 
 // counts are what the checks at one kind of transition came to.
-type counts struct {
-	seen          int // of all domains
-	before, after int // checks of mail from before it, and from after it
-	activations   int // that were held against the caches
-	failed, early int
-	excused       int // of keys that were revoked by request
+type transitionStats struct {
+	events                    int // of all domains
+	checksBefore, checksAfter int // checks of mail from before it, and from after it
+	activations               int // that were held against the caches
+	failed, early             int
+	expectedFailures          int // of keys that were revoked by request
 }
 
 // life is a run in which keys live fast: a cluster whose time is scaled, rotating
 // by schedule, by hand and in emergencies while it is hurt, and receivers that
 // verify what signers sign.
-type life struct {
-	w         *world
-	clock     *scaled
-	out       io.Writer
-	caches    [nodeCount]*cache
-	queue     *queue
-	customers *customersDNS
-	watched   map[string]*subject // by ID
-	all       []*subject
+type lifecycleTest struct {
+	cluster        *testCluster
+	clock          *scaledClock
+	out            io.Writer
+	caches         [numNodes]*worstCaseCache
+	queue          *checkQueue
+	customers      *fakeDNS
+	watchedByID    map[string]*watchedDomain // by ID
+	watchedDomains []*watchedDomain
 
-	mu         sync.Mutex // guards what follows
-	random     *rand.Rand
-	table      map[string]*counts
-	missed     map[string]int
-	faults     map[string]int
-	requests   map[string]int
-	complaints int
-	seq        uint64 // the last change that was taken
-	rotations  int
-	standbys   map[string]standby // by domain and selector, unless they have signed
-	signed     map[string]bool    // those that have
-	done       chan struct{}      // closed once there were enough rotations
-	target     int
-	calm       time.Time // since when the cluster is left alone; zero: it is not
-	dns        dnsCounts
-	awaited    int // answers to signers that the next DNS checks have to change
+	mu               sync.Mutex // guards what follows
+	random           *rand.Rand
+	stats            map[string]*transitionStats
+	skippedChecks    map[string]int
+	faults           map[string]int
+	requests         map[string]int
+	numProblems      int
+	lastSeq          uint64 // the last change that was taken
+	rotations        int
+	standbys         map[string]standbyInfo // by domain and selector, unless they have signed
+	activatedKeys    map[string]bool        // those that have
+	done             chan struct{}          // closed once there were enough rotations
+	targetRotations  int
+	faultFreeSince   time.Time // since when the cluster is left alone; zero: it is not
+	dnsStats         customerDNSStats
+	awaitingDNSCheck int // answers to signers that the next DNS checks have to change
 }
 
 // standby is what the audit says of a key that did not sign yet.
-type standby struct {
-	fresh       bool // its name was never known before
-	slots       bool
+type standbyInfo struct {
+	isInitial   bool // its name was never known before
+	usesSlots   bool
 	confirmedAt time.Time
 }
 
-func (l *life) count(kind string, f func(*counts)) {
+func (l *lifecycleTest) updateStats(kind string, f func(*transitionStats)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c := l.table[kind]
+	c := l.stats[kind]
 	if c == nil {
-		c = &counts{}
-		l.table[kind] = c
+		c = &transitionStats{}
+		l.stats[kind] = c
 	}
 	f(c)
 }
 
-func (l *life) complain(format string, args ...any) {
+func (l *lifecycleTest) reportProblem(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.complainLocked(format, args...)
+	l.reportProblemLocked(format, args...)
 }
 
 // complainLocked is complain with mu held. What goes wrong goes wrong again and again: the
 // first times are enough to look for it.
-func (l *life) complainLocked(format string, args ...any) {
-	if l.complaints++; l.complaints <= 30 {
+func (l *lifecycleTest) reportProblemLocked(format string, args ...any) {
+	if l.numProblems++; l.numProblems <= 30 {
 		fmt.Fprintf(l.out, "  "+format+"\n", args...)
 	}
 }
 
 // miss counts what could not be checked.
-func (l *life) miss(what string) {
+func (l *lifecycleTest) countSkippedCheck(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.missed[what]++
+	l.skippedChecks[reason]++
 }
 
-func (l *life) intN(n int) int {
+func (l *lifecycleTest) intN(n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.random.IntN(n)
 }
 
-func (l *life) anyNode() *node { return l.w.nodes[l.intN(nodeCount)] }
+func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.intN(numNodes)] }
 
 // domain reads a domain from any node.
-func (l *life) domain(ctx context.Context, token string) (*domainView, error) {
+func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	r, err := l.w.request(ctx, l.anyNode(), http.MethodGet, "/v1/domains/"+token+"?keys=true", nil, nil)
+	r, err := l.cluster.request(ctx, l.randomNode(), http.MethodGet, "/v1/domains/"+id+"?keys=true", nil, nil)
 	if err != nil {
 		return nil, err
 	}
 	if r.status != http.StatusOK {
 		return nil, fmt.Errorf("%d: %s", r.status, r.body)
 	}
-	v := new(domainView)
+	v := new(apiDomain)
 	return v, json.Unmarshal(r.body, v)
 }
 
 // setUp makes the pools, and the domains over half a period, so that they do not all
 // rotate at once for ever.
-func (l *life) setUp(ctx context.Context, domains, watched int) error {
-	n := l.w.nodes[0]
+func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
+	n := l.cluster.nodes[0]
 	for _, s := range []struct {
 		method, path string
 		body         any
 	}{
 		{"PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false, "brand": "k"}},
-		{"PUT", "/v1/servers/ns1?force=true", map[string]any{"addresses": []string{address(1), address(2), address(3)}}},
+		{"PUT", "/v1/servers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
 		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
 	} {
-		if err := l.w.must(ctx, n, s.method, s.path, s.body, nil); err != nil {
+		if err := l.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {
 			return err
 		}
 	}
-	for _, p := range lifePools {
-		p.dkim["period"], p.dkim["signer_hold"], p.dkim["retire_min"] = p.period.String(), signerHold.String(), retireMin.String()
+	for _, p := range lifecyclePools {
+		p.dkim["period"], p.dkim["signer_hold"], p.dkim["retire_min"] = p.period.String(), signerHoldDuration.String(), minRetireDuration.String()
 		p.dkim["revoked_for"], p.dkim["quiet"] = "24h", "24h"
-		if err := l.w.must(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, map[string]any{"dkim": p.dkim}, nil); err != nil {
+		if err := l.cluster.retryRequest(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, map[string]any{"dkim": p.dkim}, nil); err != nil {
 			return err
 		}
 	}
-	var deck []int
-	for i, p := range lifePools {
-		for range p.share {
-			deck = append(deck, i)
+	var weighted []int
+	for i, p := range lifecyclePools {
+		for range p.weight {
+			weighted = append(weighted, i)
 		}
 	}
 	var wg sync.WaitGroup
 	errs := make(chan error, domains)
-	began, spread := time.Now(), l.clock.real(lifePools[0].period/2)
+	start, spread := time.Now(), l.clock.realDuration(lifecyclePools[0].period/2)
 	for i := range domains {
-		pool := lifePools[deck[l.intN(len(deck))]]
-		pause(ctx, time.Until(began.Add(spread*time.Duration(i)/time.Duration(domains))))
+		pool := lifecyclePools[weighted[l.intN(len(weighted))]]
+		sleep(ctx, time.Until(start.Add(spread*time.Duration(i)/time.Duration(domains))))
 		nth := i * watched / domains
-		wg.Go(func() { errs <- l.claim(ctx, i, pool.name, pool.slots, nth != (i+1)*watched/domains, nth%4 == 0) })
+		wg.Go(func() {
+			errs <- l.addDomain(ctx, i, pool.name, pool.usesSlots, nth != (i+1)*watched/domains, nth%4 == 0)
+		})
 	}
 	wg.Wait()
 	close(errs)
@@ -228,49 +230,49 @@ func (l *life) setUp(ctx context.Context, domains, watched int) error {
 	return ctx.Err()
 }
 
-func (l *life) claim(ctx context.Context, i int, pool string, slots, watched, emergencies bool) error {
-	name, mode := "send."+customerZone(i), "delegated"
-	if slots {
-		name, mode = customerZone(i), "cname"
+func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesSlots, watched, allowRevocation bool) error {
+	name, mode := "send."+customerZoneName(i), "delegated"
+	if usesSlots {
+		name, mode = customerZoneName(i), "cname"
 	}
 	name = strings.TrimSuffix(name, ".")
-	n := l.w.nodes[i%nodeCount]
-	var v domainView
-	if err := l.w.must(ctx, n, http.MethodPost, "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
+	n := l.cluster.nodes[i%numNodes]
+	var v apiDomain
+	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
 		return err
 	}
-	customer, err := l.customers.add(i, v.Records)
+	customer, err := l.customers.addCustomer(i, v.Records)
 	if err != nil {
 		return err
 	}
-	if err := l.prove(ctx, n, &v); err != nil {
+	if err := l.verifyNewDomain(ctx, n, &v); err != nil {
 		return err
 	}
-	s := &subject{
-		name: name, id: v.ID, slots: slots, emergencies: emergencies, customer: customer,
-		mail: map[string]mail{}, checked: map[string]bool{}, pre: map[string]bool{}, excused: map[string]bool{},
-		first: map[uint32]bool{},
+	d := &watchedDomain{
+		name: name, id: v.ID, usesSlots: usesSlots, allowRevocation: allowRevocation, customer: customer,
+		mailByKey: map[string]signedMail{}, checkedActivations: map[string]bool{}, scheduledChecks: map[string]bool{}, maybeRevoked: map[string]bool{},
+		initialKeys: map[uint32]bool{},
 	}
 	l.mu.Lock()
 	for _, k := range v.Keys {
 		if k.Stage == "active" {
-			s.first[k.ID] = true
-			l.signed[v.ID+k.Selector] = true
+			d.initialKeys[k.ID] = true
+			l.activatedKeys[v.ID+k.Selector] = true
 		}
 	}
 	if watched {
-		l.watched[v.ID] = s
-		l.all = append(l.all, s)
+		l.watchedByID[v.ID] = d
+		l.watchedDomains = append(l.watchedDomains, d)
 	}
 	l.mu.Unlock()
 	if watched {
-		l.queue.add(time.Now(), s, atRest, false)
+		l.queue.add(time.Now(), d, transitionNone, false)
 	}
 	return nil
 }
 
 // change is an event of the cluster, as far as it is about keys.
-type change struct {
+type keyEvent struct {
 	Seq      uint64    `json:"seq"`
 	Time     time.Time `json:"time"`
 	Type     string    `json:"type"`
@@ -285,46 +287,46 @@ type change struct {
 
 // follow takes the changes from a node as they happen. All nodes are followed at
 // once: whoever is cut off tells late.
-func (l *life) follow(ctx context.Context, n *node) {
+func (l *lifecycleTest) followEvents(ctx context.Context, n *node) {
 	for ctx.Err() == nil {
-		if err := l.stream(ctx, n); err != nil {
-			pause(ctx, 50*time.Millisecond)
+		if err := l.readEventStream(ctx, n); err != nil {
+			sleep(ctx, 50*time.Millisecond)
 		}
 	}
 }
 
-func (l *life) stream(ctx context.Context, n *node) error {
+func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 	l.mu.Lock()
-	after := l.seq
+	after := l.lastSeq
 	l.mu.Unlock()
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/v1/events?after=%d", n.url(), after), nil)
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/v1/events?after=%d", n.apiURL(), after), nil)
 	if err != nil {
 		return err
 	}
-	r.Header.Set("Authorization", "Bearer "+l.w.token)
-	got, err := l.w.client[n.i-1].Do(r)
+	r.Header.Set("Authorization", "Bearer "+l.cluster.token)
+	resp, err := l.cluster.httpClients[n.num-1].Do(r)
 	if err != nil {
 		return err
 	}
-	defer got.Body.Close()
-	if got.StatusCode != http.StatusOK {
-		return errors.New(got.Status)
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return errors.New(resp.Status)
 	}
-	for s := bufio.NewScanner(got.Body); s.Scan(); {
+	for s := bufio.NewScanner(resp.Body); s.Scan(); {
 		data, ok := strings.CutPrefix(s.Text(), "data:")
 		if !ok {
 			continue
 		}
-		var c change
-		if err := json.Unmarshal([]byte(data), &c); err != nil {
+		var e keyEvent
+		if err := json.Unmarshal([]byte(data), &e); err != nil {
 			return err
 		}
-		if kind := l.take(&c); kind != "" {
+		if kind := l.handleEvent(&e); kind != "" {
 			l.mu.Lock()
-			s := l.watched[c.DomainID]
+			d := l.watchedByID[e.DomainID]
 			l.mu.Unlock()
-			if s != nil {
-				l.queue.add(time.Now(), s, kind, false)
+			if d != nil {
+				l.queue.add(time.Now(), d, kind, false)
 			}
 		}
 	}
@@ -332,58 +334,58 @@ func (l *life) stream(ctx context.Context, n *node) error {
 }
 
 // take counts a change that is new, and says of which kind it is; empty: of none.
-func (l *life) take(c *change) (kind string) {
+func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c.Seq <= l.seq {
+	if e.Seq <= l.lastSeq {
 		return ""
 	}
-	l.seq = c.Seq
-	id, slots := c.DomainID+c.Data.Selector, strings.HasPrefix(c.Data.Selector, "k")
-	manual := c.Actor != "rotator"
-	switch c.Type {
+	l.lastSeq = e.Seq
+	id, usesSlots := e.DomainID+e.Data.Selector, strings.HasPrefix(e.Data.Selector, "k")
+	manual := e.Actor != "rotator"
+	switch e.Type {
 	case "key.published":
-		if kind = published; slots {
-			kind = refilled
+		if kind = transitionPublished; usesSlots {
+			kind = transitionSlotRefilled
 		}
-		l.standbys[id] = standby{slots: slots}
-		delete(l.signed, id)
+		l.standbys[id] = standbyInfo{usesSlots: usesSlots}
+		delete(l.activatedKeys, id)
 	case "key.confirmed":
-		kind = confirmed
-		b, known := l.standbys[id]
-		b.fresh, b.slots, b.confirmedAt = !known, slots, c.Time
-		l.standbys[id] = b
+		kind = transitionConfirmed
+		standby, known := l.standbys[id]
+		standby.isInitial, standby.usesSlots, standby.confirmedAt = !known, usesSlots, e.Time
+		l.standbys[id] = standby
 	case "key.replacing":
-		if c.Data.Emergency {
-			kind = emergency
+		if e.Data.Emergency {
+			kind = transitionEmergency
 		}
 	case "key.activated":
-		kind = l.activates(c, id, manual)
+		kind = l.checkActivationEvent(e, id, manual)
 	case "key.retired":
-		if c.Data.RetiredUntil != "" && !manual {
-			kind = putOff
+		if e.Data.RetiredUntil != "" && !manual {
+			kind = transitionRevokePostponed
 		}
 	case "key.revoked":
 		switch {
 		case !manual:
-			kind = revoked
-		case !c.Data.Emergency:
-			kind = onRequest
+			kind = transitionScheduledRevoke
+		case !e.Data.Emergency:
+			kind = transitionManualRevoke
 		}
 	case "key.removed":
-		kind = removed
+		kind = transitionRemoved
 	case "key.needs_record":
-		l.dns.held++
+		l.dnsStats.rotationsHeld++
 	}
 	if kind == "" {
 		return ""
 	}
-	if l.table[kind] == nil {
-		l.table[kind] = &counts{}
+	if l.stats[kind] == nil {
+		l.stats[kind] = &transitionStats{}
 	}
-	l.table[kind].seen++
-	if l.rotations >= l.target && l.target > 0 {
-		l.target = 0
+	l.stats[kind].events++
+	if l.rotations >= l.targetRotations && l.targetRotations > 0 {
+		l.targetRotations = 0
 		close(l.done)
 	}
 	return kind
@@ -391,76 +393,76 @@ func (l *life) take(c *change) (kind string) {
 
 // activates holds an activation of any domain against its standby's confirmation
 // and what caches may have held then; mu is held.
-func (l *life) activates(c *change, id string, manual bool) string {
-	if l.signed[id] && !c.Data.Emergency { // an emergency may put a new key in the place of the stolen one
-		return rolledBack
+func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool) string {
+	if l.activatedKeys[id] && !e.Data.Emergency { // an emergency may put a new key in the place of the stolen one
+		return transitionRolledBack
 	}
 	l.rotations++
-	kind := activated
+	kind := transitionScheduledSwitch
 	if manual {
-		kind = byHand
+		kind = transitionManualSwitch
 	}
-	if c.Data.Emergency {
-		kind = emergency
+	if e.Data.Emergency {
+		kind = transitionEmergency
 	}
-	b, known := l.standbys[id]
+	standby, known := l.standbys[id]
 	if !known {
 		return kind // it was published before anybody followed
 	}
-	ready := b.confirmedAt
+	ready := standby.confirmedAt
 	switch {
-	case b.fresh:
-	case b.slots:
+	case standby.isInitial:
+	case standby.usesSlots:
 		ready = ready.Add(time.Hour) // the TTL of a key that signed there before
 	default:
 		ready = ready.Add(300 * time.Second) // of its absence
 	}
-	if b.confirmedAt.IsZero() || c.Time.Before(ready) {
-		if l.table[kind] == nil {
-			l.table[kind] = &counts{}
+	if standby.confirmedAt.IsZero() || e.Time.Before(ready) {
+		if l.stats[kind] == nil {
+			l.stats[kind] = &transitionStats{}
 		}
-		l.table[kind].early++
-		l.complainLocked("%s of %s activated at %s, confirmed at %s", c.Data.Selector, c.DomainID, c.Time, b.confirmedAt)
+		l.stats[kind].early++
+		l.reportProblemLocked("%s of %s activated at %s, confirmed at %s", e.Data.Selector, e.DomainID, e.Time, standby.confirmedAt)
 	}
 	delete(l.standbys, id)
-	l.signed[id] = true
+	l.activatedKeys[id] = true
 	return kind
 }
 
 // poll asks the caches for standbys that are not confirmed: while a node does not
 // know them a cache holds that they are not there.
-func (l *life) poll(ctx context.Context) {
-	const most = 16
+func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
+	const maxNames = 16
 	for ctx.Err() == nil {
 		var names []string
 		l.mu.Lock()
-		all := l.all
+		domains := l.watchedDomains
 		l.mu.Unlock()
-		for _, s := range all {
-			if s.mu.TryLock() {
-				names = append(names, s.unseen...)
-				s.mu.Unlock()
+		for _, d := range domains {
+			if d.mu.TryLock() {
+				names = append(names, d.unconfirmedNames...)
+				d.mu.Unlock()
 			}
-			if len(names) >= most {
+			if len(names) >= maxNames {
 				break
 			}
 		}
 		for _, name := range names {
 			for _, c := range l.caches {
-				_, _ = c.ask(name)
+				_, _ = c.refresh(name)
 			}
 		}
-		pause(ctx, 40*time.Millisecond)
+		sleep(ctx, 40*time.Millisecond)
 	}
 }
 
 // startLife starts a cluster for a run in scaled time.
-func startLife(ctx context.Context, o options, out io.Writer) (*life, error) {
+func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecycleTest, error) {
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return nil, err
 	}
-	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.primes()))
-	if err := writePrimes(primes, o.primes()); err != nil {
+	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.numPrimes()))
+	if err := writePrimes(primes, o.numPrimes()); err != nil {
 		return nil, fmt.Errorf("making primes: %w", err)
 	}
 	dir := filepath.Join(o.dir, "life")
@@ -470,19 +472,19 @@ func startLife(ctx context.Context, o options, out io.Writer) (*life, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	l := &life{
-		clock: startTime(o.factor), out: out, queue: newQueue(), watched: map[string]*subject{},
-		random: rand.New(rand.NewPCG(o.seed, 3)), table: map[string]*counts{}, missed: map[string]int{}, faults: map[string]int{},
-		requests: map[string]int{}, standbys: map[string]standby{}, signed: map[string]bool{}, done: make(chan struct{}),
+	l := &lifecycleTest{
+		clock: newScaledClock(o.clockScale), out: out, queue: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
+		random: rand.New(rand.NewPCG(o.seed, 3)), stats: map[string]*transitionStats{}, skippedChecks: map[string]int{}, faults: map[string]int{},
+		requests: map[string]int{}, standbys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}, done: make(chan struct{}),
 	}
 	for i := range l.caches {
-		l.caches[i] = &cache{node: i + 1, clock: l.clock, held: map[string][]held{}}
+		l.caches[i] = &worstCaseCache{node: i + 1, clock: l.clock, entries: map[string][]cacheEntry{}}
 	}
 	var err error
-	if l.customers, err = startCustomers(l.clock); err != nil {
+	if l.customers, err = startFakeDNS(l.clock); err != nil {
 		return l, fmt.Errorf("starting the customers' DNS: %w", err)
 	}
-	w, err := newWorld(ctx, dir, o.binary, true, l.clock.now, l.clock.env(), "AUTHD_LAB_PRIMES="+primes)
-	l.w = w
+	tc, err := startCluster(ctx, dir, o.binary, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)
+	l.cluster = tc
 	return l, err
 }

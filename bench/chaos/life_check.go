@@ -20,7 +20,7 @@ import (
 )
 
 // keyView is a key as the API shows it.
-type keyView struct {
+type apiKey struct {
 	ID          uint32     `json:"id"`
 	Selector    string     `json:"selector"`
 	Stage       string     `json:"stage"`
@@ -33,78 +33,78 @@ type keyView struct {
 }
 
 // domainView is a domain as the API shows it.
-type domainView struct {
-	ID      string       `json:"id"`
-	State   string       `json:"state"`
-	Keys    []keyView    `json:"keys"`
-	Records []recordView `json:"records"`
+type apiDomain struct {
+	ID      string      `json:"id"`
+	State   string      `json:"state"`
+	Keys    []apiKey    `json:"keys"`
+	Records []apiRecord `json:"records"`
 }
 
 // recordView is a record that the customer has to add.
-type recordView struct {
+type apiRecord struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
 	Value string `json:"value"`
 }
 
 // owner returns the record's fully qualified name.
-func (r recordView) owner() string { return fqdn(r.Name) }
+func (r apiRecord) owner() string { return fqdn(r.Name) }
 
 // mail is a signed message with the right to verify for a time.
-type mail struct {
+type signedMail struct {
 	selector, public string // the p= of the key
 	text             []byte
-	fetched          time.Time // when its key was asked for
-	until            time.Time // how long it has to verify
-	last             bool      // its last check was made
+	keyFetchedAt     time.Time // when its key was asked for
+	validUntil       time.Time // how long it has to verify
+	finalCheckDone   bool      // its last check was made
 	unverifiable     bool      // as the node said that gave the key
 }
 
 // subject is a domain that is watched.
-type subject struct {
-	name, id    string
-	slots       bool
-	customer    *customer
-	emergencies bool            // its keys may be revoked by request
-	first       map[uint32]bool // keys that signed from the first second: no standby before them
+type watchedDomain struct {
+	name, id        string
+	usesSlots       bool
+	customer        *customerZone
+	allowRevocation bool            // its keys may be revoked by request
+	initialKeys     map[uint32]bool // keys that signed from the first second: no standby before them
 
-	mu      sync.Mutex        // one visit at a time; guards what follows
-	targets map[string]string // where the customer's CNAMEs point
-	mail    map[string]mail   // by the key's p=: the latest
-	checked map[string]bool   // activations that were checked
-	pre     map[string]bool   // visits before a step that were planned
-	names   []string          // of its keys
-	unseen  []string          // names of standbys that are not confirmed
-	excused map[string]bool   // p= of keys that a request of ours may have revoked
-	signs   string            // the first selector that signers got last
+	mu                 sync.Mutex            // one visit at a time; guards what follows
+	cnameTargets       map[string]string     // where the customer's CNAMEs point
+	mailByKey          map[string]signedMail // by the key's p=: the latest
+	checkedActivations map[string]bool       // activations that were checked
+	scheduledChecks    map[string]bool       // visits before a step that were planned
+	keyNames           []string              // of its keys
+	unconfirmedNames   []string              // names of standbys that are not confirmed
+	maybeRevoked       map[string]bool       // p= of keys that a request of ours may have revoked
+	lastSelector       string                // the first selector that signers got last
 }
 
 // dnsName is where a receiver finds a selector's record: the customer's name,
 // after the customer's CNAME.
-func (s *subject) dnsName(selector string) string {
-	name := selector + "._domainkey." + s.name + "."
-	if target, ok := s.targets[name]; ok {
+func (wd *watchedDomain) keyRecordName(selector string) string {
+	name := selector + "._domainkey." + wd.name + "."
+	if target, ok := wd.cnameTargets[name]; ok {
 		return target
 	}
 	return name
 }
 
 // see takes what the API says of the domain's names.
-func (s *subject) see(v *domainView) {
-	if s.slots && len(s.targets) == 0 {
-		s.targets = map[string]string{}
+func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
+	if wd.usesSlots && len(wd.cnameTargets) == 0 {
+		wd.cnameTargets = map[string]string{}
 		for _, r := range v.Records {
 			if r.Type == "CNAME" {
-				s.targets[r.owner()] = fqdn(r.Value)
+				wd.cnameTargets[r.owner()] = fqdn(r.Value)
 			}
 		}
 	}
-	s.names, s.unseen = s.names[:0], nil
+	wd.keyNames, wd.unconfirmedNames = wd.keyNames[:0], nil
 	for _, k := range v.Keys {
-		name := s.dnsName(k.Selector)
-		s.names = append(s.names, name)
+		name := wd.keyRecordName(k.Selector)
+		wd.keyNames = append(wd.keyNames, name)
 		if k.Stage == "standby" && k.ReadyAt == nil {
-			s.unseen = append(s.unseen, name)
+			wd.unconfirmedNames = append(wd.unconfirmedNames, name)
 		}
 	}
 }
@@ -112,61 +112,61 @@ func (s *subject) see(v *domainView) {
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 // pOf is the p= of a TXT payload.
-func pOf(payload string) string {
+func publicKeyTag(payload string) string {
 	_, p, _ := strings.Cut(payload, "p=")
 	return p
 }
 
 // visit checks a domain because of a transition: mail from before it has to
 // verify, and mail that is signed now. before: the transition is yet to come.
-func (l *life) visit(ctx context.Context, s *subject, kind string, before bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if kind == endOfRights {
-		l.lastChecks(s)
+func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind string, before bool) {
+	wd.mu.Lock()
+	defer wd.mu.Unlock()
+	if kind == transitionMailExpiry {
+		l.checkExpiringMail(wd)
 		return
 	}
-	v, err := l.domain(ctx, s.id)
+	v, err := l.fetchDomain(ctx, wd.id)
 	if err == nil {
-		s.see(v)
+		wd.updateKeyNames(v)
 		for _, k := range v.Keys {
-			l.activation(s, &k, kind)
+			l.checkActivation(wd, &k, kind)
 		}
 	} else {
-		l.miss("a domain could not be read")
+		l.countSkippedCheck("a domain could not be read")
 	}
-	for _, name := range s.names {
+	for _, name := range wd.keyNames {
 		for _, c := range l.caches {
-			_, _ = c.ask(name) // so that it has what it can hold against us later
+			_, _ = c.refresh(name) // so that it has what it can hold against us later
 		}
 	}
-	l.lastChecks(s)
-	for _, m := range s.mail {
-		l.verify(s, m, kind, true)
+	l.checkExpiringMail(wd)
+	for _, m := range wd.mailByKey {
+		l.verifyEverywhere(wd, m, kind, true)
 	}
-	for _, m := range l.sign(ctx, s, kind) {
-		l.verify(s, m, kind, before)
-		if old, ok := s.mail[m.public]; !ok || old.unverifiable || !m.unverifiable {
-			s.mail[m.public] = m
+	for _, m := range l.signWithActiveKeys(ctx, wd, kind) {
+		l.verifyEverywhere(wd, m, kind, before)
+		if old, ok := wd.mailByKey[m.public]; !ok || old.unverifiable || !m.unverifiable {
+			wd.mailByKey[m.public] = m
 		}
 	}
-	l.plan(s, v)
+	l.scheduleChecks(wd, v)
 }
 
 // lastChecks verifies mail whose rights end, and lets go of what has none; s.mu is
 // held.
-func (l *life) lastChecks(s *subject) {
-	for p, m := range s.mail {
-		switch left := l.clock.until(m.until); {
-		case left <= 0:
-			if !m.last {
-				l.miss("mails whose rights ended before the last check came")
+func (l *lifecycleTest) checkExpiringMail(wd *watchedDomain) {
+	for p, m := range wd.mailByKey {
+		switch remaining := l.clock.realTimeUntil(m.validUntil); {
+		case remaining <= 0:
+			if !m.finalCheckDone {
+				l.countSkippedCheck("mails whose rights ended before the last check came")
 			}
-			delete(s.mail, p)
-		case left < 2*lastCheck && !m.last:
-			l.verify(s, m, endOfRights, true)
-			m.last = true
-			s.mail[p] = m
+			delete(wd.mailByKey, p)
+		case remaining < 2*finalCheckLead && !m.finalCheckDone:
+			l.verifyEverywhere(wd, m, transitionMailExpiry, true)
+			m.finalCheckDone = true
+			wd.mailByKey[p] = m
 		}
 	}
 }
@@ -175,20 +175,20 @@ func (l *life) lastChecks(s *subject) {
 // time, in our seconds, and preVisit how long before a step is due the domain is
 // visited.
 const (
-	lastCheck = 150 * time.Millisecond
-	preVisit  = 120 * time.Millisecond
-	restVisit = 10 * time.Second
+	finalCheckLead    = 150 * time.Millisecond
+	preStepCheckLead  = 120 * time.Millisecond
+	idleCheckInterval = 10 * time.Second
 )
 
 // plan plans the next visits; s.mu is held.
-func (l *life) plan(s *subject, v *domainView) {
+func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 	now := time.Now()
-	l.queue.add(now.Add(restVisit), s, atRest, false)
-	for p, m := range s.mail {
-		id := fmt.Sprint("end", p, m.until.UnixNano())
-		if d := l.clock.until(m.until) - lastCheck; d < restVisit && !s.pre[id] {
-			s.pre[id] = true
-			l.queue.add(now.Add(d), s, endOfRights, true)
+	l.queue.add(now.Add(idleCheckInterval), wd, transitionNone, false)
+	for p, m := range wd.mailByKey {
+		id := fmt.Sprint("end", p, m.validUntil.UnixNano())
+		if d := l.clock.realTimeUntil(m.validUntil) - finalCheckLead; d < idleCheckInterval && !wd.scheduledChecks[id] {
+			wd.scheduledChecks[id] = true
+			l.queue.add(now.Add(d), wd, transitionMailExpiry, true)
 		}
 	}
 	if v == nil {
@@ -199,41 +199,41 @@ func (l *life) plan(s *subject, v *domainView) {
 			continue
 		}
 		id := fmt.Sprint(k.ID, k.Next, k.DueAt.Unix())
-		if d := l.clock.until(*k.DueAt) - preVisit; d > 0 && d < restVisit && !s.pre[id] {
-			s.pre[id] = true
-			l.queue.add(now.Add(d), s, stepKind(k.Next, s.slots), true)
+		if d := l.clock.realTimeUntil(*k.DueAt) - preStepCheckLead; d > 0 && d < idleCheckInterval && !wd.scheduledChecks[id] {
+			wd.scheduledChecks[id] = true
+			l.queue.add(now.Add(d), wd, transitionForStep(k.Next, wd.usesSlots), true)
 		}
 	}
 }
 
 // activation holds an activation against what the key's standby waited for, and
 // against what the caches replied at that very moment.
-func (l *life) activation(s *subject, k *keyView, kind string) {
+func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind string) {
 	if k.Stage != "active" || k.ActivatedAt == nil {
 		return
 	}
 	id := fmt.Sprint(k.ID, k.ActivatedAt.Unix())
-	if s.checked[id] {
+	if wd.checkedActivations[id] {
 		return
 	}
-	s.checked[id] = true
-	if s.slots && s.emergencies && k.CreatedAt.Equal(*k.ActivatedAt) {
+	wd.checkedActivations[id] = true
+	if wd.usesSlots && wd.allowRevocation && k.CreatedAt.Equal(*k.ActivatedAt) {
 		return // receivers find no other slot, so the key took the place of a stolen one: it is unverifiable for a while
 	}
 	// When the customer's records change, so does the time from when on a key is ready. With CNAMEs, each DNS check may change it, also one right
 	// after the activation. Then the audit alone says whether it was early: see activates.
-	early := !s.slots && !s.first[k.ID] && !l.customers.touched(s.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
+	early := !wd.usesSlots && !wd.initialKeys[k.ID] && !l.customers.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
 	if early {
-		l.complain("%s: %s is active since %s, its standby ready at %v", s.name, k.Selector, k.ActivatedAt, k.ReadyAt)
+		l.reportProblem("%s: %s is active since %s, its standby ready at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
 	}
 	for i, c := range l.caches {
-		text, ok := c.reply(s.dnsName(k.Selector), *k.ActivatedAt)
+		text, ok := c.answerAt(wd.keyRecordName(k.Selector), *k.ActivatedAt)
 		if ok && text != k.Public {
 			early = true
-			l.complain("%s: %s is active since %s, when the cache of node-%d still had another record: %s", s.name, k.Selector, k.ActivatedAt, i+1, c.describe(s.dnsName(k.Selector)))
+			l.reportProblem("%s: %s is active since %s, when the cache of node-%d still had another record: %s", wd.name, k.Selector, k.ActivatedAt, i+1, c.describe(wd.keyRecordName(k.Selector)))
 		}
 	}
-	l.count(kind, func(c *counts) {
+	l.updateStats(kind, func(c *transitionStats) {
 		c.activations++
 		if early {
 			c.early++
@@ -242,14 +242,14 @@ func (l *life) activation(s *subject, k *keyView, kind string) {
 }
 
 // sign signs with whatever a node says is active.
-func (l *life) sign(ctx context.Context, s *subject, kind string) (signed []mail) {
-	n := l.anyNode()
+func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomain, kind string) (signed []signedMail) {
+	n := l.randomNode()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	fetched := l.clock.now()
-	r, err := l.w.request(ctx, n, http.MethodGet, "/v1/dkim/"+s.name, nil, nil)
+	keyFetchedAt := l.clock.now()
+	r, err := l.cluster.request(ctx, n, http.MethodGet, "/v1/dkim/"+wd.name, nil, nil)
 	if err != nil || r.status != http.StatusOK {
-		l.miss("a signer got no answer")
+		l.countSkippedCheck("a signer got no answer")
 		return nil
 	}
 	var doc struct {
@@ -263,31 +263,31 @@ func (l *life) sign(ctx context.Context, s *subject, kind string) (signed []mail
 		} `json:"data"`
 	}
 	err = json.Unmarshal(r.body, &doc)
-	if err == nil && len(doc.Data.Selectors) == 0 && l.mayBeLost(s.customer) {
+	if err == nil && len(doc.Data.Selectors) == 0 && l.mayBeLost(wd.customer) {
 		return nil
 	}
 	if err != nil || len(doc.Data.Selectors) == 0 {
-		l.complain("%s gives no key to sign for %s with: %s", n.id(), s.name, r.body)
-		l.count(kind, func(c *counts) { c.failed++ })
+		l.reportProblem("%s gives no key to sign for %s with: %s", n.id(), wd.name, r.body)
+		l.updateStats(kind, func(c *transitionStats) { c.failed++ })
 		return nil
 	}
 	var selectors []string
 	for _, k := range doc.Data.Selectors {
 		selectors = append(selectors, k.Selector)
-		m := mail{selector: k.Selector, public: k.Public, fetched: fetched, until: fetched.Add(signerHold + retireMin), unverifiable: doc.Data.Unverifiable}
-		if m.text, err = signed1(s.name, k.Selector, k.Key); err != nil {
-			l.complain("%s: signing with %s from %s: %v", s.name, k.Selector, n.id(), err)
-			l.count(kind, func(c *counts) { c.failed++ })
+		m := signedMail{selector: k.Selector, public: k.Public, keyFetchedAt: keyFetchedAt, validUntil: keyFetchedAt.Add(signerHoldDuration + minRetireDuration), unverifiable: doc.Data.Unverifiable}
+		if m.text, err = signMessage(wd.name, k.Selector, k.Key); err != nil {
+			l.reportProblem("%s: signing with %s from %s: %v", wd.name, k.Selector, n.id(), err)
+			l.updateStats(kind, func(c *transitionStats) { c.failed++ })
 			continue
 		}
 		signed = append(signed, m)
 	}
-	l.findable(s, n, selectors, doc.Data.Unverifiable, kind)
+	l.checkKeyPublished(wd, n, selectors, doc.Data.Unverifiable, kind)
 	return signed
 }
 
 // signed1 signs a message as a mail server does.
-func signed1(domain, selector, key string) ([]byte, error) {
+func signMessage(domain, selector, key string) ([]byte, error) {
 	var private crypto.Signer
 	if block, _ := pem.Decode([]byte(key)); block != nil {
 		parsed, err := x509.ParsePKCS8PrivateKey(block.Bytes)
@@ -314,51 +314,51 @@ func signed1(domain, selector, key string) ([]byte, error) {
 
 // verify verifies a mail as a receiver does, through every node and through every
 // cache. What nobody answers is no check.
-func (l *life) verify(s *subject, m mail, kind string, before bool) {
-	name := s.dnsName(m.selector)
+func (l *lifecycleTest) verifyEverywhere(wd *watchedDomain, m signedMail, kind string, before bool) {
+	name := wd.keyRecordName(m.selector)
 	for i, c := range l.caches {
-		if !l.clock.now().Before(m.until) {
+		if !l.clock.now().Before(m.validUntil) {
 			return
 		}
-		direct, err := askTXT(c.node, name)
+		direct, err := queryTXT(c.node, name)
 		if err == nil {
-			l.judge(s, m, kind, before, fmt.Sprintf("node-%d", i+1), direct.text)
+			l.verifyAndCount(wd, m, kind, before, fmt.Sprintf("node-%d", i+1), direct.text)
 		}
-		if text, ok := c.get(name); ok {
-			l.judge(s, m, kind, before, fmt.Sprintf("the cache of node-%d", i+1), text)
+		if text, ok := c.lookup(name); ok {
+			l.verifyAndCount(wd, m, kind, before, fmt.Sprintf("the cache of node-%d", i+1), text)
 		}
 	}
 }
 
-func (l *life) judge(s *subject, m mail, kind string, before bool, who, record string) {
-	err := verified(m.text, record)
-	if err != nil && !l.clock.now().Before(m.until) {
+func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind string, before bool, source, record string) {
+	err := verifyDKIM(m.text, record)
+	if err != nil && !l.clock.now().Before(m.validUntil) {
 		return // its rights ended while the question was under way
 	}
-	excused := err != nil && (s.excused[m.public] || m.unverifiable)
-	l.count(kind, func(c *counts) {
+	expected := err != nil && (wd.maybeRevoked[m.public] || m.unverifiable)
+	l.updateStats(kind, func(c *transitionStats) {
 		switch {
-		case excused:
-			c.excused++
+		case expected:
+			c.expectedFailures++
 		case before:
-			c.before++
+			c.checksBefore++
 		default:
-			c.after++
+			c.checksAfter++
 		}
-		if err != nil && !excused {
+		if err != nil && !expected {
 			c.failed++
 		}
 	})
-	if err == nil || excused {
+	if err == nil || expected {
 		return
 	}
-	at := slices.IndexFunc(l.caches[:], func(c *cache) bool { return strings.HasSuffix(who, fmt.Sprint(c.node)) })
-	l.complain("%s (%s): mail of %s signed with %s fails at %s on %s: %v; it answers %.60q; that cache: %s", s.name, s.id, m.fetched.UTC().Format("02T15:04:05"), m.selector,
-		who, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.caches[at].describe(s.dnsName(m.selector)))
+	cacheIndex := slices.IndexFunc(l.caches[:], func(c *worstCaseCache) bool { return strings.HasSuffix(source, fmt.Sprint(c.node)) })
+	l.reportProblem("%s (%s): mail of %s signed with %s fails at %s on %s: %v; it answers %.60q; that cache: %s", wd.name, wd.id, m.keyFetchedAt.UTC().Format("02T15:04:05"), m.selector,
+		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.caches[cacheIndex].describe(wd.keyRecordName(m.selector)))
 }
 
 // verified verifies a message against a key record.
-func verified(message []byte, record string) error {
+func verifyDKIM(message []byte, record string) error {
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
 		LookupTXT: func(string) ([]string, error) {
 			if record == "" {

@@ -18,11 +18,11 @@ func writePrimes(path string, count int) error {
 	lines := make([]string, count)
 	errs := make([]error, 2)
 	var wg sync.WaitGroup
-	for half := range 2 {
+	for worker := range 2 {
 		wg.Go(func() {
-			for i := half; i < count && errs[half] == nil; i += 2 {
-				p, err := prime()
-				errs[half] = err
+			for i := worker; i < count && errs[worker] == nil; i += 2 {
+				p, err := generateRSAPrime()
+				errs[worker] = err
 				lines[i] = p.Text(16)
 			}
 		})
@@ -35,7 +35,7 @@ func writePrimes(path string, count int) error {
 }
 
 // prime is one of 1024 bits that the usual exponent fits.
-func prime() (*big.Int, error) {
+func generateRSAPrime() (*big.Int, error) {
 	for {
 		p, err := rand.Prime(rand.Reader, 1024)
 		if err != nil {

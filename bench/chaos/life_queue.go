@@ -8,48 +8,48 @@ import (
 )
 
 // queue is the visits to come.
-type queue struct {
-	mu    sync.Mutex // guards list and rests
-	list  visits
-	wake  chan struct{}
-	rests map[*subject]time.Time // the next visit at rest
+type checkQueue struct {
+	mu            sync.Mutex // guards list and rests
+	checks        checkHeap
+	wake          chan struct{}
+	nextIdleCheck map[*watchedDomain]time.Time // the next visit at rest
 }
 
-type visit struct {
-	at      time.Time
-	subject *subject
-	kind    string
-	before  bool
+type scheduledCheck struct {
+	at     time.Time
+	domain *watchedDomain
+	kind   string
+	before bool
 }
 
-type visits []visit
+type checkHeap []scheduledCheck
 
-func (v visits) Len() int           { return len(v) }
-func (v visits) Less(i, j int) bool { return v[i].at.Before(v[j].at) }
-func (v visits) Swap(i, j int)      { v[i], v[j] = v[j], v[i] }
-func (v *visits) Push(x any)        { *v = append(*v, x.(visit)) }
-func (v *visits) Pop() any {
-	old := *v
+func (h checkHeap) Len() int           { return len(h) }
+func (h checkHeap) Less(i, j int) bool { return h[i].at.Before(h[j].at) }
+func (h checkHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *checkHeap) Push(x any)        { *h = append(*h, x.(scheduledCheck)) }
+func (h *checkHeap) Pop() any {
+	old := *h
 	x := old[len(old)-1]
-	*v = old[:len(old)-1]
+	*h = old[:len(old)-1]
 	return x
 }
 
-func newQueue() *queue {
-	return &queue{wake: make(chan struct{}, 1), rests: map[*subject]time.Time{}}
+func newCheckQueue() *checkQueue {
+	return &checkQueue{wake: make(chan struct{}, 1), nextIdleCheck: map[*watchedDomain]time.Time{}}
 }
 
 // add plans a visit. One at rest is planned once, until it was made.
-func (q *queue) add(at time.Time, s *subject, kind string, before bool) {
+func (q *checkQueue) add(at time.Time, wd *watchedDomain, kind string, before bool) {
 	q.mu.Lock()
-	if kind == atRest {
-		if planned, ok := q.rests[s]; ok && planned.After(time.Now()) {
+	if kind == transitionNone {
+		if planned, ok := q.nextIdleCheck[wd]; ok && planned.After(time.Now()) {
 			q.mu.Unlock()
 			return
 		}
-		q.rests[s] = at
+		q.nextIdleCheck[wd] = at
 	}
-	heap.Push(&q.list, visit{at, s, kind, before})
+	heap.Push(&q.checks, scheduledCheck{at, wd, kind, before})
 	q.mu.Unlock()
 	select {
 	case q.wake <- struct{}{}:
@@ -58,15 +58,15 @@ func (q *queue) add(at time.Time, s *subject, kind string, before bool) {
 }
 
 // next waits for the next visit that is due.
-func (q *queue) next(ctx context.Context) (v visit, ok bool) {
+func (q *checkQueue) next(ctx context.Context) (check scheduledCheck, ok bool) {
 	for ctx.Err() == nil {
 		q.mu.Lock()
 		wait := time.Second
-		if len(q.list) > 0 {
-			if wait = time.Until(q.list[0].at); wait <= 0 {
-				v = heap.Pop(&q.list).(visit)
+		if len(q.checks) > 0 {
+			if wait = time.Until(q.checks[0].at); wait <= 0 {
+				check = heap.Pop(&q.checks).(scheduledCheck)
 				q.mu.Unlock()
-				return v, true
+				return check, true
 			}
 		}
 		q.mu.Unlock()
@@ -76,5 +76,5 @@ func (q *queue) next(ctx context.Context) (v visit, ok bool) {
 		case <-ctx.Done():
 		}
 	}
-	return v, false
+	return check, false
 }

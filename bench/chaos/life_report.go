@@ -13,166 +13,166 @@ import (
 )
 
 // primes is how many primes the RSA keys of a run are made of.
-func (o *options) primes() int { return min(600, 40+o.life/10) }
+func (o *options) numPrimes() int { return min(600, 40+o.rotations/10) }
 
 // enough is how many checks each kind of transition must have seen, of mail from
 // before it and from after, for a run of so many rotations to prove anything. A
 // short run proves little, and is not held to it.
-func (o *options) enough() int {
-	if o.life < 1000 {
+func (o *options) minChecksPerKind() int {
+	if o.rotations < 1000 {
 		return 0
 	}
-	return min(200, o.life/50)
+	return min(200, o.rotations/50)
 }
 
 // lifeFor runs time fast until there were enough rotations, and says whether every
 // mail verified.
-func lifeFor(ctx context.Context, o options, out io.Writer) (bool, error) {
-	if err := settle(); err != nil {
+func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, error) {
+	if err := mountPrivateRunDir(); err != nil {
 		return false, err
 	}
-	if err := buildNetwork(nodeCount); err != nil {
+	if err := createNetwork(numNodes); err != nil {
 		return false, fmt.Errorf("making the network: %w", err)
 	}
 	if o.seed == 0 {
 		o.seed = mathrand.Uint64N(1 << 40)
 	}
-	l, err := startLife(ctx, o, out)
-	if l != nil && l.w != nil {
-		defer l.w.close()
+	l, err := startLifecycleTest(ctx, o, out)
+	if l != nil && l.cluster != nil {
+		defer l.cluster.close()
 	}
 	if err != nil {
 		return false, fmt.Errorf("starting a cluster: %w", err)
 	}
-	began := time.Now()
+	start := time.Now()
 	err = l.run(ctx, o)
-	text := l.report(o, time.Since(began))
+	text := l.formatReport(o, time.Since(start))
 	fmt.Fprint(out, "\n", text)
-	good := err == nil && l.good(o)
-	if err == nil && o.totals != "" {
-		err = addLife(o.totals, text)
+	passed := err == nil && l.passed(o)
+	if err == nil && o.totalsPath != "" {
+		err = appendLifecycleReport(o.totalsPath, text)
 	}
-	return good, err
+	return passed, err
 }
 
 // run fills the cluster, hurts it and has it checked until there were enough
 // rotations; then it is left alone, and all has to verify once more.
-func (l *life) run(ctx context.Context, o options) error {
-	working, stop := context.WithCancel(ctx)
+func (l *lifecycleTest) run(ctx context.Context, o options) error {
+	workCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	const visitors = 6
-	ended := make(chan error, 1)
-	hands := make(chan struct{}, visitors+nodeCount+3+o.watched)
-	count := 0
-	start := func(f func()) {
-		count++
-		go func() { f(); hands <- struct{}{} }()
+	const numCheckers = 6
+	faultsDone := make(chan error, 1)
+	exited := make(chan struct{}, numCheckers+numNodes+3+o.watched)
+	numGoroutines := 0
+	spawn := func(f func()) {
+		numGoroutines++
+		go func() { f(); exited <- struct{}{} }()
 	}
-	for _, n := range l.w.nodes {
-		start(func() { l.follow(working, n) })
+	for _, n := range l.cluster.nodes {
+		spawn(func() { l.followEvents(workCtx, n) })
 	}
-	for range visitors {
-		start(func() {
-			for v, ok := l.queue.next(working); ok; v, ok = l.queue.next(working) {
-				l.visit(working, v.subject, v.kind, v.before)
+	for range numCheckers {
+		spawn(func() {
+			for check, ok := l.queue.next(workCtx); ok; check, ok = l.queue.next(workCtx) {
+				l.checkDomain(workCtx, check.domain, check.kind, check.before)
 			}
 		})
 	}
-	start(func() { l.poll(working) })
+	spawn(func() { l.pollUnconfirmedKeys(workCtx) })
 	if err := l.setUp(ctx, o.domains, o.watched); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	l.target = l.rotations + o.life // on a busy machine, there may have been enough before any trouble
+	l.targetRotations = l.rotations + o.rotations // on a busy machine, there may have been enough before any trouble
 	l.mu.Unlock()
-	troubled, calm := context.WithCancel(working)
-	defer calm()
-	for i, s := range l.all {
-		start(func() { l.keep(troubled, s.customer, i%carefulCustomers == 0, o.seed+uint64(i)) })
+	faultCtx, stopFaults := context.WithCancel(workCtx)
+	defer stopFaults()
+	for i, wd := range l.watchedDomains {
+		spawn(func() { l.simulateCustomer(faultCtx, wd.customer, i%carelessCustomerRatio == 0, o.seed+uint64(i)) })
 	}
-	l.leave(true)
+	l.setFaultFree(true)
 	for i := range uint64(2) {
-		start(func() { l.operate(troubled, o.seed+i, 300*time.Millisecond) })
+		spawn(func() { l.simulateOperator(faultCtx, o.seed+i, 300*time.Millisecond) })
 	}
-	go func() { ended <- l.trouble(troubled, o.seed) }()
+	go func() { faultsDone <- l.injectFaults(faultCtx, o.seed) }()
 	var err error
-	limit := time.NewTimer(o.limit)
+	timeout := time.NewTimer(o.timeLimit)
 	for tick := time.NewTicker(20 * time.Second); ; {
 		select {
 		case <-l.done:
-		case err = <-ended:
+		case err = <-faultsDone:
 		case <-ctx.Done():
 			err = ctx.Err()
-		case <-limit.C:
-			err = fmt.Errorf("only %d rotations within %s", l.rotations, o.limit)
+		case <-timeout.C:
+			err = fmt.Errorf("only %d rotations within %s", l.rotations, o.timeLimit)
 		case <-tick.C:
-			l.progress()
+			l.printProgress()
 			continue
 		}
 		break
 	}
-	calm()
+	stopFaults()
 	if err != nil {
 		return err
 	}
-	if err := <-ended; err != nil {
+	if err := <-faultsDone; err != nil {
 		return err
 	}
-	if err := l.heal(ctx); err != nil {
+	if err := l.repairCluster(ctx); err != nil {
 		return err
 	}
-	pause(ctx, l.clock.real(l.noticed()))
+	sleep(ctx, l.clock.realDuration(l.detectionTimeout()))
 	stop()
-	for range count {
-		<-hands
+	for range numGoroutines {
+		<-exited
 	}
-	return l.lastVisits(ctx)
+	return l.runFinalChecks(ctx)
 }
 
 // lastVisits visits all domains until the nodes know what is so in the customers' DNS, or until that is overdue.
-func (l *life) lastVisits(ctx context.Context) error {
+func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 	for {
-		l.awaited = 0 // nobody else visits any more
-		for _, s := range l.all {
-			l.visit(ctx, s, atRest, false)
+		l.awaitingDNSCheck = 0 // nobody else visits any more
+		for _, wd := range l.watchedDomains {
+			l.checkDomain(ctx, wd, transitionNone, false)
 		}
-		if l.awaited == 0 || ctx.Err() != nil {
+		if l.awaitingDNSCheck == 0 || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		pause(ctx, time.Second)
+		sleep(ctx, time.Second)
 	}
 }
 
 // heal undoes what was interrupted, and leaves the cluster alone.
-func (l *life) heal(ctx context.Context) error {
-	for _, n := range l.w.nodes {
-		if err := l.w.rejoin(n); err != nil {
+func (l *lifecycleTest) repairCluster(ctx context.Context) error {
+	for _, n := range l.cluster.nodes {
+		if err := l.cluster.reconnect(n); err != nil {
 			return err
 		}
-		if !n.running() {
+		if !n.isRunning() {
 			if err := n.start(); err != nil {
 				return err
 			}
 		}
 	}
-	err := l.w.whole(ctx, recoverLimit)
+	err := l.cluster.waitHealthy(ctx, recoveryTimeout)
 	// A new leader checks all domains at once, and their questions wait in one line for the server of the zone above them.
 	// So the time for the last news is that of all checks together.
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.calm = l.clock.at(time.Now().Add(mostBusy))
+	l.faultFreeSince = l.clock.fromReal(time.Now().Add(maxDNSCheckDuration))
 	return err
 }
 
 // carefulCustomers is how many customers there are for each that leaves a domain without records for days.
-const carefulCustomers = 16
+const carelessCustomerRatio = 16
 
-func (l *life) progress() {
+func (l *lifecycleTest) printProgress() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	checks, failed, early := 0, 0, 0
-	for _, c := range l.table {
-		checks, failed, early = checks+c.before+c.after, failed+c.failed, early+c.early
+	for _, c := range l.stats {
+		checks, failed, early = checks+c.checksBefore+c.checksAfter, failed+c.failed, early+c.early
 	}
 	faults := 0
 	for _, n := range l.faults {
@@ -183,22 +183,22 @@ func (l *life) progress() {
 }
 
 // good says whether nothing failed, and enough was checked.
-func (l *life) good(o options) bool {
-	for _, kind := range kinds {
-		c := l.table[kind]
+func (l *lifecycleTest) passed(o options) bool {
+	for _, kind := range transitionKinds {
+		c := l.stats[kind]
 		if c == nil {
-			c = &counts{}
+			c = &transitionStats{}
 		}
-		if c.before < o.enough() || c.after < o.enough() && kind != endOfRights || c.failed+c.early > 0 {
+		if c.checksBefore < o.minChecksPerKind() || c.checksAfter < o.minChecksPerKind() && kind != transitionMailExpiry || c.failed+c.early > 0 {
 			return false
 		}
 	}
-	return l.rotations >= o.life
+	return l.rotations >= o.rotations
 }
 
 const (
-	lives     = "## A key's whole life\n\n"
-	livesHead = "`LIFE=10000 make chaos` lets time run thousands of times faster for a real cluster of three nodes, until keys\n" +
+	lifecycleHeading      = "## A key's whole life\n\n"
+	lifecycleIntroduction = "`LIFE=10000 make chaos` lets time run thousands of times faster for a real cluster of three nodes, until keys\n" +
 		"have rotated 10,000 times. Keys rotate by schedule, by hand and in emergencies, while nodes are killed and cut\n" +
 		"off. `chaos -life 30 -domains 60 -watched 30 -scale 50000` is the short form, and `make test-all` runs it.\n" +
 		"\n" +
@@ -226,76 +226,76 @@ const (
 )
 
 // report is what the run came to.
-func (l *life) report(o options, took time.Duration) string {
+func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var b strings.Builder
-	days := float64(took) * float64(o.factor) / float64(24*time.Hour)
+	days := float64(elapsed) * float64(o.clockScale) / float64(24*time.Hour)
 	fmt.Fprintf(&b, "### %s, seed %d\n\n`chaos -life %d -domains %d -watched %d -scale %d -seed %d`: %d rotations of %d domains in %.0f days of the\ncluster, which took %s. ",
-		o.commit, o.seed, o.life, o.domains, o.watched, o.factor, o.seed, l.rotations, o.domains, days, took.Round(time.Second))
-	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", listed(l.faults), listed(l.requests), listed(l.missed))
-	checks, questions := l.customers.checks()
-	fmt.Fprintf(&b, "Customers' DNS: %d DNS checks with %d questions. %s.\n\n", checks, questions, &l.dns)
+		o.commit, o.seed, o.rotations, o.domains, o.watched, o.clockScale, o.seed, l.rotations, o.domains, days, elapsed.Round(time.Second))
+	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", formatCounts(l.faults), formatCounts(l.requests), formatCounts(l.skippedChecks))
+	checks, queries := l.customers.queryCounts()
+	fmt.Fprintf(&b, "Customers' DNS: %d DNS checks with %d questions. %s.\n\n", checks, queries, &l.dnsStats)
 	b.WriteString("| transition | seen | mail from before it | mail from after it | activations held against the caches | failed | early | excepted |\n|---|--:|--:|--:|--:|--:|--:|--:|\n")
-	var sum counts
-	for _, kind := range kinds {
-		c := l.table[kind]
+	var total transitionStats
+	for _, kind := range transitionKinds {
+		c := l.stats[kind]
 		if c == nil {
-			c = &counts{}
+			c = &transitionStats{}
 		}
-		b.WriteString(c.row(kind))
-		sum.seen += c.seen
-		sum.before += c.before
-		sum.after += c.after
-		sum.activations += c.activations
-		sum.failed += c.failed
-		sum.early += c.early
-		sum.excused += c.excused
+		b.WriteString(c.formatRow(kind))
+		total.events += c.events
+		total.checksBefore += c.checksBefore
+		total.checksAfter += c.checksAfter
+		total.activations += c.activations
+		total.failed += c.failed
+		total.early += c.early
+		total.expectedFailures += c.expectedFailures
 	}
-	b.WriteString(sum.row("all"))
+	b.WriteString(total.formatRow("all"))
 	b.WriteString("\n")
 	return b.String()
 }
 
-func (c *counts) row(kind string) string {
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.seen, c.before, c.after, c.activations, c.failed, c.early, c.excused)
+func (c *transitionStats) formatRow(kind string) string {
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.events, c.checksBefore, c.checksAfter, c.activations, c.failed, c.early, c.expectedFailures)
 }
 
 // listed lists counts by name.
-func listed(m map[string]int) string {
-	var all []string
+func formatCounts(m map[string]int) string {
+	var items []string
 	for name, n := range m {
-		all = append(all, fmt.Sprintf("%d %s", n, name))
+		items = append(items, fmt.Sprintf("%d %s", n, name))
 	}
-	slices.SortFunc(all, func(a, b string) int {
+	slices.SortFunc(items, func(a, b string) int {
 		_, a, _ = strings.Cut(a, " ")
 		_, b, _ = strings.Cut(b, " ")
 		return strings.Compare(a, b)
 	})
-	if len(all) == 0 {
+	if len(items) == 0 {
 		return "none"
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(items, ", ")
 }
 
 // addLife adds a run to the file of all that was ever run.
-func addLife(path, text string) error {
+func appendLifecycleReport(path, text string) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	before, runs := cutLives(string(old))
+	before, runs := cutLifecycleSection(string(old))
 	if runs == "" {
-		runs = lives + livesHead
+		runs = lifecycleHeading + lifecycleIntroduction
 	}
 	return os.WriteFile(path, []byte(strings.TrimRight(before, "\n")+"\n\n"+runs+text), 0o644)
 }
 
 // cutLives takes what addLife wrote from the end of a file.
-func cutLives(text string) (before, runs string) {
-	before, after, found := strings.Cut(text, lives)
+func cutLifecycleSection(text string) (before, runs string) {
+	before, after, found := strings.Cut(text, lifecycleHeading)
 	if !found {
 		return text, ""
 	}
-	return before, lives + after
+	return before, lifecycleHeading + after
 }

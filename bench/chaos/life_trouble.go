@@ -10,22 +10,22 @@ import (
 )
 
 // trouble hurts the cluster again and again, and heals it.
-func (l *life) trouble(ctx context.Context, seed uint64) error {
-	t := &trial{world: l.w, random: mathrand.New(mathrand.NewPCG(seed, 4))}
-	hurts := []struct {
-		name   string
-		weight int
-		leader bool
-		do     func(n *node) error
+func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
+	t := &trial{testCluster: l.cluster, random: mathrand.New(mathrand.NewPCG(seed, 4))}
+	faults := []struct {
+		name          string
+		weight        int
+		targetsLeader bool
+		inject        func(n *node) error
 	}{
-		{"follower killed", 4, false, func(n *node) error { return l.kill(ctx, n, t.between(0, 3*time.Second)) }},
-		{"leader killed", 3, true, func(n *node) error { return l.kill(ctx, n, t.between(0, 3*time.Second)) }},
-		{"follower cut off", 3, false, func(n *node) error { return l.revokeBehind(ctx, t, n) }},
-		{"leader cut off", 2, true, func(n *node) error { return cutOff(ctx, t, n, false, false) }},
-		{"leader deaf", 1, true, func(n *node) error { return cutOff(ctx, t, n, false, true) }},
-		{"leader mute", 1, true, func(n *node) error { return cutOff(ctx, t, n, true, false) }},
+		{"follower killed", 4, false, func(n *node) error { return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second)) }},
+		{"leader killed", 3, true, func(n *node) error { return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second)) }},
+		{"follower cut off", 3, false, func(n *node) error { return l.rotateDuringPartition(ctx, t, n) }},
+		{"leader cut off", 2, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, false) }},
+		{"leader deaf", 1, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, true) }},
+		{"leader mute", 1, true, func(n *node) error { return partitionTemporarily(ctx, t, n, true, false) }},
 		{"leadership handed over", 3, true, func(n *node) error {
-			return l.w.must(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
+			return l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
 		}},
 		{"restarted", 2, false, func(n *node) error {
 			if err := n.stop(); err != nil {
@@ -34,217 +34,219 @@ func (l *life) trouble(ctx context.Context, seed uint64) error {
 			return n.start()
 		}},
 		{"handed to a successor", 2, false, func(n *node) error {
-			pid, err := n.pid()
+			pid, err := n.readPID()
 			if err != nil {
 				return err
 			}
 			return syscall.Kill(pid, syscall.SIGHUP)
 		}},
 	}
-	var deck []int
-	for i, h := range hurts {
-		for range h.weight {
-			deck = append(deck, i)
+	var weighted []int
+	for i, f := range faults {
+		for range f.weight {
+			weighted = append(weighted, i)
 		}
 	}
-	const untilCalm = 8 // hurts, after which all nodes have time to learn what customers did
-	for hurt := 1; ; hurt++ {
-		rest := t.between(1500*time.Millisecond, 6*time.Second)
-		if hurt%untilCalm == 0 {
-			rest = l.clock.real(l.noticed()) + restVisit
+	const faultsPerQuietPeriod = 8 // hurts, after which all nodes have time to learn what customers did
+	for round := 1; ; round++ {
+		delay := t.randomDuration(1500*time.Millisecond, 6*time.Second)
+		if round%faultsPerQuietPeriod == 0 {
+			delay = l.clock.realDuration(l.detectionTimeout()) + idleCheckInterval
 		}
-		pause(ctx, rest)
+		sleep(ctx, delay)
 		if ctx.Err() != nil {
 			return nil
 		}
-		l.leave(false)
-		h := hurts[deck[t.random.IntN(len(deck))]]
-		n, err := l.w.leader(ctx)
-		if err == nil && !h.leader {
-			n = t.others(n)[t.random.IntN(nodeCount-1)]
+		l.setFaultFree(false)
+		f := faults[weighted[t.random.IntN(len(weighted))]]
+		n, err := l.cluster.findLeader(ctx)
+		if err == nil && !f.targetsLeader {
+			n = t.otherNodes(n)[t.random.IntN(numNodes-1)]
 		}
 		if err == nil {
-			err = h.do(n)
+			err = f.inject(n)
 		}
 		if err == nil {
-			err = l.w.whole(ctx, recoverLimit)
+			err = l.cluster.waitHealthy(ctx, recoveryTimeout)
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", h.name, err)
+			return fmt.Errorf("%s: %w", f.name, err)
 		}
-		l.leave(true)
+		l.setFaultFree(true)
 		l.mu.Lock()
-		l.faults[h.name]++
+		l.faults[f.name]++
 		l.mu.Unlock()
 	}
 }
 
-func (l *life) kill(ctx context.Context, n *node, down time.Duration) error {
+func (l *lifecycleTest) killAndRestart(ctx context.Context, n *node, downtime time.Duration) error {
 	if err := n.kill(); err != nil {
 		return err
 	}
-	pause(ctx, down)
+	sleep(ctx, downtime)
 	return n.start()
 }
 
 // revokeBehind cuts a follower off and has keys made anew meanwhile, in an emergency:
 // they must not sign before that node answers them too, however long it takes. It
 // takes longer than the leader waits for an answer.
-func (l *life) revokeBehind(ctx context.Context, t *trial, n *node) error {
+func (l *lifecycleTest) rotateDuringPartition(ctx context.Context, t *trial, n *node) error {
 	if err := t.isolate(n, false, false); err != nil {
 		return err
 	}
-	const keys = 4
-	hasty := l.hasty()
-	for range keys {
-		l.order(ctx, storeLeaked(), hasty[t.random.IntN(len(hasty))], t.others(n)[t.random.IntN(nodeCount-1)])
+	const numRotations = 4
+	revocable := l.revocableDomains()
+	for range numRotations {
+		l.performAction(ctx, storeCompromisedAction(), revocable[t.random.IntN(len(revocable))], t.otherNodes(n)[t.random.IntN(numNodes-1)])
 	}
-	pause(ctx, t.between(7*time.Second, 12*time.Second))
-	return t.rejoin(n)
+	sleep(ctx, t.randomDuration(7*time.Second, 12*time.Second))
+	return t.reconnect(n)
 }
 
-func cutOff(ctx context.Context, t *trial, n *node, receives, sends bool) error {
-	d := t.between(2*time.Second, 10*time.Second)
-	if err := t.isolate(n, receives, sends); err != nil {
+func partitionTemporarily(ctx context.Context, t *trial, n *node, canReceive, canSend bool) error {
+	d := t.randomDuration(2*time.Second, 10*time.Second)
+	if err := t.isolate(n, canReceive, canSend); err != nil {
 		return err
 	}
-	pause(ctx, d)
-	return t.rejoin(n)
+	sleep(ctx, d)
+	return t.reconnect(n)
 }
 
 // order is something that operators ask for.
-type order struct {
-	name    string
-	weight  int
-	revokes bool // so that mail may fail by request
+type operatorAction struct {
+	name      string
+	weight    int
+	mayRevoke bool // so that mail may fail by request
 	// ask is the request, and the key that it is for.
-	ask func(s *subject, v *domainView) (path string, body map[string]any, key keyView)
+	buildRequest func(wd *watchedDomain, v *apiDomain) (path string, body map[string]any, key apiKey)
 }
 
 // rotate is the name of a plain rotation, after which some want the old key back.
-const rotate = "rotate"
+const rotateActionName = "rotate"
 
-func rollBack() order {
-	return order{"roll back", 2, false, func(s *subject, v *domainView) (string, map[string]any, keyView) {
-		k := keyAt(v, "active")
-		return "/v1/domains/" + s.id + "/rotate", map[string]any{"back": true, "from": k.Selector, "reason": "chaos"}, k
+func rollbackAction() operatorAction {
+	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+		k := findKeyInStage(v, "active")
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"back": true, "from": k.Selector, "reason": "chaos"}, k
 	}}
 }
 
 // emergencyOf is a request of an emergency.
-func emergencyOf(old, compromised string) func(s *subject, v *domainView) (string, map[string]any, keyView) {
-	return func(s *subject, v *domainView) (string, map[string]any, keyView) {
-		k := keyAt(v, "active")
-		return "/v1/domains/" + s.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
+func emergencyRequest(old, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+		k := findKeyInStage(v, "active")
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
 	}
 }
 
-func storeLeaked() order { return order{"emergency, store", 1, true, emergencyOf("retire", "store")} }
+func storeCompromisedAction() operatorAction {
+	return operatorAction{"emergency, store", 1, true, emergencyRequest("retire", "store")}
+}
 
-func orders() []order {
-	plain := func(s *subject, v *domainView) (string, map[string]any, keyView) {
-		k := keyAt(v, "active")
-		return "/v1/domains/" + s.id + "/rotate", map[string]any{"from": k.Selector}, k
+func operatorActions() []operatorAction {
+	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+		k := findKeyInStage(v, "active")
+		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector}, k
 	}
-	return []order{
-		{rotate, 6, false, plain},
-		rollBack(),
-		{"rotation of one by /v1/rotations", 2, false, func(s *subject, v *domainView) (string, map[string]any, keyView) {
-			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{s.id}}, "reason": "chaos"}, keyAt(v, "active")
+	return []operatorAction{
+		{rotateActionName, 6, false, rotateRequest},
+		rollbackAction(),
+		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, "active")
 		}},
-		{"emergency, retire", 1, true, emergencyOf("retire", "key")},
-		{"emergency, revoke", 1, true, emergencyOf("revoke", "key")},
-		{"emergency, revoke when switched", 1, true, emergencyOf("revoke_when_switched", "key")},
-		storeLeaked(),
-		{"revoke a retired key", 2, true, func(s *subject, v *domainView) (string, map[string]any, keyView) {
-			k := keyAt(v, "retired")
-			return "/v1/domains/" + s.id + "/keys/" + k.Selector + "/revoke", map[string]any{"reason": "chaos"}, k
+		{"emergency, retire", 1, true, emergencyRequest("retire", "key")},
+		{"emergency, revoke", 1, true, emergencyRequest("revoke", "key")},
+		{"emergency, revoke when switched", 1, true, emergencyRequest("revoke_when_switched", "key")},
+		storeCompromisedAction(),
+		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+			k := findKeyInStage(v, "retired")
+			return "/v1/domains/" + wd.id + "/keys/" + k.Selector + "/revoke", map[string]any{"reason": "chaos"}, k
 		}},
 	}
 }
 
 // keyAt is a key at a stage, the zero one where there is none.
-func keyAt(v *domainView, stage string) keyView {
+func findKeyInStage(v *apiDomain, stage string) apiKey {
 	for _, k := range v.Keys {
 		if k.Stage == stage {
 			return k
 		}
 	}
-	return keyView{}
+	return apiKey{}
 }
 
 // hasty are the domains that operators ask for in haste.
-func (l *life) hasty() (list []*subject) {
-	for _, s := range l.all {
-		if s.emergencies {
-			list = append(list, s)
+func (l *lifecycleTest) revocableDomains() (list []*watchedDomain) {
+	for _, wd := range l.watchedDomains {
+		if wd.allowRevocation {
+			list = append(list, wd)
 		}
 	}
 	return list
 }
 
 // operate asks for rotations by hand, in emergencies, back and forth.
-func (l *life) operate(ctx context.Context, seed uint64, each time.Duration) {
+func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanInterval time.Duration) {
 	random := mathrand.New(mathrand.NewPCG(seed, 5))
-	var deck []order
-	for _, o := range orders() {
-		for range o.weight {
-			deck = append(deck, o)
+	var weighted []operatorAction
+	for _, action := range operatorActions() {
+		for range action.weight {
+			weighted = append(weighted, action)
 		}
 	}
-	hasty := l.hasty()
+	revocable := l.revocableDomains()
 	for ctx.Err() == nil {
-		pause(ctx, time.Duration(random.Int64N(int64(2*each))))
-		o, list := deck[random.IntN(len(deck))], l.all
-		if o.revokes {
-			list = hasty
+		sleep(ctx, time.Duration(random.Int64N(int64(2*meanInterval))))
+		action, list := weighted[random.IntN(len(weighted))], l.watchedDomains
+		if action.mayRevoke {
+			list = revocable
 		}
-		s, n := list[random.IntN(len(list))], l.w.nodes[random.IntN(nodeCount)]
-		did := l.order(ctx, o, s, n)
-		switch again := random.IntN(3); {
-		case !did || o.name != rotate:
-		case again == 0:
-			pause(ctx, time.Duration(random.Int64N(int64(l.clock.real(24*time.Hour)/2))))
-			l.order(ctx, rollBack(), s, n)
-		case again == 1: // once more at once: the standby after it has to be seen by all
-			pause(ctx, 300*time.Millisecond)
-			l.order(ctx, o, s, n)
+		wd, n := list[random.IntN(len(list))], l.cluster.nodes[random.IntN(numNodes)]
+		ok := l.performAction(ctx, action, wd, n)
+		switch followUp := random.IntN(3); {
+		case !ok || action.name != rotateActionName:
+		case followUp == 0:
+			sleep(ctx, time.Duration(random.Int64N(int64(l.clock.realDuration(24*time.Hour)/2))))
+			l.performAction(ctx, rollbackAction(), wd, n)
+		case followUp == 1: // once more at once: the standby after it has to be seen by all
+			sleep(ctx, 300*time.Millisecond)
+			l.performAction(ctx, action, wd, n)
 		}
 	}
 }
 
 // order asks for something and says whether it was done.
-func (l *life) order(ctx context.Context, o order, s *subject, n *node) bool {
-	v, err := l.domain(ctx, s.id)
+func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction, wd *watchedDomain, n *node) bool {
+	v, err := l.fetchDomain(ctx, wd.id)
 	if err != nil {
 		return false
 	}
-	path, body, key := o.ask(s, v)
+	path, body, key := action.buildRequest(wd, v)
 	if key.Selector == "" {
 		return false
 	}
-	if o.revokes {
+	if action.mayRevoke {
 		// The request names one key; in slots an emergency may take the older ones too,
 		// to make room.
-		s.mu.Lock()
+		wd.mu.Lock()
 		for _, k := range v.Keys {
-			if k.ID == key.ID && body["old"] != "retire" || s.slots && body["emergency"] != nil && k.Stage == "retired" {
-				s.excused[pOf(k.Public)] = true
+			if k.ID == key.ID && body["old"] != "retire" || wd.usesSlots && body["emergency"] != nil && k.Stage == "retired" {
+				wd.maybeRevoked[publicKeyTag(k.Public)] = true
 			}
 		}
-		s.mu.Unlock()
+		wd.mu.Unlock()
 	}
-	r, err := l.w.request(ctx, n, http.MethodPost, path, body, nil)
-	did := err == nil && r.status/100 == 2
-	what := o.name
-	if !did {
-		what += ": not done"
+	r, err := l.cluster.request(ctx, n, http.MethodPost, path, body, nil)
+	ok := err == nil && r.status/100 == 2
+	label := action.name
+	if !ok {
+		label += ": not done"
 	}
 	l.mu.Lock()
-	l.requests[what]++
+	l.requests[label]++
 	l.mu.Unlock()
-	return did
+	return ok
 }

@@ -29,18 +29,18 @@ import (
 
 // options are the command line.
 type options struct {
-	binary, dir, totals, commit, faults string
-	runs, rate                          int
-	queries                             int64
-	seed                                uint64
-	limit                               time.Duration
-	list, plain, busy                   bool
+	binary, dir, totalsPath, commit, faults string
+	runs, rate                              int
+	queries                                 int64
+	seed                                    uint64
+	timeLimit                               time.Duration
+	list, plainDirs, allowLateAnswers       bool
 
-	life, domains, watched int
-	factor                 int64
+	rotations, domains, watched int
+	clockScale                  int64
 }
 
-func parse(args []string) (o options, err error) {
+func parseOptions(args []string) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.StringVar(&o.binary, "binary", "", "the authd to break, built with -tags lab so that keys cost nothing")
 	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "where disks, logs and progress are; an interrupted run goes on from there")
@@ -49,23 +49,23 @@ func parse(args []string) (o options, err error) {
 	f.IntVar(&o.rate, "rate", 1000, "DNS queries a second to each node")
 	f.Int64Var(&o.queries, "queries", 0, "repeat each fault until so many queries were sent to nodes that were left alone; 0: as -runs says")
 	f.Uint64Var(&o.seed, "seed", 0, "what chance is made of; 0: a new one")
-	f.DurationVar(&o.limit, "limit", 55*time.Minute, "no run begins later than this")
-	f.StringVar(&o.totals, "totals", "", "the file of all that was ever run, to add to; empty: none")
+	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "no run begins later than this")
+	f.StringVar(&o.totalsPath, "totals", "", "the file of all that was ever run, to add to; empty: none")
 	f.StringVar(&o.commit, "commit", "unknown", "what the binary was built from, for the totals")
 	f.BoolVar(&o.list, "list", false, "only list the faults")
-	f.BoolVar(&o.busy, "busy", false, "other work has the processors: an answer that comes late is no failure")
-	f.BoolVar(&o.plain, "plain", false, "no disks of the nodes' own: needs no root, and cannot do what disks do")
-	f.IntVar(&o.life, "life", 0, "instead of faults: run time fast until there were so many rotations, verifying what is signed")
+	f.BoolVar(&o.allowLateAnswers, "busy", false, "other work has the processors: an answer that comes late is no failure")
+	f.BoolVar(&o.plainDirs, "plain", false, "no disks of the nodes' own: needs no root, and cannot do what disks do")
+	f.IntVar(&o.rotations, "life", 0, "instead of faults: run time fast until there were so many rotations, verifying what is signed")
 	f.IntVar(&o.domains, "domains", 900, "with -life: how many domains")
 	f.IntVar(&o.watched, "watched", 150, "with -life: how many of them sign and are verified at each transition")
-	f.Int64Var(&o.factor, "scale", 8000, "with -life: how many seconds of the cluster a second has")
+	f.Int64Var(&o.clockScale, "scale", 8000, "with -life: how many seconds of the cluster a second has")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	if !o.list && o.binary == "" {
 		return o, fmt.Errorf("-binary: which authd is to be broken?")
 	}
-	if o.life > 0 && (o.domains < 9 || o.watched < 1 || o.watched > o.domains || o.factor < 100 || o.factor > 50000) {
+	if o.rotations > 0 && (o.domains < 9 || o.watched < 1 || o.watched > o.domains || o.clockScale < 100 || o.clockScale > 50000) {
 		return o, fmt.Errorf("-life: want 9 or more domains, some of them watched, and a scale from 100 to 50000")
 	}
 	if o.rate < 1 || o.rate > 20000 {
@@ -80,17 +80,17 @@ func parse(args []string) (o options, err error) {
 }
 
 func main() {
-	o, err := parse(os.Args[1:])
+	o, err := parseOptions(os.Args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(2)
 	}
 	if o.list {
-		fmt.Println(names(faults()))
+		fmt.Println(formatFaultList(allFaults()))
 		return
 	}
-	if !inside() {
-		status, err := reenter(os.Stdout, os.Stderr, o.plain || o.life > 0)
+	if !inOwnNamespaces() {
+		status, err := reexecInNamespaces(os.Stdout, os.Stderr, o.plainDirs || o.rotations > 0)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
@@ -98,27 +98,27 @@ func main() {
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	do := campaignFor
-	if o.life > 0 {
-		do = lifeFor
+	run := runCampaign
+	if o.rotations > 0 {
+		run = runLifecycleTest
 	}
-	good, err := do(ctx, o, os.Stdout)
+	passed, err := run(ctx, o, os.Stdout)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 	}
-	if err != nil || !good {
+	if err != nil || !passed {
 		os.Exit(1)
 	}
 }
 
 // campaignFor runs what the options say and prints the table. It says whether
 // nothing was found.
-func campaignFor(ctx context.Context, o options, out io.Writer) (bool, error) {
-	selected := faults()
+func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
+	selected := allFaults()
 	if o.faults != "" {
 		selected = nil
 		for name := range strings.SplitSeq(o.faults, ",") {
-			f, err := faultNamed(strings.TrimSpace(name))
+			f, err := lookupFault(strings.TrimSpace(name))
 			if err != nil {
 				return false, err
 			}
@@ -128,13 +128,13 @@ func campaignFor(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return false, err
 	}
-	if err := settle(); err != nil {
+	if err := mountPrivateRunDir(); err != nil {
 		return false, err
 	}
-	if err := buildNetwork(nodeCount); err != nil {
+	if err := createNetwork(numNodes); err != nil {
 		return false, fmt.Errorf("making the network: %w", err)
 	}
-	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, rate: o.rate, queries: o.queries, plain: o.plain, busy: o.busy, out: out, ctx: ctx}
+	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, queryRate: o.rate, queriesPerFault: o.queries, plainDirs: o.plainDirs, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
 	if c.seed == 0 {
 		c.seed = rand.Uint64N(1 << 40)
 	}
@@ -142,23 +142,23 @@ func campaignFor(ctx context.Context, o options, out io.Writer) (bool, error) {
 		return false, err
 	}
 	fmt.Fprintf(out, "seed %d, %d runs done before\n", c.seed, len(c.results))
-	if err := c.run(selected, o.runs, time.Now().Add(o.limit)); err != nil {
+	if err := c.run(selected, o.runs, time.Now().Add(o.timeLimit)); err != nil {
 		return false, err
 	}
-	rows := sumUp(c.results, o.commit, c.seed)
-	fmt.Fprint(out, "\n", table(rows))
-	good := true
+	rows := summarizeByFault(c.results, o.commit, c.seed)
+	fmt.Fprint(out, "\n", formatSummaryTable(rows))
+	passed := true
 	for i := range c.results {
-		good = good && c.results[i].good()
+		passed = passed && c.results[i].passed()
 	}
 	if ctx.Err() != nil {
 		fmt.Fprintf(out, "\ninterrupted; the same command goes on from %s\n", c.progressFile())
-		return good, nil
+		return passed, nil
 	}
-	if o.totals != "" && len(rows) > 0 {
-		if err := addTotals(o.totals, rows); err != nil {
-			return good, err
+	if o.totalsPath != "" && len(rows) > 0 {
+		if err := appendTotals(o.totalsPath, rows); err != nil {
+			return passed, err
 		}
 	}
-	return good, os.Remove(c.progressFile())
+	return passed, os.Remove(c.progressFile())
 }

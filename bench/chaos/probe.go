@@ -23,19 +23,19 @@ type register struct {
 	domain, label string
 	query         []byte // the question in wire form, without its id
 
-	ceiling atomic.Int64            // the highest number ever sent to a node
-	acked   atomic.Int64            // the highest acknowledged
-	served  atomic.Int64            // the highest confirmed to be answered by every node
-	seen    [nodeCount]atomic.Int64 // the highest that a node answered, or acknowledged
+	maxSent   atomic.Int64           // the highest number ever sent to a node
+	maxAcked  atomic.Int64           // the highest acknowledged
+	maxServed atomic.Int64           // the highest confirmed to be answered by every node
+	maxSeen   [numNodes]atomic.Int64 // the highest that a node answered, or acknowledged
 }
 
 func (r *register) name() string { return r.label + "." + r.domain }
 
 // value is the record's text for a number.
-func value(number int64) string { return "v" + strconv.FormatInt(number, 10) }
+func registerValue(number int64) string { return "v" + strconv.FormatInt(number, 10) }
 
 // raise makes a bound at least n.
-func raise(bound *atomic.Int64, n int64) {
+func storeMax(bound *atomic.Int64, n int64) {
 	for {
 		old := bound.Load()
 		if old >= n || bound.CompareAndSwap(old, n) {
@@ -45,12 +45,12 @@ func raise(bound *atomic.Int64, n int64) {
 }
 
 // lowest is the oldest number that a node may answer from now on.
-func (r *register) lowest(node int) int64 {
-	return max(r.served.Load(), r.seen[node].Load())
+func (r *register) lowerBound(node int) int64 {
+	return max(r.maxServed.Load(), r.maxSeen[node].Load())
 }
 
 // question is a query in wire form for the TXT record at a name, with the id 0.
-func question(name string) []byte {
+func packTXTQuery(name string) []byte {
 	const recursionDesired, typeTXT, classIN = 0x01, 16, 1
 	q := []byte{0, 0, recursionDesired, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	for label := range strings.SplitSeq(strings.TrimSuffix(name, "."), ".") {
@@ -60,71 +60,71 @@ func question(name string) []byte {
 }
 
 // errWrong marks a reply that should not have been.
-var errWrong = errors.New("wrong answer")
+var errWrongAnswer = errors.New("wrong answer")
 
 // readTXT is the first string of the first answer to a query of ours.
-func readTXT(query, reply []byte) (string, error) {
-	const header = 12
-	if len(reply) < len(query) || !bytes.EqualFold(reply[header:len(query)], query[header:]) {
-		return "", fmt.Errorf("%w: not our question", errWrong)
+func parseTXTReply(query, reply []byte) (string, error) {
+	const headerLen = 12
+	if len(reply) < len(query) || !bytes.EqualFold(reply[headerLen:len(query)], query[headerLen:]) {
+		return "", fmt.Errorf("%w: not our question", errWrongAnswer)
 	}
 	const replyBit, rcodeBits, authoritative = 0x80, 0x0f, 0x04
 	if reply[2]&replyBit == 0 || reply[3]&rcodeBits != 0 || reply[2]&authoritative == 0 || binary.BigEndian.Uint16(reply[6:]) == 0 {
-		return "", fmt.Errorf("%w: flags %02x%02x, %d answers", errWrong, reply[2], reply[3], binary.BigEndian.Uint16(reply[6:]))
+		return "", fmt.Errorf("%w: flags %02x%02x, %d answers", errWrongAnswer, reply[2], reply[3], binary.BigEndian.Uint16(reply[6:]))
 	}
 	// A compressed owner, type, class, TTL, length, and the first string's length.
 	rr := reply[len(query):]
 	if len(rr) < 13 || rr[0]&0xc0 != 0xc0 || len(rr) < 13+int(rr[12]) {
-		return "", fmt.Errorf("%w: %x", errWrong, rr)
+		return "", fmt.Errorf("%w: %x", errWrongAnswer, rr)
 	}
 	return string(rr[13 : 13+int(rr[12])]), nil
 }
 
 // tally counts what the queries to one node met.
-type tally struct {
-	asked, failed, own, wrong int64
-	late                      int64         // of failed, answered all the same
-	left                      int64         // of asked, answered or failed while the node was left alone
-	gap                       time.Duration // the longest without an answer meanwhile
+type probeStats struct {
+	sent, healthyFailures, faultyFailures, wrongAnswers int64
+	lateAnswers                                         int64         // of failed, answered all the same
+	healthyQueries                                      int64         // of asked, answered or failed while the node was left alone
+	maxAnswerGap                                        time.Duration // the longest without an answer meanwhile
 }
 
 // probes ask every node all the time, and never twice.
-type probes struct {
-	w         *world
-	each      time.Duration // a query to each node
-	registers func() []*register
-	report    func(format string, args ...any)
+type probeSet struct {
+	cluster       *testCluster
+	interval      time.Duration // a query to each node
+	registers     func() []*register
+	reportProblem func(format string, args ...any)
 
-	mu    sync.Mutex // guards count and what the flights hold
-	count [nodeCount]tally
-	since time.Time // of the last take
+	mu           sync.Mutex // guards count and what the flights hold
+	stats        [numNodes]probeStats
+	statsResetAt time.Time // of the last take
 
 	stop chan struct{}
 	wg   sync.WaitGroup
 }
 
 // flight is a query under way.
-type flight struct {
-	at       time.Time // zero: none
-	register *register
-	lowest   int64
-	touched  bool
-	lost     bool // counted as failed; an answer would be late
+type pendingQuery struct {
+	sentAt     time.Time // zero: none
+	register   *register
+	lowerBound int64
+	nodeFaulty bool
+	timedOut   bool // counted as failed; an answer would be late
 }
 
 // patience is how long an answer may take.
-const patience = 2 * time.Second
+const queryTimeout = 2 * time.Second
 
 const (
-	sweepEvery = 100 * time.Millisecond
-	burst      = 10      // queries that are sent at once
-	socketRoom = 8 << 20 // for answers that come while this program waits for a processor
+	sweepInterval     = 100 * time.Millisecond
+	burstSize         = 10      // queries that are sent at once
+	receiveBufferSize = 8 << 20 // for answers that come while this program waits for a processor
 )
 
-func (p *probes) start() error {
+func (p *probeSet) start() error {
 	p.stop = make(chan struct{})
-	for i := range nodeCount {
-		c, err := net.Dial("udp", address(i+1)+":53")
+	for i := range numNodes {
+		c, err := net.Dial("udp", clientFacingAddr(i+1)+":53")
 		if err != nil {
 			return err
 		}
@@ -133,21 +133,21 @@ func (p *probes) start() error {
 		if err != nil {
 			return err
 		}
-		if err := roomy(raw); err != nil {
+		if err := growReceiveBuffer(raw); err != nil {
 			return err
 		}
-		b := &prober{p: p, node: i, conn: u, raw: raw, flights: make([]flight, 1<<16)}
-		p.wg.Go(b.send)
-		p.wg.Go(b.receive)
+		prober := &nodeProber{set: p, node: i, conn: u, raw: raw, pending: make([]pendingQuery, 1<<16)}
+		p.wg.Go(prober.sendLoop)
+		p.wg.Go(prober.receiveLoop)
 	}
 	return nil
 }
 
 // roomy gives a socket a large buffer, past the system's limit where that is allowed.
-func roomy(raw syscall.RawConn) (err error) {
+func growReceiveBuffer(raw syscall.RawConn) (err error) {
 	if e := raw.Control(func(fd uintptr) {
-		if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketRoom) != nil {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, socketRoom)
+		if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBufferSize) != nil {
+			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, receiveBufferSize)
 		}
 	}); e != nil {
 		return e
@@ -155,188 +155,190 @@ func roomy(raw syscall.RawConn) (err error) {
 	return err
 }
 
-func (p *probes) end() {
+func (p *probeSet) stopProbing() {
 	close(p.stop)
 	p.wg.Wait()
 }
 
 // take gives what was counted since the last take.
-func (p *probes) take() (all [nodeCount]tally) {
+func (p *probeSet) takeStats() (all [numNodes]probeStats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all, p.count, p.since = p.count, [nodeCount]tally{}, time.Now()
+	all, p.stats, p.statsResetAt = p.stats, [numNodes]probeStats{}, time.Now()
 	return all
 }
 
 // prober asks one node.
-type prober struct {
-	p       *probes
-	node    int
-	conn    *net.UDPConn
-	raw     syscall.RawConn
-	flights []flight // guarded by probes.mu
-	next    uint16
-	query   []byte
-	good    time.Time // the last good answer; zero after the node was touched
+type nodeProber struct {
+	set          *probeSet
+	node         int
+	conn         *net.UDPConn
+	raw          syscall.RawConn
+	pending      []pendingQuery // guarded by probes.mu
+	lastID       uint16
+	query        []byte
+	lastAnswerAt time.Time // the last good answer; zero after the node was touched
 }
 
-func (b *prober) touched() bool { return b.p.w.nodes[b.node].touched.Load() }
+func (p *nodeProber) isNodeFaulty() bool { return p.set.cluster.nodes[p.node].faulty.Load() }
 
-func (b *prober) send() {
-	defer b.conn.Close()
-	tick := time.NewTicker(burst * b.p.each)
+func (p *nodeProber) sendLoop() {
+	defer p.conn.Close()
+	tick := time.NewTicker(burstSize * p.set.interval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-b.p.stop:
+		case <-p.set.stop:
 			return
 		case <-tick.C:
 		}
-		registers := b.p.registers()
+		registers := p.set.registers()
 		if len(registers) == 0 {
 			continue
 		}
-		for range burst {
-			b.one(registers[rand.IntN(len(registers))])
+		for range burstSize {
+			p.sendQuery(registers[rand.IntN(len(registers))])
 		}
 	}
 }
 
-func (b *prober) one(r *register) {
-	b.query = append(b.query[:0], r.query...)
-	b.p.mu.Lock()
-	b.next++
-	id := b.next
-	binary.BigEndian.PutUint16(b.query, id)
-	b.lose(&b.flights[id])
-	b.flights[id] = flight{at: time.Now(), register: r, lowest: r.lowest(b.node), touched: b.touched()}
-	b.p.count[b.node].asked++
-	b.p.mu.Unlock()
+func (p *nodeProber) sendQuery(r *register) {
+	p.query = append(p.query[:0], r.query...)
+	p.set.mu.Lock()
+	p.lastID++
+	id := p.lastID
+	binary.BigEndian.PutUint16(p.query, id)
+	p.markTimedOut(&p.pending[id])
+	p.pending[id] = pendingQuery{sentAt: time.Now(), register: r, lowerBound: r.lowerBound(p.node), nodeFaulty: p.isNodeFaulty()}
+	p.set.stats[p.node].sent++
+	p.set.mu.Unlock()
 	// An error here is an earlier query's ICMP; this one fails by its time.
-	_, _ = b.conn.Write(b.query)
+	_, _ = p.conn.Write(p.query)
 }
 
 // lose counts a query that was not answered in time; the lock is held.
-func (b *prober) lose(f *flight) {
-	if f.at.IsZero() || f.lost {
+func (p *nodeProber) markTimedOut(q *pendingQuery) {
+	if q.sentAt.IsZero() || q.timedOut {
 		return
 	}
-	f.lost, f.touched = true, f.touched || b.touched()
-	c := &b.p.count[b.node]
+	q.timedOut, q.nodeFaulty = true, q.nodeFaulty || p.isNodeFaulty()
+	c := &p.set.stats[p.node]
 	switch {
-	case f.touched && f.at.Before(b.p.since): // of the run before
-	case f.touched:
-		c.own++
+	case q.nodeFaulty && q.sentAt.Before(p.set.statsResetAt): // of the run before
+	case q.nodeFaulty:
+		c.faultyFailures++
 	default:
-		c.failed++
-		c.left++
-		b.p.report("node-%d did not answer %s, asked at %s, within %s", b.node+1, f.register.name(), f.at.Format("15:04:05.000"), patience)
+		c.healthyFailures++
+		c.healthyQueries++
+		p.set.reportProblem("node-%d did not answer %s, asked at %s, within %s", p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
 	}
 }
 
-func (b *prober) sweep() {
-	b.p.mu.Lock()
-	defer b.p.mu.Unlock()
-	touched := b.touched()
-	for i := range b.flights {
-		f := &b.flights[i]
-		if f.at.IsZero() || f.lost {
+func (p *nodeProber) expireQueries() {
+	p.set.mu.Lock()
+	defer p.set.mu.Unlock()
+	faulty := p.isNodeFaulty()
+	for i := range p.pending {
+		q := &p.pending[i]
+		if q.sentAt.IsZero() || q.timedOut {
 			continue
 		}
-		f.touched = f.touched || touched
-		if time.Since(f.at) > patience {
-			b.lose(f)
+		q.nodeFaulty = q.nodeFaulty || faulty
+		if time.Since(q.sentAt) > queryTimeout {
+			p.markTimedOut(q)
 		}
 	}
 }
 
 // receive takes replies, and looks for queries without one whenever all that came
 // is taken: a reply that waits here is no fault of the node.
-func (b *prober) receive() {
-	buf, swept := make([]byte, 4096), time.Now()
+func (p *nodeProber) receiveLoop() {
+	buf, lastSweep := make([]byte, 4096), time.Now()
 	for {
 		select {
-		case <-b.p.stop:
+		case <-p.set.stop:
 			return
 		default:
 		}
 		// Errors are the deadline, and ICMP where nobody listens now.
-		_ = b.conn.SetReadDeadline(time.Now().Add(sweepEvery))
-		_ = b.raw.Read(func(fd uintptr) bool {
+		_ = p.conn.SetReadDeadline(time.Now().Add(sweepInterval))
+		_ = p.raw.Read(func(fd uintptr) bool {
 			for {
 				n, _, err := unix.Recvfrom(int(fd), buf, unix.MSG_DONTWAIT)
 				if errors.Is(err, unix.EAGAIN) {
 					break
 				}
 				if err == nil && n >= 12 {
-					b.take(buf[:n])
+					p.handleReply(buf[:n])
 				}
 			}
-			if time.Since(swept) < sweepEvery {
+			if time.Since(lastSweep) < sweepInterval {
 				return false
 			}
-			b.sweep()
-			swept = time.Now()
+			p.expireQueries()
+			lastSweep = time.Now()
 			return true
 		})
 	}
 }
 
 // take judges one reply.
-func (b *prober) take(reply []byte) {
-	b.p.mu.Lock()
-	defer b.p.mu.Unlock()
-	f := &b.flights[binary.BigEndian.Uint16(reply)]
-	if f.at.IsZero() {
+func (p *nodeProber) handleReply(reply []byte) {
+	p.set.mu.Lock()
+	defer p.set.mu.Unlock()
+	q := &p.pending[binary.BigEndian.Uint16(reply)]
+	if q.sentAt.IsZero() {
 		return // of a query long ago
 	}
-	if f.lost {
-		if !f.touched {
-			b.p.count[b.node].late++
+	if q.timedOut {
+		if !q.nodeFaulty {
+			p.set.stats[p.node].lateAnswers++
 		}
-		*f = flight{}
+		*q = pendingQuery{}
 		return
 	}
-	r, c := f.register, &b.p.count[b.node]
-	text, err := readTXT(r.query, reply)
+	r, c := q.register, &p.set.stats[p.node]
+	text, err := parseTXTReply(r.query, reply)
 	number := int64(-1)
 	if err == nil {
 		number, err = strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
 	}
 	switch {
 	case err != nil:
-		c.wrong++
-		b.p.report("node-%d answers %s: %v", b.node+1, r.name(), err)
-	case number < f.lowest || number > r.ceiling.Load():
-		c.wrong++
-		b.p.report("node-%d answers %s with %d, not from %d (served %d, seen here %d) to %d", b.node+1, r.name(), number,
-			f.lowest, r.served.Load(), r.seen[b.node].Load(), r.ceiling.Load())
+		c.wrongAnswers++
+		p.set.reportProblem("node-%d answers %s: %v", p.node+1, r.name(), err)
+	case number < q.lowerBound || number > r.maxSent.Load():
+		c.wrongAnswers++
+		p.set.reportProblem("node-%d answers %s with %d, not from %d (served %d, seen here %d) to %d", p.node+1, r.name(), number,
+			q.lowerBound, r.maxServed.Load(), r.maxSeen[p.node].Load(), r.maxSent.Load())
 	default:
-		raise(&r.seen[b.node], number)
+		storeMax(&r.maxSeen[p.node], number)
 	}
 	now := time.Now()
-	if f.touched || b.touched() {
-		b.good = time.Time{}
+	if q.nodeFaulty || p.isNodeFaulty() {
+		p.lastAnswerAt = time.Time{}
 	} else {
-		c.left++
-		if !b.good.IsZero() {
-			c.gap = max(c.gap, now.Sub(b.good))
+		c.healthyQueries++
+		if !p.lastAnswerAt.IsZero() {
+			c.maxAnswerGap = max(c.maxAnswerGap, now.Sub(p.lastAnswerAt))
 		}
-		b.good = now
+		p.lastAnswerAt = now
 	}
-	*f = flight{}
+	*q = pendingQuery{}
 }
 
 // ask asks a node once, outside the probes.
-func ask(n int, query []byte) (string, error) { return askAt(address(n), query) }
+func queryNode(nodeNum int, query []byte) (string, error) {
+	return queryServer(clientFacingAddr(nodeNum), query)
+}
 
-func askAt(server string, query []byte) (string, error) {
+func queryServer(server string, query []byte) (string, error) {
 	c, err := net.Dial("udp", net.JoinHostPort(server, "53"))
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(queryTimeout)); err != nil {
 		return "", err
 	}
 	if _, err := c.Write(query); err != nil {
@@ -347,5 +349,5 @@ func askAt(server string, query []byte) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return readTXT(query, buf[:k])
+	return parseTXTReply(query, buf[:k])
 }

@@ -11,117 +11,117 @@ import (
 )
 
 // row is what the runs of one fault came to.
-type row struct {
-	commit    string
-	seed      uint64
-	fault     string
-	runs      int
-	histories int // legal ones, of which at least half of the operations succeeded
-	illegal   int
-	ops       int
-	lost      int
-	wrong     int
-	stuck     int
-	asked     int64
-	left      int64 // of asked, at nodes that were left alone; not counted before there was a column for it
-	failed    int64
-	own       int64
-	worst     time.Duration // write gap
-	p50, p99  time.Duration // until the first write after the fault
+type faultSummary struct {
+	commit                   string
+	seed                     uint64
+	fault                    string
+	runs                     int
+	linearizable             int // legal ones, of which at least half of the operations succeeded
+	inconsistent             int
+	ops                      int
+	lostWrites               int
+	wrongAnswers             int
+	aborted                  int
+	queries                  int64
+	healthyQueries           int64 // of asked, at nodes that were left alone; not counted before there was a column for it
+	healthyFailures          int64
+	faultyFailures           int64
+	maxWriteGap              time.Duration // write gap
+	recoveryP50, recoveryP99 time.Duration // until the first write after the fault
 }
 
 // sumUp makes a row of each fault.
-func sumUp(results []result, commit string, seed uint64) (rows []row) {
-	for _, f := range faults() {
-		r := row{commit: commit, seed: seed, fault: f.name}
-		var backs []time.Duration
-		for _, x := range results {
-			if x.Fault != f.name {
+func summarizeByFault(results []trialResult, commit string, seed uint64) (rows []faultSummary) {
+	for _, f := range allFaults() {
+		r := faultSummary{commit: commit, seed: seed, fault: f.name}
+		var recoveries []time.Duration
+		for _, result := range results {
+			if result.Fault != f.name {
 				continue
 			}
-			r.add(x)
-			if x.WriteRecovery > 0 {
-				backs = append(backs, x.WriteRecovery)
+			r.addResult(result)
+			if result.WriteRecovery > 0 {
+				recoveries = append(recoveries, result.WriteRecovery)
 			}
 		}
 		if r.runs == 0 {
 			continue
 		}
-		slices.Sort(backs)
-		if n := len(backs); n > 0 {
-			r.p50, r.p99 = backs[n/2], backs[min(n-1, n*99/100)]
+		slices.Sort(recoveries)
+		if n := len(recoveries); n > 0 {
+			r.recoveryP50, r.recoveryP99 = recoveries[n/2], recoveries[min(n-1, n*99/100)]
 		}
 		rows = append(rows, r)
 	}
 	return rows
 }
 
-func (r *row) add(x result) {
+func (r *faultSummary) addResult(result trialResult) {
 	r.runs++
-	r.ops += x.Succeeded
-	r.lost += x.LostWrites
-	r.wrong += x.WrongAnswers
-	r.asked += x.Queries
-	r.left += x.HealthyQueries
-	r.failed += x.HealthyFailures
-	r.own += x.FaultyFailures
-	r.worst = max(r.worst, x.WriteGap)
+	r.ops += result.Succeeded
+	r.lostWrites += result.LostWrites
+	r.wrongAnswers += result.WrongAnswers
+	r.queries += result.Queries
+	r.healthyQueries += result.HealthyQueries
+	r.healthyFailures += result.HealthyFailures
+	r.faultyFailures += result.FaultyFailures
+	r.maxWriteGap = max(r.maxWriteGap, result.WriteGap)
 	switch {
-	case x.AbortReason != "":
-		r.stuck++
-	case x.NotLinearizable || x.StatesDiffer || x.CheckTimedOut:
-		r.illegal++
-	case x.counts():
-		r.histories++
+	case result.AbortReason != "":
+		r.aborted++
+	case result.NotLinearizable || result.StatesDiffer || result.CheckTimedOut:
+		r.inconsistent++
+	case result.isConclusive():
+		r.linearizable++
 	}
 }
 
 // plus is two rows of one fault as one; percentiles cannot be added, so the worse
 // is kept.
-func (r row) plus(o row) row {
+func (r faultSummary) merge(o faultSummary) faultSummary {
 	r.runs += o.runs
-	r.histories += o.histories
-	r.illegal += o.illegal
+	r.linearizable += o.linearizable
+	r.inconsistent += o.inconsistent
 	r.ops += o.ops
-	r.lost += o.lost
-	r.wrong += o.wrong
-	r.stuck += o.stuck
-	r.asked += o.asked
-	r.left += o.left
-	r.failed += o.failed
-	r.own += o.own
-	r.worst, r.p50, r.p99 = max(r.worst, o.worst), max(r.p50, o.p50), max(r.p99, o.p99)
+	r.lostWrites += o.lostWrites
+	r.wrongAnswers += o.wrongAnswers
+	r.aborted += o.aborted
+	r.queries += o.queries
+	r.healthyQueries += o.healthyQueries
+	r.healthyFailures += o.healthyFailures
+	r.faultyFailures += o.faultyFailures
+	r.maxWriteGap, r.recoveryP50, r.recoveryP99 = max(r.maxWriteGap, o.maxWriteGap), max(r.recoveryP50, o.recoveryP50), max(r.recoveryP99, o.recoveryP99)
 	return r
 }
 
 const (
-	tableHead = "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
+	summaryTableHeader = "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
 		"|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
-	additionHead = "| commit | seed " + "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
+	additionsTableHeader = "| commit | seed " + "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
 		"|---|--:|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
 )
 
-func (r row) cells() string {
-	s := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", r.fault, r.runs, r.histories, r.illegal, r.stuck, r.ops,
-		r.lost, r.wrong, r.asked, r.left, r.failed, r.own, s(r.worst), s(r.p50), s(r.p99))
+func (r faultSummary) formatRow() string {
+	seconds := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", r.fault, r.runs, r.linearizable, r.inconsistent, r.aborted, r.ops,
+		r.lostWrites, r.wrongAnswers, r.queries, r.healthyQueries, r.healthyFailures, r.faultyFailures, seconds(r.maxWriteGap), seconds(r.recoveryP50), seconds(r.recoveryP99))
 }
 
 // table is rows as text, with their sum.
-func table(rows []row) string {
+func formatSummaryTable(rows []faultSummary) string {
 	var b strings.Builder
-	b.WriteString(tableHead)
-	sum := row{fault: "all"}
+	b.WriteString(summaryTableHeader)
+	total := faultSummary{fault: "all"}
 	for _, r := range rows {
-		b.WriteString(r.cells())
-		sum = sum.plus(r)
+		b.WriteString(r.formatRow())
+		total = total.merge(r)
 	}
-	b.WriteString(sum.cells())
+	b.WriteString(total.formatRow())
 	return b.String()
 }
 
 // introduction explains the table. What is said of failures is kept by hand.
-const introduction = "# What `make chaos` has found\n\n" +
+const totalsIntroduction = "# What `make chaos` has found\n\n" +
 	"`make chaos` breaks a real cluster of three nodes while clients read and write, and compares the answers\n" +
 	"with what the cluster had confirmed. Each node has a disk and a network of its own. The program writes this\n" +
 	"file, and adds to it with each run.\n\n" +
@@ -150,57 +150,57 @@ const introduction = "# What `make chaos` has found\n\n" +
 	"The sum has all runs, also those of old commits. After a killed leader, the first commits needed about five\n" +
 	"seconds for the next write, and the last ones need one.\n\n"
 
-const additions = "## Additions\n\n"
+const additionsHeading = "## Additions\n\n"
 
 // addTotals adds rows to the file of all that was ever run.
-func addTotals(path string, rows []row) error {
+func appendTotals(path string, rows []faultSummary) error {
 	old, err := readTotals(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("reading totals: %w", err)
 	}
 	all := append(old, rows...)
-	var sums []row
-	for _, f := range faults() {
-		sum, any := row{fault: f.name}, false
+	var totals []faultSummary
+	for _, f := range allFaults() {
+		total, found := faultSummary{fault: f.name}, false
 		for _, r := range all {
 			if r.fault == f.name {
-				sum, any = sum.plus(r), true
+				total, found = total.merge(r), true
 			}
 		}
-		if any {
-			sums = append(sums, sum)
+		if found {
+			totals = append(totals, total)
 		}
 	}
 	var b strings.Builder
-	b.WriteString(introduction)
-	b.WriteString(table(sums))
-	b.WriteString("\n" + additions + additionHead)
+	b.WriteString(totalsIntroduction)
+	b.WriteString(formatSummaryTable(totals))
+	b.WriteString("\n" + additionsHeading + additionsTableHeader)
 	for _, r := range all {
-		fmt.Fprintf(&b, "| %s | %d %s", r.commit, r.seed, r.cells())
+		fmt.Fprintf(&b, "| %s | %d %s", r.commit, r.seed, r.formatRow())
 	}
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if _, runs := cutLives(string(text)); runs != "" {
+	if _, runs := cutLifecycleSection(string(text)); runs != "" {
 		b.WriteString("\n" + runs)
 	}
 	return os.WriteFile(path, []byte(b.String()), 0o644)
 }
 
 // readTotals reads the additions back.
-func readTotals(path string) (rows []row, err error) {
+func readTotals(path string) (rows []faultSummary, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	table, _ := cutLives(string(text))
-	_, after, found := strings.Cut(strings.TrimRight(table, "\n")+"\n", additions+additionHead)
+	faultPart, _ := cutLifecycleSection(string(text))
+	_, after, found := strings.Cut(strings.TrimRight(faultPart, "\n")+"\n", additionsHeading+additionsTableHeader)
 	if !found {
 		return nil, fmt.Errorf("%s has no table of additions", path)
 	}
 	for line := range strings.Lines(after) {
-		r, err := parseRow(line)
+		r, err := parseSummaryRow(line)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
@@ -209,7 +209,7 @@ func readTotals(path string) (rows []row, err error) {
 	return rows, nil
 }
 
-func parseRow(line string) (r row, err error) {
+func parseSummaryRow(line string) (r faultSummary, err error) {
 	cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
 	if len(cells) != 17 {
 		return r, fmt.Errorf("%q has %d cells, not 17", line, len(cells))
@@ -228,9 +228,9 @@ func parseRow(line string) (r row, err error) {
 	seed, e := strconv.ParseUint(strings.TrimSpace(cells[1]), 10, 64)
 	r.seed = seed
 	err = errors.Join(err, e)
-	r.runs, r.histories, r.illegal, r.stuck = int(number(3)), int(number(4)), int(number(5)), int(number(6))
-	r.ops, r.lost, r.wrong = int(number(7)), int(number(8)), int(number(9))
-	r.asked, r.left, r.failed, r.own = number(10), number(11), number(12), number(13)
-	r.worst, r.p50, r.p99 = seconds(14), seconds(15), seconds(16)
+	r.runs, r.linearizable, r.inconsistent, r.aborted = int(number(3)), int(number(4)), int(number(5)), int(number(6))
+	r.ops, r.lostWrites, r.wrongAnswers = int(number(7)), int(number(8)), int(number(9))
+	r.queries, r.healthyQueries, r.healthyFailures, r.faultyFailures = number(10), number(11), number(12), number(13)
+	r.maxWriteGap, r.recoveryP50, r.recoveryP99 = seconds(14), seconds(15), seconds(16)
 	return r, err
 }

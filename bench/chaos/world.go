@@ -19,94 +19,94 @@ import (
 )
 
 // nodeCount is the size of the cluster.
-const nodeCount = 3
+const numNodes = 3
 
 // Bounds of waiting. They are long because the machine may be busy with other
 // work; what is measured is measured, not bounded, by them.
 const (
-	startLimit   = 5 * time.Minute
-	recoverLimit = 5 * time.Minute
-	requestLimit = 9 * time.Second       // a node takes at most 8 s to decide a write
-	servedLimit  = 21 * time.Second      // and 12 s more to hear from all
-	glance       = 20 * time.Millisecond // between two checks
+	startTimeout       = 5 * time.Minute
+	recoveryTimeout    = 5 * time.Minute
+	requestTimeout     = 9 * time.Second       // a node takes at most 8 s to decide a write
+	propagationTimeout = 21 * time.Second      // and 12 s more to hear from all
+	pollInterval       = 20 * time.Millisecond // between two checks
 )
 
 // world is a cluster of real processes, each in a network of its own.
-type world struct {
-	dir    string
-	binary string
-	token  string
-	env    []string // of the nodes, beside our own
-	nodes  [nodeCount]*node
-	client [nodeCount]*http.Client
+type testCluster struct {
+	dir         string
+	binary      string
+	token       string
+	env         []string // of the nodes, beside our own
+	nodes       [numNodes]*node
+	httpClients [numNodes]*http.Client
 }
 
 // newWorld prepares a cluster as an operator would, and starts it. now is the clock
 // by which its certificates are judged, nil: ours; env what the nodes are told.
-func newWorld(ctx context.Context, dir, binary string, plain bool, now func() time.Time, env ...string) (*world, error) {
-	w := &world{dir: dir, binary: binary, env: env}
+func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
+	tc := &testCluster{dir: dir, binary: binary, env: env}
 	args := []string{"start", "--files", filepath.Join(dir, "cluster"), "--dns", "0.0.0.0:53"}
-	for i := 1; i <= nodeCount; i++ {
-		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, address(i)))
+	for i := 1; i <= numNodes; i++ {
+		args = append(args, "--node", fmt.Sprintf("node-%d=%s:7301", i, clientFacingAddr(i)))
 	}
-	if err := run(binary, args...); err != nil {
+	if err := runCommand(binary, args...); err != nil {
 		return nil, err
 	}
 	token, err := os.ReadFile(filepath.Join(dir, "cluster", "admin.token"))
 	if err != nil {
 		return nil, err
 	}
-	w.token = strings.TrimSpace(string(token))
+	tc.token = strings.TrimSpace(string(token))
 	ca, err := os.ReadFile(filepath.Join(dir, "cluster", "ca.pem"))
 	if err != nil {
 		return nil, err
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	for i := range w.nodes {
-		n := &node{i: i + 1, w: w}
-		w.nodes[i] = n
-		if n.disk, err = newDisk(filepath.Join(dir, "disk-"+fmt.Sprint(i+1)), plain); err != nil {
+	for i := range tc.nodes {
+		n := &node{num: i + 1, cluster: tc}
+		tc.nodes[i] = n
+		if n.disk, err = newDisk(filepath.Join(dir, "disk-"+fmt.Sprint(i+1)), plainDirs); err != nil {
 			return nil, err
 		}
-		if err := n.connect(); err != nil {
+		if err := n.resetNetwork(); err != nil {
 			return nil, err
 		}
-		if err := n.configure(); err != nil {
+		if err := n.writeConfigs(); err != nil {
 			return nil, err
 		}
-		w.client[i] = &http.Client{Transport: &http.Transport{
+		tc.httpClients[i] = &http.Client{Transport: &http.Transport{
 			TLSClientConfig:     &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13, Time: now},
 			DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 			MaxIdleConnsPerHost: 64,
 		}}
 	}
-	for _, n := range w.nodes {
-		if err := w.rejoin(n); err != nil {
+	for _, n := range tc.nodes {
+		if err := tc.reconnect(n); err != nil {
 			return nil, err
 		}
 	}
-	for _, n := range w.nodes {
+	for _, n := range tc.nodes {
 		if err := n.start(); err != nil {
 			return nil, err
 		}
 	}
-	if err := w.whole(ctx, startLimit); err != nil {
-		return w, err
+	if err := tc.waitHealthy(ctx, startTimeout); err != nil {
+		return tc, err
 	}
 	// The first token expires, and the time of a run may go fast.
-	var lasting struct{ Token string }
-	err = w.must(ctx, w.nodes[0], http.MethodPost, "/v1/tokens?wait=served", map[string]any{"scope": "admin", "never_expires": true}, &lasting)
+	var created struct{ Token string }
+	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=served", map[string]any{"scope": "admin", "never_expires": true}, &created)
 	if err == nil {
-		w.token = lasting.Token
+		tc.token = created.Token
 	}
-	return w, err
+	return tc, err
 }
 
 // close ends all that the world started.
-func (w *world) close() error {
+func (tc *testCluster) close() error {
 	var errs []error
-	for _, n := range w.nodes {
+	for _, n := range tc.nodes {
 		if n == nil || n.disk == nil {
 			continue
 		}
@@ -122,7 +122,7 @@ type response struct {
 }
 
 // request makes one request to a node.
-func (w *world) request(ctx context.Context, n *node, method, path string, body any, header map[string]string) (*response, error) {
+func (tc *testCluster) request(ctx context.Context, n *node, method, path string, body any, header map[string]string) (*response, error) {
 	var content io.Reader
 	if body != nil {
 		text, ok := body.([]byte)
@@ -134,20 +134,20 @@ func (w *world) request(ctx context.Context, n *node, method, path string, body 
 		}
 		content = bytes.NewReader(text)
 	}
-	limit := requestLimit
+	timeout := requestTimeout
 	if strings.Contains(path, "wait=served") {
-		limit = servedLimit
+		timeout = propagationTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, n.url()+path, content)
+	r, err := http.NewRequestWithContext(ctx, method, n.apiURL()+path, content)
 	if err != nil {
 		return nil, err
 	}
 	// Without GetBody net/http doesn't send a write with an Idempotency-Key again by itself.
 	// It would hide that the first one may have happened: the error is of the second alone.
 	r.GetBody = nil
-	r.Header.Set("Authorization", "Bearer "+w.token)
+	r.Header.Set("Authorization", "Bearer "+tc.token)
 	if _, raw := body.([]byte); raw {
 		r.Header.Set("Content-Type", "application/octet-stream")
 	} else if body != nil {
@@ -156,94 +156,94 @@ func (w *world) request(ctx context.Context, n *node, method, path string, body 
 	for name, value := range header {
 		r.Header.Set(name, value)
 	}
-	got, err := w.client[n.i-1].Do(r)
+	resp, err := tc.httpClients[n.num-1].Do(r)
 	if err != nil {
 		return nil, err
 	}
-	defer got.Body.Close()
-	text, err := io.ReadAll(got.Body)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return nil, err
 	}
-	return &response{got.StatusCode, text}, nil
+	return &response{resp.StatusCode, text}, nil
 }
 
 // must makes a request that has to succeed, again while the cluster cannot.
-func (w *world) must(ctx context.Context, n *node, method, path string, body, into any) error {
-	return until(ctx, recoverLimit, fmt.Sprintf("%s %s", method, path), func() error {
-		r, err := w.request(ctx, n, method, path, body, nil)
+func (tc *testCluster) retryRequest(ctx context.Context, n *node, method, path string, body, result any) error {
+	return waitFor(ctx, recoveryTimeout, fmt.Sprintf("%s %s", method, path), func() error {
+		r, err := tc.request(ctx, n, method, path, body, nil)
 		if err != nil {
 			return err
 		}
 		if r.status/100 != 2 {
 			return fmt.Errorf("%d: %s", r.status, bytes.TrimSpace(r.body))
 		}
-		if into != nil {
-			return json.Unmarshal(r.body, into)
+		if result != nil {
+			return json.Unmarshal(r.body, result)
 		}
 		return nil
 	})
 }
 
 // errUseless tells until that waiting longer is of no use.
-var errUseless = errors.New("no use waiting")
+var errPermanent = errors.New("no use waiting")
 
 // until tries until there is no error.
-func until(ctx context.Context, limit time.Duration, what string, try func() error) error {
-	deadline := time.Now().Add(limit)
+func waitFor(ctx context.Context, timeout time.Duration, condition string, try func() error) error {
+	deadline := time.Now().Add(timeout)
 	for {
 		err := try()
 		if err == nil {
 			return nil
 		}
-		if errors.Is(err, errUseless) || time.Now().After(deadline) {
-			return fmt.Errorf("%s: not within %s: %w", what, limit, err)
+		if errors.Is(err, errPermanent) || time.Now().After(deadline) {
+			return fmt.Errorf("%s: not within %s: %w", condition, timeout, err)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", what, ctx.Err())
-		case <-time.After(glance):
+			return fmt.Errorf("%s: %w", condition, ctx.Err())
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // leader is who leads, as the nodes that run see it.
-func (w *world) leader(ctx context.Context) (leader *node, err error) {
-	err = until(ctx, recoverLimit, "a leader", func() error {
-		for _, n := range w.nodes {
-			if !n.running() {
+func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err error) {
+	err = waitFor(ctx, recoveryTimeout, "a leader", func() error {
+		for _, n := range tc.nodes {
+			if !n.isRunning() {
 				continue
 			}
-			v, err := n.view(ctx)
+			v, err := n.fetchClusterStatus(ctx)
 			if err != nil {
 				continue
 			}
-			for _, l := range w.nodes {
-				if l.id() == v.Leader && l.running() {
-					leader = l
+			for _, l := range tc.nodes {
+				if l.id() == v.Leader && l.isRunning() {
+					findLeader = l
 					return nil
 				}
 			}
 		}
 		return errors.New("no node names one")
 	})
-	return leader, err
+	return findLeader, err
 }
 
 // whole waits until every node runs, answers, votes, and is as far as the others. A node that was replaced votes after some seconds.
-func (w *world) whole(ctx context.Context, limit time.Duration) error {
-	return until(ctx, limit, "the cluster whole", func() error {
+func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) error {
+	return waitFor(ctx, timeout, "the cluster whole", func() error {
 		var high uint64
 		var low uint64 = 1<<64 - 1
 		leader := ""
-		for _, n := range w.nodes {
-			if !n.running() {
-				return fmt.Errorf("%s has ended: see %s", n.id(), n.log())
+		for _, n := range tc.nodes {
+			if !n.isRunning() {
+				return fmt.Errorf("%s has ended: see %s", n.id(), n.logPath())
 			}
-			if err := n.ready(ctx); err != nil {
+			if err := n.checkReady(ctx); err != nil {
 				return err
 			}
-			v, err := n.view(ctx)
+			v, err := n.fetchClusterStatus(ctx)
 			if err != nil {
 				return err
 			}
@@ -251,7 +251,7 @@ func (w *world) whole(ctx context.Context, limit time.Duration) error {
 				return fmt.Errorf("%s takes %q for the leader, another %q", n.id(), v.Leader, leader)
 			}
 			leader = v.Leader
-			if len(v.Nodes) != nodeCount {
+			if len(v.Nodes) != numNodes {
 				return fmt.Errorf("%s knows %d nodes", n.id(), len(v.Nodes))
 			}
 			for _, m := range v.Nodes {
@@ -273,11 +273,11 @@ func (w *world) whole(ctx context.Context, limit time.Duration) error {
 }
 
 // others are all nodes but one.
-func (w *world) others(n *node) (others []*node) {
-	for _, o := range w.nodes {
+func (tc *testCluster) otherNodes(n *node) (otherNodes []*node) {
+	for _, o := range tc.nodes {
 		if o != n {
-			others = append(others, o)
+			otherNodes = append(otherNodes, o)
 		}
 	}
-	return others
+	return otherNodes
 }
