@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// result is one run of one fault, as a line of the progress file.
+// A trialResult is the outcome of one trial. It is stored as one line of the progress file.
 type trialResult struct {
 	Fault           string        `json:"fault"`
 	Seed            uint64        `json:"seed"`
@@ -27,10 +27,10 @@ type trialResult struct {
 	CheckTimedOut   bool          `json:"undecided,omitempty"`
 	StatesDiffer    bool          `json:"differ,omitempty"`
 	Queries         int64         `json:"asked"`
-	HealthyQueries  int64         `json:"left"`           // of them at nodes that were left alone
-	HealthyFailures int64         `json:"failed"`         // at nodes that were left alone
-	LateAnswers     int64         `json:"late,omitempty"` // of failed, answered after more than patience
-	FaultyFailures  int64         `json:"own"`            // at the node that was hurt
+	HealthyQueries  int64         `json:"left"`           // queries to nodes without a fault
+	HealthyFailures int64         `json:"failed"`         // HealthyQueries that timed out
+	LateAnswers     int64         `json:"late,omitempty"` // HealthyFailures answered after queryTimeout
+	FaultyFailures  int64         `json:"own"`            // timeouts at nodes with a fault
 	WriteGap        time.Duration `json:"write_gap"`
 	WriteRecovery   time.Duration `json:"back"`
 	AnswerGap       time.Duration `json:"answer_gap"`
@@ -39,24 +39,24 @@ type trialResult struct {
 	AbortReason     string        `json:"stuck,omitempty"`
 }
 
-// good says whether nothing was found.
+// passed reports whether the trial found no defect.
 func (r *trialResult) passed() bool {
 	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer && r.HealthyFailures == 0 && r.AbortReason == ""
 }
 
-// counts says whether enough succeeded for the run to prove anything.
+// isConclusive reports whether the trial completed and at least half of its operations succeeded.
 func (r *trialResult) isConclusive() bool { return r.AbortReason == "" && 2*r.Succeeded >= r.Ops }
 
-// campaign is runs of faults, one after the other.
+// A campaign runs a sequence of trials, each of which injects one fault.
 type campaign struct {
 	dir              string
 	binary           string
 	seed             uint64
 	plainDirs        bool
-	allowLateAnswers bool // an answer that comes late is no failure
-	queryRate        int  // queries a second to each node
-	// queries is how many each fault is repeated for, at nodes that are left alone;
-	// 0: it goes by runs.
+	allowLateAnswers bool // do not count late answers as failures
+	queryRate        int  // queries per second to each node
+	// If queriesPerFault is nonzero, each fault is repeated until that many queries have been sent
+	// to healthy nodes. Otherwise the number of runs decides.
 	queriesPerFault int64
 	out             io.Writer
 
@@ -64,19 +64,21 @@ type campaign struct {
 	cluster       *testCluster
 	workload      *workload
 	probes        *probeSet
-	clusterTrials int // of this world
+	clusterTrials int // trials run on the current cluster
 	numClusters   int
 	results       []trialResult
 
-	mu       sync.Mutex // guards complaints: the probes' goroutines take it
+	mu       sync.Mutex // guards problems, which the probe goroutines also append to
 	problems []string
 }
 
-// worldTrials is how many runs a cluster lives through before there is a new one. Thirty runs have filled the disks.
+// maxTrialsPerCluster is the number of trials after which the cluster is replaced. Thirty trials
+// have been seen to fill the disks.
 const maxTrialsPerCluster = 20
 
-// plan is what is run, the same for the same seed: of each selected fault the
-// given number, or, where that is 0, each once and then by weight without end.
+// faultSchedule returns the sequence of faults to inject, which is the same for the same seed. It
+// yields each selected fault runs times. If runs is 0, it yields each fault once and then continues
+// forever, choosing faults by weight.
 func faultSchedule(selected []fault, runs int, seed uint64) func(yield func(fault) bool) {
 	random := rand.New(rand.NewPCG(seed, 1))
 	return func(yield func(fault) bool) {
@@ -93,7 +95,8 @@ func faultSchedule(selected []fault, runs int, seed uint64) func(yield func(faul
 	}
 }
 
-// untilAsked is each selected fault until enough queries were sent meanwhile.
+// scheduleByQueryCount yields each selected fault until its trials have sent c.queriesPerFault
+// queries to healthy nodes.
 func (c *campaign) scheduleByQueryCount(selected []fault) func(yield func(fault) bool) {
 	return func(yield func(fault) bool) {
 		for _, f := range selected {
@@ -115,11 +118,11 @@ func (c *campaign) healthyQueryCount(f fault) (total int64) {
 	return total
 }
 
-// progressFile is where results are kept until they are added to the totals.
+// progressFile returns the path of the file that holds results until they are added to the totals.
 func (c *campaign) progressFile() string { return filepath.Join(c.dir, "progress.jsonl") }
 
-// resume reads what an interrupted run left; where it had another seed than was
-// asked for, it is an error to mix them.
+// resume loads the seed and results of an interrupted campaign, if there is one. It returns an
+// error if the user asked for a different seed.
 func (c *campaign) resume(seedGiven bool) error {
 	f, err := os.Open(c.progressFile())
 	if errors.Is(err, os.ErrNotExist) {
@@ -143,14 +146,14 @@ func (c *campaign) resume(seedGiven bool) error {
 			continue
 		}
 		var r trialResult
-		if json.Unmarshal(s.Bytes(), &r) == nil { // the last may be half a line
+		if json.Unmarshal(s.Bytes(), &r) == nil { // the last line may be truncated
 			c.results = append(c.results, r)
 		}
 	}
 	return s.Err()
 }
 
-// keep adds one result to the progress file.
+// saveResult appends r to the progress file.
 func (c *campaign) saveResult(r trialResult) error {
 	f, err := os.OpenFile(c.progressFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -163,7 +166,7 @@ func (c *campaign) saveResult(r trialResult) error {
 	return json.NewEncoder(f).Encode(r)
 }
 
-// run goes through the plan until it ends or the time is over.
+// run runs trials until the schedule ends or the deadline passes.
 func (c *campaign) run(selected []fault, runs int, deadline time.Time) error {
 	defer c.tearDownCluster()
 	skip, number := len(c.results), 0
@@ -181,7 +184,7 @@ func (c *campaign) run(selected []fault, runs int, deadline time.Time) error {
 		seed := c.seed + uint64(number)
 		r := c.runTrial(f, seed)
 		if c.ctx.Err() != nil {
-			return nil // interrupted: this one does not count
+			return nil // discard the interrupted trial
 		}
 		c.results = append(c.results, r)
 		if err := c.saveResult(r); err != nil {
@@ -223,7 +226,7 @@ func (c *campaign) reportProblem(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Sprintf(format, args...))
 }
 
-// one runs a fault once, on the cluster there is or on a new one.
+// runTrial injects f once and checks the cluster afterwards. It starts a new cluster if necessary.
 func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	r = trialResult{Fault: f.name, Seed: seed}
 	abort := func(err error) trialResult {
@@ -274,12 +277,12 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		if err := os.WriteFile(filepath.Join(dir, "complaints"), []byte(text), 0o644); err != nil {
 			c.reportProblem("%v", err)
 		}
-		c.clusterTrials = maxTrialsPerCluster // the next run must not find what this one left
+		c.clusterTrials = maxTrialsPerCluster // start the next trial on a fresh cluster
 	}
 	return r
 }
 
-// fill sums up a run.
+// summarizeTrial fills in r from the workload, the probes and the findings of the checks.
 func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
 	r.Ops, r.Succeeded = c.workload.history.Load().countOps()
 	r.LostWrites, r.WrongAnswers = v.lostWrites+t.findings.lostWrites, v.wrongAnswers+t.findings.wrongAnswers
@@ -301,7 +304,7 @@ func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
 	}
 }
 
-// begin starts a new cluster with its load and probes.
+// setUpCluster starts a new cluster with its workload and probes.
 func (c *campaign) setUpCluster(seed uint64) error {
 	c.numClusters++
 	c.clusterTrials = 0
@@ -327,7 +330,7 @@ func (c *campaign) setUpCluster(seed uint64) error {
 	return c.probes.start()
 }
 
-// abandon ends the cluster there is.
+// tearDownCluster stops the current cluster, if any, with its workload and probes.
 func (c *campaign) tearDownCluster() {
 	if c.cluster == nil {
 		return
@@ -344,7 +347,7 @@ func (c *campaign) tearDownCluster() {
 	c.cluster, c.workload, c.probes = nil, nil, nil
 }
 
-// keepLogs puts the nodes' logs aside and says where.
+// saveLogs copies the nodes' logs to a new directory and returns its path, or the text of an error.
 func (c *campaign) saveLogs(name string) string {
 	if c.cluster == nil {
 		return "none"

@@ -18,8 +18,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// One fault of each kind that needs no disk of its own, so that a change that loses writes is found before the hour's
-// run. "make chaos" has the rest.
+// This test injects a selection of the faults that need no loop mounts, once each, to detect lost
+// writes without the hour-long "make chaos".
 func TestClusterSurvivesFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes a minute: make test-all runs it, and installs nft")
@@ -32,7 +32,8 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		"-faults", "leader-kill,all-kill,leader-cut,corrupt-log,corrupt-snapshot,corrupt-applied-index,wiped,restore,restore-kill,transfer,unreachable-leader,all-moved,ipv6-gone,broken-configuration", "-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
-		// What was found goes with the test's folder, and may not come again soon.
+		// Log the problem reports, because the temporary directory is removed and the failure may
+		// be hard to reproduce.
 		problemFiles, _ := filepath.Glob(filepath.Join(dir, "run", "found-*", "complaints"))
 		for _, file := range problemFiles {
 			text, err := os.ReadFile(file)
@@ -44,15 +45,15 @@ func TestClusterSurvivesFaults(t *testing.T) {
 
 func goBuild(t *testing.T, out string, args ...string) {
 	t.Helper()
-	// -buildvcs=false: the tree may seem to be another's.
+	// VCS stamping fails if the repository belongs to another user.
 	text, err := exec.Command("go", append([]string{"build", "-buildvcs=false", "-o", out}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("go build %v: %v\n%s", args, err, text)
 	}
 }
 
-// Nodes are told where their disks are by a path: one relative to here would be another
-// to them, and what is done to the disks would be done to nobody.
+// The nodes would resolve a relative path differently and store their data outside their disks, so
+// disk faults would have no effect.
 func TestParseOptionsMakesDirAbsolute(t *testing.T) {
 	o, err := parseOptions([]string{"-binary", "./authd", "-dir", "run"})
 	if err != nil || !filepath.IsAbs(o.dir) || filepath.Base(o.dir) != "run" {
@@ -60,7 +61,7 @@ func TestParseOptionsMakesDirAbsolute(t *testing.T) {
 	}
 }
 
-// The checker must find what it is there for.
+// The checker must accept linearizable histories and reject all others.
 func TestLinearizabilityChecker(t *testing.T) {
 	const a, b = "v1", "v2"
 	op := func(client int, k opKind, value string, start, end int, o outcome) operation {
@@ -104,8 +105,8 @@ func TestLinearizabilityChecker(t *testing.T) {
 	}
 }
 
-// A node that is killed after it took a write has perhaps done it. That nobody listens
-// there afterwards says nothing about the write.
+// A node that dies after it has received a write may have applied it. A refused connection on a
+// retry must not make the client conclude otherwise.
 func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 	var requests atomic.Int32
 	var server *httptest.Server
@@ -114,7 +115,7 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 			t.Error(err)
 		}
 		if requests.Add(1) == 1 {
-			return // the connection stays open for the next
+			return // keep the connection open for the next request
 		}
 		server.Listener.Close()
 		panic(http.ErrAbortHandler)
@@ -193,8 +194,7 @@ func TestAppendTotalsAccumulates(t *testing.T) {
 	}
 }
 
-// A seed stands for the same runs, so that an interrupted campaign goes on where
-// it was.
+// An interrupted campaign can resume only if the same seed yields the same schedule.
 func TestFaultScheduleIsDeterministic(t *testing.T) {
 	firstFaults := func(seed uint64) (names []string) {
 		for f := range faultSchedule(allFaults(), 0, seed) {

@@ -14,27 +14,28 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// What is checked needs no knowledge of the machine. A record that one client counts up has a
-// lower bound at each node at any moment: what that node has shown or acknowledged, and what
-// every node confirmed. No answer may be below it. Records that several clients write must have
-// a legal order (history.go). At the end, all nodes' snapshots must be equal, byte for byte.
+// The checks treat the cluster as a black box. A register that only one client increments has a
+// lower bound at each node: the highest value that the node has served or acknowledged, or that all
+// nodes have confirmed. No answer may be below that bound. Records that several clients write must
+// have a linearizable history. Finally, the snapshots of all nodes must be identical.
 
-// verdict is what the checks after a fault found.
+// findings holds the defects that the checks after a fault detected.
 type findings struct {
 	lostWrites, wrongAnswers int
 	notLinearizable          bool
 	checkTimedOut            bool
 	statesDiffer             bool
 	problems                 []string
-	illegalOps               []string // the operations of an illegal history
+	illegalOps               []string // the operations on keys whose history is not linearizable
 }
 
 func (f *findings) reportProblem(format string, args ...any) {
 	f.problems = append(f.problems, fmt.Sprintf(format, args...))
 }
 
-// verify holds the whole cluster, at rest, against what clients were told. from
-// is the first domain that no earlier check has covered.
+// verify checks the data of all nodes against the responses that the clients received. The clients
+// must be paused. firstDomain is the index of the first added domain that no earlier call has
+// checked.
 func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err error) {
 	if err := w.syncNodes(ctx); err != nil {
 		return f, err
@@ -63,7 +64,7 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err
 	return f, nil
 }
 
-// level waits until all nodes have applied a write that begins now.
+// syncNodes makes a write and waits until all nodes have applied it, and thus all earlier writes.
 func (w *workload) syncNodes(ctx context.Context) error {
 	path := recordPath(delegatedName(0), "level") + "?wait=served"
 	return waitFor(ctx, recoveryTimeout, "all nodes level", func() error {
@@ -78,7 +79,8 @@ func (w *workload) syncNodes(ctx context.Context) error {
 	})
 }
 
-// verifyRegisters asks every node for every record.
+// verifyRegisters checks that all nodes serve the same value for each register, and that the value
+// is within the register's bounds.
 func (w *workload) verifyRegisters(f *findings) {
 	for _, r := range w.registers() {
 		values := map[string]bool{}
@@ -107,7 +109,8 @@ func (w *workload) verifyRegisters(f *findings) {
 	}
 }
 
-// verifyDomains asks every node for the key of every domain.
+// verifyDomains checks that every node serves a DKIM key for each added domain, starting at index
+// firstDomain.
 func (w *workload) verifyDomains(f *findings, firstDomain int) {
 	w.mu.Lock()
 	domains := w.domains[firstDomain:]
@@ -122,7 +125,7 @@ func (w *workload) verifyDomains(f *findings, firstDomain int) {
 	}
 }
 
-// askPatiently asks again where nothing came; what came counts at once.
+// queryWithRetry is like queryNode, but makes up to three attempts if the query times out.
 func queryWithRetry(nodeNum int, query []byte) (text string, err error) {
 	for range 3 {
 		if text, err = queryNode(nodeNum, query); err == nil || !isTimeout(err) {
@@ -137,8 +140,8 @@ func isTimeout(err error) bool {
 	return ok && t.Timeout()
 }
 
-// readBack ends the history with what all that was written is now. All nodes
-// are level, so any will do.
+// recordFinalReads appends to h a read of every register and contested name. All nodes are in sync
+// by now, so it reads from the first.
 func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings) error {
 	n := w.cluster.nodes[0]
 	addRead := func(key, value string, start time.Time) {
@@ -180,8 +183,8 @@ func (w *workload) recordFinalReads(ctx context.Context, h *history, f *findings
 	return nil
 }
 
-// carry starts the next history where this one ended: with what was read back,
-// and with what may yet happen.
+// startNextHistory replaces the history with a new one. The new history begins with the values of
+// the final reads, and with the recent operations of unknown outcome, which may still take effect.
 func (w *workload) startNextHistory() {
 	old := w.history.Load()
 	next := newHistory()
@@ -213,8 +216,8 @@ func (w *workload) startNextHistory() {
 
 var errStatesDiffer = errors.New("they have different data")
 
-// sameImages compares the machines of all nodes, as each would save it. A node without a leader may only be behind, so all are made level
-// before each attempt.
+// compareSnapshots waits until the snapshots of all nodes are identical. It syncs the nodes before
+// each attempt, because a node without a leader may merely be behind.
 func (w *workload) compareSnapshots(ctx context.Context) error {
 	return waitFor(ctx, 20*time.Second, "equal machines", func() error {
 		if err := w.syncNodes(ctx); err != nil {
@@ -240,9 +243,9 @@ func (w *workload) compareSnapshots(ctx context.Context) error {
 	})
 }
 
-// dark asks one node that runs alone for all that it must still know: what it had
-// shown, and what every node had confirmed. Where it lost power, forgiven is what
-// it had shown: what it forgot of that is counted, and no fault.
+// verifyLoneNode checks that n, the only running node, still serves every value that it served
+// before or that all nodes confirmed. After a power loss, seenBeforePowerLoss holds the values that
+// n had served. It may lose the unconfirmed ones, which are only counted in forgotten.
 func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int64) (f findings, forgotten int) {
 	for _, r := range w.registers() {
 		text, err := queryWithRetry(n.num, r.query)

@@ -16,15 +16,15 @@ import (
 const (
 	meanThinkTime          = 20 * time.Millisecond
 	failureBackoff         = 50 * time.Millisecond
-	idempotentRetryTimeout = 15 * time.Second // with an Idempotency-Key
+	idempotentRetryTimeout = 15 * time.Second // how long sendWithRetry keeps trying
 )
 
-// client makes one request after the other.
+// A client sends a sequence of random API requests, one at a time.
 type client struct {
 	workload  *workload
 	id        int
-	nodeIndex int // the next request goes there
-	lastTrial int // the run that it last came home for
+	nodeIndex int // the node that gets the next request
+	lastTrial int // the trial in which nodeIndex was last reset
 	count     int64
 	random    *rand.Rand
 }
@@ -46,8 +46,9 @@ func (c *client) run(ctx context.Context) {
 	}
 }
 
-// home goes back, for a new run, to the node that this client began at. After a rolling
-// restart all would be at one node, and its fault would seem to be everybody's.
+// resetNodeForTrial points the client back at its initial node when a new trial has begun.
+// Otherwise a rolling restart would leave all clients on one node, and a fault there would look
+// like an outage of the whole cluster.
 func (c *client) resetNodeForTrial() {
 	c.workload.mu.Lock()
 	current := c.workload.trialNum
@@ -57,7 +58,6 @@ func (c *client) resetNodeForTrial() {
 	}
 }
 
-// one does one operation.
 func (c *client) doRandomOperation(ctx context.Context) outcome {
 	if c.id == waitServedClient {
 		return c.writeOwnRegister(ctx)
@@ -76,8 +76,8 @@ func (c *client) doRandomOperation(ctx context.Context) outcome {
 	}
 }
 
-// try makes one request and says what became of it. Where the node cannot be
-// reached, or does not serve, the next request goes to another.
+// sendOnce sends one request and returns the response, the index of the node that it used, and the
+// outcome. If that node is unreachable or unavailable, the client moves on to the next one.
 func (c *client) sendOnce(ctx context.Context, method, path string, body any, idempotencyKey string) (*response, int, outcome) {
 	node := c.nodeIndex
 	header := map[string]string{}
@@ -93,17 +93,17 @@ func (c *client) sendOnce(ctx context.Context, method, path string, body any, id
 		return nil, node, outcomeUnknown
 	}
 	if r.status == http.StatusServiceUnavailable {
-		c.nodeIndex = (c.nodeIndex + 1) % numNodes // it says so: no leader, fenced off, stopped
+		c.nodeIndex = (c.nodeIndex + 1) % numNodes // the node has no leader, is fenced, or is stopping
 	}
 	return r, node, classifyResponse(r)
 }
 
-// judge sorts replies to writes.
+// classifyResponse returns the outcome of a write, given its response.
 func classifyResponse(r *response) outcome {
 	var problem struct {
 		Code string `json:"code"`
 	}
-	_ = json.Unmarshal(r.body, &problem) // no problem document: the status says enough
+	_ = json.Unmarshal(r.body, &problem) // without a problem document, the status decides
 	switch {
 	case r.status/100 == 2, problem.Code == "not_served_yet":
 		return outcomeApplied
@@ -113,7 +113,8 @@ func classifyResponse(r *response) outcome {
 	return outcomeNotApplied
 }
 
-// firmly repeats a request with an Idempotency-Key until its outcome is known.
+// sendWithRetry repeats a request with an Idempotency-Key until its outcome is known or
+// idempotentRetryTimeout expires.
 func (c *client) sendWithRetry(ctx context.Context, method, path string, body any) (r *response, node int, o outcome) {
 	key := fmt.Sprintf("chaos-%d-%d-%d", c.workload.seed, c.id, c.workload.serial.Add(1))
 	maybeApplied := false
@@ -125,7 +126,7 @@ func (c *client) sendWithRetry(ctx context.Context, method, path string, body an
 		case o == outcomeUnknown:
 			maybeApplied = true
 		case r != nil && r.status/100 == 4 && r.status != http.StatusTooManyRequests:
-			return r, node, o // decided, by the machine
+			return r, node, o // the state machine rejected it
 		case !maybeApplied:
 			return r, node, o
 		}
@@ -137,8 +138,8 @@ func (c *client) sendWithRetry(ctx context.Context, method, path string, body an
 	}
 }
 
-// writeOwn raises a register of this client's own. One whose write has an
-// unknown outcome is left alone, so that it can only go up.
+// writeOwnRegister increments a register that only this client writes. After a write with an
+// unknown outcome, it stops using that register, so that the value can never decrease.
 func (c *client) writeOwnRegister(ctx context.Context) outcome {
 	c.workload.mu.Lock()
 	registers := c.workload.writableRegisters[c.id]
@@ -188,10 +189,9 @@ func (c *client) writeOwnRegister(ctx context.Context) outcome {
 	return o
 }
 
-// writeShared writes a register that all clients write, and then reads another at
-// the same node. A node that has answered a write has applied all that was
-// acknowledged before it, so the read is as good as one at the leader, at a
-// moment since the write began.
+// writeSharedRegister writes a register that all clients share, and then reads one from the same
+// node. A node that has acknowledged a write has applied all writes acknowledged earlier, so the
+// read is linearizable if it counts as having started with the write.
 func (c *client) writeSharedRegister(ctx context.Context) outcome {
 	domain, label := c.randomSharedRegister()
 	c.count++
@@ -214,7 +214,7 @@ func (c *client) randomSharedRegister() (domain, label string) {
 	return delegatedName(c.random.IntN(numDelegatedDomains)), fmt.Sprintf("s%d", c.random.IntN(sharedRegistersPerDomain))
 }
 
-// record reads a TXT record at a node; empty where there is none.
+// getTXTRecord returns the value of a TXT record from n's API, or "" if there is no such record.
 func (tc *testCluster) getTXTRecord(ctx context.Context, n *node, domain, label string) (string, error) {
 	r, err := tc.request(ctx, n, http.MethodGet, "/v1/domains/"+domain+"/records", nil, nil)
 	if err != nil {
@@ -241,7 +241,7 @@ func (tc *testCluster) getTXTRecord(ctx context.Context, n *node, domain, label 
 	return "", nil
 }
 
-// idOf is the ID of the domain to a name at a node; empty where there is none.
+// getDomainID returns the ID of the named domain from n's API, or "" if there is no such domain.
 func (tc *testCluster) getDomainID(ctx context.Context, n *node, name string) (string, error) {
 	r, err := tc.request(ctx, n, http.MethodGet, "/v1/domains/"+name, nil, nil)
 	if err != nil {
@@ -260,11 +260,12 @@ func parseDomainID(r *response) string {
 	var d struct {
 		ID string `json:"id"`
 	}
-	_ = json.Unmarshal(r.body, &d) // no ID: what compares it says so
+	_ = json.Unmarshal(r.body, &d) // a missing ID fails a later comparison
 	return d.ID
 }
 
-// contest claims a name that others claim too, or drops it where it is claimed.
+// toggleContestedDomain picks a domain name that all clients compete for. It adds the domain if it
+// does not exist, and deletes it otherwise.
 func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 	name := contestedName(c.random.IntN(numContestedNames))
 	id, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[c.nodeIndex], name)
@@ -283,7 +284,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 		case o == outcomeApplied:
 			op.value = parseDomainID(r)
 		case r != nil && r.status == http.StatusGone:
-			// It was made, and dropped by another before the reply was put together.
+			// The domain was added, but another client deleted it before the response was built.
 			o = outcomeUnknown
 		}
 	} else {
@@ -293,7 +294,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 	op.start, op.end, op.outcome = start, time.Now(), o
 	c.workload.history.Load().record(op)
 	if o != outcomeApplied {
-		// A refusal may rest on what the node had applied: no fault.
+		// A rejection is not a failure, because the preceding read may have been stale.
 		if o == outcomeNotApplied && r != nil && r.status/100 == 4 {
 			return outcomeApplied
 		}
@@ -307,7 +308,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 	return outcomeApplied
 }
 
-// claim claims a new name, once and for all.
+// addUniqueDomain adds a domain with a new name. The domain is never deleted.
 func (c *client) addUniqueDomain(ctx context.Context) outcome {
 	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.serial.Add(1))
 	start := time.Now()
@@ -324,7 +325,7 @@ func (c *client) addUniqueDomain(ctx context.Context) outcome {
 	return o
 }
 
-// rotate switches a domain to its next key.
+// rotateRandomDomain requests an emergency key rotation for one of the delegated domains.
 func (c *client) rotateRandomDomain(ctx context.Context) outcome {
 	start := time.Now()
 	r, _, o := c.sendOnce(ctx, http.MethodPost, "/v1/domains/"+delegatedName(c.random.IntN(numDelegatedDomains))+"/rotate",
@@ -333,7 +334,7 @@ func (c *client) rotateRandomDomain(ctx context.Context) outcome {
 	case o == outcomeApplied:
 		c.workload.observeAck(start)
 	case o == outcomeNotApplied && r != nil && r.status/100 == 4:
-		return outcomeApplied // too early, or no slot: decided
+		return outcomeApplied // rejected as too early or for lack of a slot, which is not a failure
 	}
 	return o
 }

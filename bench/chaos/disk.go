@@ -11,18 +11,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk is a file system of a node's own, in a file: it can be filled, frozen,
-// and cut from power without touching the machine's.
+// A disk is a node's own file system, backed by an image file. It can be filled, frozen or shut
+// down without affecting the host's file systems.
 type disk struct {
-	image, dir string // no image: a directory like any other, which cannot fail
+	// If image is empty, dir is an ordinary directory, which does not support faults.
+	image, dir string
 	mounted    bool
 	frozen     bool
 }
 
-// diskSize is small, so that filling it is quick; the image is sparse.
+// diskSize is small so that a disk fills quickly. The image file is sparse.
 const diskSize = 192 << 20
 
-// newDisk makes a file system in dir.img and mounts it at dir; a plain one is dir.
+// newDisk creates a file system in dir+".img" and mounts it at dir. If plainDir is set, it only
+// creates the directory.
 func newDisk(dir string, plainDir bool) (*disk, error) {
 	d := &disk{image: dir + ".img", dir: dir}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -68,14 +70,14 @@ func (d *disk) unmount() error {
 	return nil
 }
 
-// Requests of ioctl_fs(2): freeze, thaw, and the one that file systems are
-// tested with against a loss of power.
+// These are the ioctl requests FIFREEZE, FITHAW and EXT4_IOC_SHUTDOWN. File system tests use the
+// last one to simulate a power loss.
 const (
 	ioctlFreeze   = 0xc0045877
 	ioctlThaw     = 0xc0045878
 	ioctlShutdown = 0x8004587d
 
-	// noLogFlush: what is not on the disk at this moment never gets there.
+	// shutdownNoLogFlush makes ioctlShutdown discard all data that has not reached the disk.
 	shutdownNoLogFlush = 2
 )
 
@@ -95,7 +97,7 @@ func (d *disk) ioctl(request uintptr, argument uint32) error {
 	return nil
 }
 
-// freeze lets every write and sync hang.
+// freeze makes every write and sync block until thaw is called.
 func (d *disk) freeze() error {
 	if err := d.ioctl(ioctlFreeze, 0); err != nil {
 		return fmt.Errorf("freezing %s: %w", d.dir, err)
@@ -115,8 +117,8 @@ func (d *disk) thaw() error {
 	return nil
 }
 
-// fail makes every further write and sync an error (EIO), and loses what was
-// written and not synced: a disk that broke, or lost power.
+// fail simulates a disk failure or power loss. It discards unsynced data, and makes all further
+// writes and syncs return EIO.
 func (d *disk) fail() error {
 	if err := d.ioctl(ioctlShutdown, shutdownNoLogFlush); err != nil {
 		return fmt.Errorf("failing %s: %w", d.dir, err)
@@ -124,7 +126,7 @@ func (d *disk) fail() error {
 	return nil
 }
 
-// repair mounts anew a disk that failed, once no process uses it.
+// remount makes a failed disk usable again. No process may be using it.
 func (d *disk) remount() error {
 	if err := d.unmount(); err != nil {
 		return err
@@ -132,7 +134,7 @@ func (d *disk) remount() error {
 	return d.mount()
 }
 
-// remove ends the disk.
+// remove unmounts the disk and deletes its data.
 func (d *disk) remove() error {
 	if d.image == "" {
 		return os.RemoveAll(d.dir)
@@ -142,7 +144,7 @@ func (d *disk) remove() error {
 
 func (d *disk) fillerPath() string { return filepath.Join(d.dir, "filler") }
 
-// fill takes all the room there is.
+// fill allocates all free space to a filler file.
 func (d *disk) fill() error {
 	if d.image == "" {
 		return errors.New("a plain directory cannot be filled: run without -plain")

@@ -7,29 +7,30 @@ import (
 	"time"
 )
 
-// fault is one way to hurt a cluster.
+// A fault is a kind of failure that can be injected into a cluster.
 type fault struct {
 	name        string
 	description string
-	// strike hurts the cluster and heals it again. The load goes on meanwhile.
+	// inject causes the failure and then repairs it, while the workload keeps running.
 	inject func(ctx context.Context, t *trial) error
-	// slow faults are done less often where a run is short of time.
+	// weight is the chance, out of 20, that an open-ended campaign runs the fault in each round
+	// after the first. Slow faults have a low weight.
 	weight int
 }
 
-// trial is one run of one fault.
+// A trial is one injection of one fault.
 type trial struct {
 	*testCluster
 	workload *workload
 	random   *rand.Rand
 
-	// found is what the fault itself looked at, beside the checks that follow.
+	// findings holds the defects that the fault's own checks detected.
 	findings        findings
-	manualRestarts  int // nodes that did not come back by themselves
-	forgottenWrites int // what a node that lost power had shown and not confirmed
+	manualRestarts  int // nodes that did not recover by themselves
+	forgottenWrites int // served but unconfirmed writes that a node lost with its power
 }
 
-// faults in the order of the table.
+// allFaults returns all faults, in the order in which they are reported.
 func allFaults() []fault {
 	return []fault{
 		{"leader-kill", "SIGKILL of the leader, then a restart", onLeader((*trial).crashNode), 20},
@@ -70,7 +71,7 @@ func allFaults() []fault {
 	}
 }
 
-// nodeStrike hurts one node and heals it again.
+// A nodeFault causes a failure on one node and then repairs it.
 type nodeFault func(t *trial, ctx context.Context, n *node) error
 
 func onLeader(inject nodeFault) func(context.Context, *trial) error {
@@ -102,7 +103,7 @@ func lookupFault(name string) (fault, error) {
 	return fault{}, fmt.Errorf("no fault %q: see -list", name)
 }
 
-// pause lets the load work meanwhile.
+// sleep waits for d or until ctx is done.
 func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -110,7 +111,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// follower is a follower, any.
+// randomFollower returns a random node other than the leader.
 func (t *trial) randomFollower(ctx context.Context) (*node, error) {
 	leader, err := t.findLeader(ctx)
 	if err != nil {
@@ -119,14 +120,16 @@ func (t *trial) randomFollower(ctx context.Context) (*node, error) {
 	return t.otherNodes(leader)[t.random.IntN(numNodes-1)], nil
 }
 
-// hurting runs a fault at a node: what fails there meanwhile is its own.
+// injectAt marks n as faulty, so that its query failures are expected, records the time of the
+// fault, and calls inject.
 func (t *trial) injectAt(n *node, inject func() error) error {
 	n.faulty.Store(true)
 	t.workload.markFaultStart()
 	return inject()
 }
 
-// revive waits until a node that was hurt answers again.
+// waitRecovered waits until each of the nodes is ready and answers DNS queries, and clears its
+// faulty flag.
 func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" answering", func() error {
@@ -147,7 +150,7 @@ func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 	return nil
 }
 
-// writing waits until the others take writes again, at most so long.
+// waitForWrites waits until the cluster has acknowledged a write that began after the fault.
 func (t *trial) waitForWrites(ctx context.Context) error {
 	return waitFor(ctx, recoveryTimeout, "a write after the fault", func() error {
 		if _, recovery := t.workload.writeGaps(); recovery == 0 {
@@ -157,7 +160,7 @@ func (t *trial) waitForWrites(ctx context.Context) error {
 	})
 }
 
-// between is a time in a range.
+// randomDuration returns a random duration from low to high, inclusive.
 func (t *trial) randomDuration(low, high time.Duration) time.Duration {
 	return low + time.Duration(t.random.Int64N(int64(high-low)+1))
 }

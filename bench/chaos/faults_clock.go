@@ -11,18 +11,18 @@ import (
 	"time"
 )
 
-// clockSteps are how wrong a clock is set.
+// clockOffsets are the errors that stepClock adds to a node's clock.
 var clockOffsets = [...]time.Duration{-10 * year, -time.Hour, time.Hour, 10 * year}
 
 const (
 	year = 365 * 24 * time.Hour
-	// clockApart is how far machine time may be from the clocks once all are right. A
-	// step is more.
+	// maxClockSkew limits the difference between the state machine's time and a node's clock once
+	// all clocks are correct again. It is smaller than any of the clockOffsets.
 	maxClockSkew = 5 * time.Minute
 )
 
-// clockStepped sets a node's wall clock wrong for a while. It answers all the time,
-// and machine time does not follow it.
+// stepClock offsets n's wall clock for a while. The node must keep answering, and the state
+// machine's time must not follow the wrong clock.
 func (t *trial) stepClock(ctx context.Context, n *node) error {
 	t.workload.markFaultStart()
 	if err := n.setClockOffset(clockOffsets[t.random.IntN(len(clockOffsets))]); err != nil {
@@ -31,7 +31,7 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 	sleep(ctx, t.randomDuration(4*time.Second, 8*time.Second))
 	err := t.waitForWrites(ctx)
 	if err == nil && t.random.IntN(2) == 0 {
-		// It comes up with that clock, and makes connections anew.
+		// Restart the node, so that it opens new connections with the wrong clock.
 		n.faulty.Store(true)
 		if err = n.kill(); err == nil {
 			err = n.start()
@@ -46,7 +46,7 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 	if err != nil {
 		return err
 	}
-	sleep(ctx, 500*time.Millisecond) // it is read again and again
+	sleep(ctx, 500*time.Millisecond) // the node polls its clock file
 	if err := t.waitRecovered(ctx, n); err != nil {
 		return err
 	}
@@ -66,7 +66,8 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 	return nil
 }
 
-// clockAhead is how far a node's clock is ahead of machine time, as it says.
+// fetchClockSkew returns how far n's clock is ahead of the state machine's time, according to its
+// metrics.
 func (n *node) fetchClockSkew(ctx context.Context) (time.Duration, error) {
 	const metric = "authd_clock_ahead_seconds "
 	r, err := n.cluster.request(ctx, n, http.MethodGet, "/metrics", nil, nil)

@@ -11,7 +11,7 @@ import (
 	"syscall"
 )
 
-// mistakes are what happens to configuration files.
+// configCorruptions are functions that make a configuration file invalid in different ways.
 var configCorruptions = [...]func(text []byte) []byte{
 	func(text []byte) []byte { return nil },
 	func(text []byte) []byte { return text[:len(text)/3] },
@@ -22,8 +22,8 @@ var configCorruptions = [...]func(text []byte) []byte{
 	func(text []byte) []byte { return bytes.Replace(text, []byte(`"kek"`), []byte(`kek`), 1) },
 }
 
-// misconfigured gives all nodes a configuration with the same mistake. A reload fails, and says so. A restart brings the node back with
-// its last good configuration.
+// breakConfig makes the same invalid change to every node's configuration. A reload must fail and
+// be reported, and a restart must bring each node back with its last good configuration.
 func breakConfig(ctx context.Context, t *trial) (err error) {
 	corrupt := configCorruptions[t.random.IntN(len(configCorruptions))]
 	originals := make(map[*node][]byte)
@@ -70,7 +70,8 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 	return t.waitConfigFallback(ctx, false)
 }
 
-// refuse asks all nodes for a reload, which must fail.
+// expectReloadFailure sends SIGHUP to all nodes, and checks that each reports an invalid
+// configuration and keeps its process.
 func (t *trial) expectReloadFailure(ctx context.Context) error {
 	var before [numNodes]int
 	for i, n := range t.nodes {
@@ -97,7 +98,8 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 	return nil
 }
 
-// older waits until all nodes say that they run with an older configuration, or none does.
+// waitConfigFallback waits until all nodes (if want is true) or no nodes (if it is false) report
+// that they are running with an older configuration.
 func (t *trial) waitConfigFallback(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to judge its configuration", func() error {

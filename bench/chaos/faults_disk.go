@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// full leaves a node without room on its disk for a while. It answers DNS all the
-// time, and comes back by itself when there is room again.
+// fillDisk fills n's disk for a while. The node must keep answering DNS queries, and should recover
+// by itself once there is free space.
 func (t *trial) fillDisk(ctx context.Context, n *node) error {
 	t.workload.markFaultStart()
 	if err := n.disk.fill(); err != nil {
@@ -28,11 +28,11 @@ func (t *trial) fillDisk(ctx context.Context, n *node) error {
 	return t.waitOrRestart(ctx, n)
 }
 
-// ownAccord is how long a node that is fenced off has to come back by itself.
+// selfRecoveryTimeout is how long a fenced node has to recover by itself.
 const selfRecoveryTimeout = 30 * time.Second
 
-// comeBack waits for a node to come back by itself. Where it does not, an operator
-// restarts it, and that is counted.
+// waitOrRestart waits for the cluster to become healthy. If it does not, waitOrRestart restarts n,
+// as an operator would, and counts a manual restart.
 func (t *trial) waitOrRestart(ctx context.Context, n *node) error {
 	err := t.waitHealthy(ctx, selfRecoveryTimeout)
 	if err == nil || ctx.Err() != nil {
@@ -43,7 +43,7 @@ func (t *trial) waitOrRestart(ctx context.Context, n *node) error {
 	return t.killAndRestart(ctx, n)
 }
 
-// replace restarts a node.
+// killAndRestart kills n, starts it again and waits until it answers.
 func (t *trial) killAndRestart(ctx context.Context, n *node) error {
 	n.faulty.Store(true)
 	if err := n.kill(); err != nil {
@@ -55,7 +55,8 @@ func (t *trial) killAndRestart(ctx context.Context, n *node) error {
 	return t.waitRecovered(ctx, n)
 }
 
-// stalled lets a node's disk hang. It answers DNS all the time.
+// stallDisk returns a fault that freezes a node's disk for d. The node must keep answering DNS
+// queries.
 func stallDisk(d time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
 		t.workload.markFaultStart()
@@ -74,7 +75,7 @@ func stallDisk(d time.Duration) nodeFault {
 	}
 }
 
-// diskSlow freezes every disk for a moment, again and again.
+// stallDisksRepeatedly freezes all disks for 150 ms at a time, over a period of six seconds.
 func stallDisksRepeatedly(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for end := time.Now().Add(6 * time.Second); time.Now().Before(end); {
@@ -94,8 +95,8 @@ func stallDisksRepeatedly(ctx context.Context, t *trial) error {
 	return t.waitForWrites(ctx)
 }
 
-// broken gives errors for everything a node writes. It answers DNS all the time,
-// until it is restarted on a disk that works: with what had been synced.
+// failDisk makes all of n's disk writes fail. The node must keep answering DNS queries. It is then
+// restarted on the repaired disk, which holds only the data that had been synced.
 func (t *trial) failDisk(ctx context.Context, n *node) error {
 	t.workload.markFaultStart()
 	if err := n.disk.fail(); err != nil {
@@ -118,8 +119,8 @@ func (t *trial) failDisk(ctx context.Context, n *node) error {
 	return t.waitRecovered(ctx, n)
 }
 
-// traced restarts a node with something between it and its syncs, and then for a
-// while makes it lead or follow so.
+// restartWithStrace restarts n under strace, which tampers with its fsync and fdatasync calls as
+// the inject expression specifies.
 func (t *trial) restartWithStrace(ctx context.Context, n *node, inject string) error {
 	n.faulty.Store(true)
 	t.workload.markFaultStart()
@@ -145,7 +146,7 @@ func delayFsync(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	if leader != n { // it may lead by now
+	if leader != n { // the restarted node may already be the leader
 		err = t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/leader", map[string]any{"id": n.id()}, nil)
 		if err != nil {
 			return err
@@ -163,7 +164,7 @@ func failFsync(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	// Late enough for it to start, and to be in the middle of the load.
+	// The errors begin late enough for the node to have started and to be under load.
 	if err := t.restartWithStrace(ctx, n, fmt.Sprintf("error=EIO:when=%d+", 150+t.random.IntN(200))); err != nil {
 		return err
 	}
@@ -174,7 +175,7 @@ func failFsync(ctx context.Context, t *trial) error {
 	return t.killAndRestart(ctx, n)
 }
 
-// damage turns some bytes of a file, or cuts its end off.
+// corruptFile changes a few random bytes of a file, or truncates it.
 func (t *trial) corruptFile(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -205,12 +206,12 @@ func (t *trial) corruptFile(path string) error {
 	return f.Sync()
 }
 
-// corrupted damages a file of a node that is down, and starts it again. Where it
-// refuses to start with it, it is replaced by an empty one: what matters is that
-// it neither lies nor takes what others acknowledged with it.
+// corruptNodeFile kills a node, corrupts its last data file that matches pattern, and restarts it.
+// If the node exits, it is replaced with an empty one. Either way, it must not serve wrong data or
+// cause acknowledged writes to be lost.
 func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 	n, err := t.randomFollower(ctx)
-	if t.random.IntN(5) == 0 { // its loss costs an election
+	if t.random.IntN(5) == 0 { // less often, because it costs an election
 		n, err = t.findLeader(ctx)
 	}
 	if err != nil {
@@ -229,7 +230,7 @@ func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 	if len(files) == 0 {
 		return fmt.Errorf("%s has no file %s to damage", n.id(), pattern)
 	}
-	path := files[len(files)-1] // of snapshots the newest
+	path := files[len(files)-1] // for snapshots, this is the newest
 	if err := t.corruptFile(path); err != nil {
 		return err
 	}
@@ -240,11 +241,11 @@ func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 	if err == nil || n.isRunning() {
 		return err
 	}
-	// It said no. That is an answer; it is replaced, as it asks for.
+	// The node detected the corruption and exited, which is acceptable. Replace it, as it advises.
 	return t.replaceNode(ctx, n)
 }
 
-// rebuild gives a node that is down an empty disk, and adds it to the cluster anew.
+// replaceNode deletes the data of a stopped node, removes it from the cluster and adds it again.
 func (t *trial) replaceNode(ctx context.Context, n *node) error {
 	if err := os.RemoveAll(n.dataDir()); err != nil {
 		return err
@@ -256,7 +257,7 @@ func (t *trial) replaceNode(ctx context.Context, n *node) error {
 	if err := t.retryRequest(ctx, leader, http.MethodDelete, "/v1/cluster/nodes/"+n.id()+"?reason=chaos", nil, nil); err != nil {
 		return err
 	}
-	n.configPath = n.joinConfigPath // from now on
+	n.configPath = n.joinConfigPath // it is no longer a bootstrap member
 	if err := n.start(); err != nil {
 		return err
 	}
@@ -279,10 +280,11 @@ func corruptSnapshot(ctx context.Context, t *trial) error {
 	return t.corruptNodeFile(ctx, completeSnapshotGlob)
 }
 
-// finishedSnapshots are a node's: one in the making has another ending.
+// completeSnapshotGlob matches a node's complete snapshots. The directory of a snapshot that is
+// still being written has a different suffix.
 const completeSnapshotGlob = "snapshots/*[0-9]/state.bin"
 
-// snapshotted sees that every node has a snapshot.
+// ensureSnapshots makes sure that every node has a snapshot on disk.
 func (t *trial) ensureSnapshots(ctx context.Context) error {
 	checkSnapshots := func() error {
 		for _, n := range t.nodes {
@@ -299,7 +301,7 @@ func (t *trial) ensureSnapshots(ctx context.Context) error {
 	if checkSnapshots() == nil {
 		return nil
 	}
-	if err := saveAndRestore(ctx, t); err != nil { // after which every node makes one
+	if err := saveAndRestore(ctx, t); err != nil { // every node takes a snapshot after a restore
 		return err
 	}
 	return waitFor(ctx, recoveryTimeout, "a snapshot on every node", checkSnapshots)
@@ -322,7 +324,8 @@ func wipeFollower(ctx context.Context, t *trial) error {
 	return t.replaceNode(ctx, n)
 }
 
-// saved is an image of the state, once clients rest and all nodes have all.
+// downloadSnapshot syncs all nodes and returns the leader and its snapshot. The caller must have
+// paused the clients.
 func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []byte, err error) {
 	if leader, err = t.findLeader(ctx); err != nil {
 		return nil, nil, err
@@ -341,8 +344,8 @@ func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []
 	return leader, r.body, nil
 }
 
-// restoreKilled kills the leader while it puts the state back. Whether that came to be
-// is not to be seen: what is restored is what is there.
+// interruptRestore kills the leader while it restores a snapshot. The snapshot equals the current
+// state, so the checks hold whether or not the restore took effect.
 func interruptRestore(ctx context.Context, t *trial) error {
 	leader, err := t.killLeaderDuringRestore(ctx)
 	if err != nil {
@@ -375,8 +378,8 @@ func (t *trial) killLeaderDuringRestore(ctx context.Context) (*node, error) {
 	return leader, err
 }
 
-// restore saves the state and puts it back, with clients at rest: what they
-// wrote between the two would rightly be gone.
+// saveAndRestore downloads a snapshot and restores it. It pauses the clients meanwhile, because the
+// restore would discard their writes.
 func saveAndRestore(ctx context.Context, t *trial) error {
 	t.workload.pauseMu.Lock()
 	defer t.workload.pauseMu.Unlock()
@@ -388,13 +391,13 @@ func saveAndRestore(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	// What is restored is what is there, so one of unknown outcome is as good.
+	// The snapshot equals the current state, so an unknown outcome is acceptable.
 	if r.status/100 != 2 && classifyResponse(r) != outcomeUnknown {
 		return fmt.Errorf("restoring: %d: %s", r.status, bytes.TrimSpace(r.body))
 	}
 	if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 		return err
 	}
-	t.workload.markFaultStart() // the clients rested: that was no gap
+	t.workload.markFaultStart() // do not count the clients' pause as a write gap
 	return nil
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// isolate cuts a node from its peers, both ways or one; rejoin undoes it. Those
-// who ask it, DNS and API, go on reaching it.
+// isolate partitions n from its peers in one or both directions, until reconnect is called. DNS and
+// API clients can still reach n.
 func (t *trial) isolate(n *node, canReceive, canSend bool) error {
 	var errs []error
 	for _, o := range t.otherNodes(n) {
@@ -32,8 +32,8 @@ func (tc *testCluster) reconnect(n *node) error {
 	return errors.Join(errs...)
 }
 
-// isolated cuts a node off for a while. It answers DNS all the time: it is not
-// touched.
+// partitionNode returns a fault that isolates a node for a random duration. The node must keep
+// answering DNS queries, so it is not marked as faulty.
 func partitionNode(canReceive, canSend bool, minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
 		d := t.randomDuration(minDuration, maxDuration)
@@ -49,8 +49,7 @@ func partitionNode(canReceive, canSend bool, minDuration, maxDuration time.Durat
 	}
 }
 
-// flapping cuts single directions between single nodes, at random, and joins
-// them again.
+// flapLinks repeatedly blocks and unblocks one direction between two random nodes.
 func flapLinks(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); {
@@ -74,7 +73,8 @@ func flapLinks(ctx context.Context, t *trial) error {
 	return t.waitForWrites(ctx)
 }
 
-// unreachable has nobody connect to the leader, which still reaches all others. So they can't send it their changes.
+// blockInboundPeers prevents other nodes from connecting to the leader n, so that they cannot
+// forward writes, while n can still connect to them. It waits until they accept writes again.
 func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
 	t.workload.markFaultStart()
 	if err := n.setFirewall(true); err != nil {
@@ -84,7 +84,7 @@ func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
 	return t.writeThroughEach(ctx, t.otherNodes(n)...)
 }
 
-// taking waits until each of these nodes takes a change.
+// writeThroughEach waits until each of the nodes has accepted a write.
 func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
 		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedName(0), "level"), recordBody(t.workload.serial.Add(1)), nil); err != nil {
@@ -94,11 +94,12 @@ func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
 	return nil
 }
 
-// allMoved gives all nodes new homes at the same time. If only the network's number changes, they find each other. If the nodes have
-// changed places, an operator says where they are.
+// moveAllNodes changes the peer addresses of all nodes at once. If only the network prefix changes,
+// the nodes must find each other. If the host parts change too, it registers the new addresses
+// through the API, as an operator would.
 func moveAllNodes(ctx context.Context, t *trial) error {
 	network, shift, restart := 1+t.random.IntN(200), t.random.IntN(numNodes), t.random.IntN(2) == 0
-	renumbered := true // no node has changed its place
+	renumbered := true // only the network prefix has changed
 	t.workload.markFaultStart()
 	for i, n := range t.nodes {
 		n.faulty.Store(restart)
@@ -143,7 +144,7 @@ func moveAllNodes(ctx context.Context, t *trial) error {
 	return t.writeThroughEach(ctx, t.nodes[:]...)
 }
 
-// restart kills all nodes at the same time, and starts them.
+// restartAll kills all nodes and then starts them again.
 func (t *trial) restartAll() error {
 	for _, n := range t.nodes {
 		if err := n.kill(); err != nil {
@@ -158,8 +159,9 @@ func (t *trial) restartAll() error {
 	return nil
 }
 
-// withoutIPv6 takes the IPv6 addresses from all nodes for a while, and restarts or reloads one meanwhile. They answer at their IPv4
-// addresses all the time, and at the others as soon as these are back.
+// removeIPv6 removes the IPv6 addresses of all nodes for a while, and meanwhile restarts or reloads
+// one node. The nodes must keep answering over IPv4, and must answer over IPv6 once the addresses
+// are back.
 func removeIPv6(ctx context.Context, t *trial) (err error) {
 	defer func() {
 		for _, n := range t.nodes {
@@ -174,7 +176,7 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 	}
 	chosen := t.nodes[t.random.IntN(numNodes)]
 	if t.random.IntN(2) == 0 {
-		chosen.reloading.Store(true) // it reloads by itself when its address is back
+		chosen.reloading.Store(true) // it reloads by itself when its address returns
 		defer chosen.reloading.Store(false)
 		err = t.killAndRestart(ctx, chosen)
 	} else {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// killOne kills a node, waits for writes at the others, and brings it back.
+// crashNode kills n, waits until the other nodes accept writes, and restarts it.
 func (t *trial) crashNode(ctx context.Context, n *node) error {
 	if err := t.injectAt(n, n.kill); err != nil {
 		return err
@@ -24,7 +24,8 @@ func (t *trial) crashNode(ctx context.Context, n *node) error {
 	return t.waitRecovered(ctx, n)
 }
 
-// allDown ends all nodes and starts one of them alone, to see what it knows.
+// crashAllNodes kills all nodes, and discards their unsynced data if losePower is set. It then
+// checks the answers of one node running alone before it starts the others.
 func (t *trial) crashAllNodes(ctx context.Context, losePower bool) error {
 	for _, n := range t.nodes {
 		n.faulty.Store(true)
@@ -68,17 +69,18 @@ func (t *trial) crashAllNodes(ctx context.Context, losePower bool) error {
 	return t.waitForWrites(ctx)
 }
 
-// alone starts one node and holds what it answers against what it knew.
+// startAndVerifyAlone starts n while all other nodes are down, and checks that it still has its
+// data.
 func (t *trial) startAndVerifyAlone(ctx context.Context, n *node, lostPower bool) error {
 	var seen map[*register]int64
 	if lostPower {
-		// What was not confirmed by all may be older from now on, here and at the others.
+		// After a power loss, any node may have lost the writes that not all nodes had confirmed.
 		seen = t.workload.resetSeenBounds(n)
 	}
 	if err := n.start(); err != nil {
 		return err
 	}
-	// Only its answers count: it cannot be ready without a leader.
+	// Wait only for DNS answers, because the node cannot become ready without a leader.
 	err := waitFor(ctx, startTimeout, n.id()+" answering alone", func() error {
 		_, err := queryNode(n.num, t.workload.registers()[0].query)
 		return err
@@ -90,8 +92,8 @@ func (t *trial) startAndVerifyAlone(ctx context.Context, n *node, lostPower bool
 	return nil
 }
 
-// forget takes back what nodes had shown and not confirmed, and says what one of
-// them had.
+// resetSeenBounds lowers each node's bound for every register to the value that all nodes have
+// confirmed. It returns the previous bounds of n.
 func (w *workload) resetSeenBounds(n *node) map[*register]int64 {
 	seen := map[*register]int64{}
 	for _, r := range w.registers() {
@@ -106,7 +108,7 @@ func (w *workload) resetSeenBounds(n *node) map[*register]int64 {
 func killAllNodes(ctx context.Context, t *trial) error { return t.crashAllNodes(ctx, false) }
 func cutPower(ctx context.Context, t *trial) error     { return t.crashAllNodes(ctx, true) }
 
-// stopped holds a process still.
+// suspendNode returns a fault that suspends a node with SIGSTOP for a random duration.
 func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 	return func(t *trial, ctx context.Context, n *node) error {
 		d := t.randomDuration(minDuration, maxDuration)
@@ -125,7 +127,7 @@ func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 	}
 }
 
-// rollingRestart restarts node after node, as an upgrade does.
+// rollingRestart restarts the nodes one at a time, as during an upgrade.
 func rollingRestart(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for _, n := range t.nodes {
@@ -146,8 +148,8 @@ func rollingRestart(ctx context.Context, t *trial) error {
 	return t.waitForWrites(ctx)
 }
 
-// handOver asks each running node for a successor, as for an upgrade: no query may
-// fail, not even at the node itself.
+// reloadEachNode makes each node in turn hand over to a new process, as during an upgrade. No query
+// may fail, even at the node that is reloading.
 func reloadEachNode(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
 	for _, n := range t.nodes {
@@ -161,7 +163,8 @@ func reloadEachNode(ctx context.Context, t *trial) error {
 	return t.waitForWrites(ctx)
 }
 
-// reload has nodes start their successors, and waits until the first processes have ended.
+// reload sends SIGHUP to the nodes, and waits until each has a new process and its old one has
+// exited.
 func (t *trial) reload(ctx context.Context, nodes ...*node) error {
 	before := make(map[*node]int)
 	for _, n := range nodes {

@@ -9,27 +9,27 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// outcome is what a client knows of its operation.
+// An outcome is a client's knowledge of whether its operation took effect.
 type outcome int
 
 const (
-	outcomeApplied    outcome = iota // it happened
+	outcomeApplied    outcome = iota // it took effect
 	outcomeNotApplied                // it certainly did not
-	outcomeUnknown                   // it may have, or may yet
+	outcomeUnknown                   // it may have taken effect, or may do so later
 )
 
-// kind is what an operation does to its key.
+// An opKind is the type of an operation.
 type opKind int
 
 const (
-	opPut          opKind = iota // a record gets a value
-	opAddDomain                  // a name is claimed; the value is the domain's ID
-	opDeleteDomain               // the domain with an ID ends
-	opGet                        // the value, or the ID; empty: none
+	opPut          opKind = iota // sets a record's value
+	opAddDomain                  // adds a domain; the value is its ID
+	opDeleteDomain               // deletes the domain whose ID is the value
+	opGet                        // reads a record's value or a domain's ID, or "" if there is none
 )
 
-// operation is one call of a client, from before it was sent until after its
-// answer came.
+// An operation is one client call in a history. It starts before the request is sent and ends after
+// the response has arrived.
 type operation struct {
 	client      int
 	key         string
@@ -37,13 +37,13 @@ type operation struct {
 	value       string
 	start, end  time.Time
 	outcome     outcome
-	carriedOver bool // unknown, of an earlier history
+	carriedOver bool // copied from the previous history
 }
 
-// unknownToken is a domain whose ID its client was never told.
+// unknownDomainID stands for the ID of a domain that was added by an operation of unknown outcome.
 const unknownDomainID = "?"
 
-// history collects the operations of one run. Safe for concurrent use.
+// A history collects the operations of one trial. It is safe for concurrent use.
 type history struct {
 	mu    sync.Mutex
 	start time.Time
@@ -58,7 +58,8 @@ func (h *history) record(o operation) {
 	h.ops = append(h.ops, o)
 }
 
-// tallied is how many operations there were, and how many succeeded.
+// countOps returns the number of operations and how many of them succeeded, excluding those that
+// were carried over.
 func (h *history) countOps() (total, succeeded int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -74,7 +75,8 @@ func (h *history) countOps() (total, succeeded int) {
 	return total, succeeded
 }
 
-// unknowns are operations that may yet happen, for the history that follows.
+// unknownOpsSince returns the operations of unknown outcome that started after since, marked as
+// carried over. They may still take effect during the next history.
 func (h *history) unknownOpsSince(since time.Time) (ops []operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -87,8 +89,9 @@ func (h *history) unknownOpsSince(since time.Time) (ops []operation) {
 	return ops
 }
 
-// model is one key at a time: a register, or a name that is claimed or not. A
-// domain's ID is drawn by the server; one that got lost on its way is "?".
+// linearizabilityModel returns the sequential specification that histories are checked against.
+// Each key is checked separately, and is either a register or a domain name. The state of a name is
+// the ID that the server chose, unknownDomainID, or "" if there is no domain.
 func linearizabilityModel() porcupine.Model {
 	return porcupine.Model{
 		Partition: func(all []porcupine.Operation) (parts [][]porcupine.Operation) {
@@ -115,8 +118,8 @@ func linearizabilityModel() porcupine.Model {
 	}
 }
 
-// step applies one operation to a key's state, and says whether it can have had
-// its outcome there.
+// stepModel applies o to a key's state. It reports whether o's result is possible in that state,
+// and returns the next state.
 func stepModel(state string, o operation) (bool, string) {
 	switch o.kind {
 	case opPut:
@@ -128,11 +131,11 @@ func stepModel(state string, o operation) (bool, string) {
 			}
 			return true, state
 		}
-		// Who adds the domain of another again is told its ID.
+		// Adding a domain that already exists returns its ID.
 		return state == "" || state == unknownDomainID || state == o.value, o.value
 	case opDeleteDomain:
 		if state != o.value && state != unknownDomainID {
-			return true, state // it was gone: dropping it again is no fault
+			return true, state // deleting a domain twice is allowed
 		}
 		return true, ""
 	default:
@@ -143,12 +146,12 @@ func stepModel(state string, o operation) (bool, string) {
 	}
 }
 
-// checkTime bounds the search for an order; what it ends without is not legal.
+// linearizabilityTimeout limits the search for a linearization. A timeout fails the trial.
 const linearizabilityTimeout = 30 * time.Second
 
-// check looks for an order of the operations in which each had its outcome. What
-// is unknown stays open to the end: it may have happened at any time since it was
-// sent, and where it did not, it is as good as after everything.
+// checkLinearizable checks whether the history is linearizable. An operation of unknown outcome
+// never returns: it may take effect at any time after it was sent, and one that never does is
+// ordered after all others.
 func (h *history) checkLinearizable() porcupine.CheckResult {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -168,7 +171,7 @@ func (h *history) checkLinearizable() porcupine.CheckResult {
 	return porcupine.CheckOperationsTimeout(linearizabilityModel(), all, linearizabilityTimeout)
 }
 
-// culprits are the keys whose part of the history is illegal, with their operations.
+// describeViolations lists the operations on each key whose history is not linearizable.
 func (h *history) describeViolations() (lines []string) {
 	byKey := map[string]*history{}
 	for _, o := range h.ops {

@@ -16,18 +16,18 @@ import (
 	"time"
 )
 
-// The policy of every pool, in the time of the run: the shortest that is allowed,
-// so that keys turn fast, and the default of what protects mail.
+// All pools use these defaults for the settings that protect mail in transit. Their other settings
+// are as short as allowed, so that keys rotate often. Durations are in cluster time.
 const (
 	signerHoldDuration = 24 * time.Hour
 	minRetireDuration  = 7 * 24 * time.Hour
 )
 
-// lifePools are what the domains are in. Slots turn slower: a key has to stay retired
-// before its slot is free.
+// lifecyclePools are the pools of the test's domains. Those with slots rotate more slowly, because
+// a slot is free only after its key's retirement has ended.
 var lifecyclePools = []struct {
 	name      string
-	weight    int // of the domains
+	weight    int // relative number of domains
 	usesSlots bool
 	period    time.Duration
 	dkim      map[string]any
@@ -38,7 +38,8 @@ var lifecyclePools = []struct {
 	{"slots-both", 1, true, 216 * time.Hour, map[string]any{"algorithms": []string{"rsa2048", "ed25519"}, "retire": "168h", "retire_max": "192h", "publish_safety": "12h"}},
 }
 
-// Kinds of transitions, in the order of the table.
+// These are the kinds of key transitions at which mail is checked. The values label the rows of the
+// report.
 const (
 	transitionPublished       = "standby published"
 	transitionSlotRefilled    = "slot refilled"
@@ -57,7 +58,8 @@ const (
 
 var transitionKinds = []string{transitionPublished, transitionSlotRefilled, transitionConfirmed, transitionScheduledSwitch, transitionManualSwitch, transitionEmergency, transitionRolledBack, transitionRevokePostponed, transitionScheduledRevoke, transitionManualRevoke, transitionRemoved, transitionMailExpiry, transitionNone}
 
-// stepKind is the kind of a step of the schedule.
+// transitionForStep returns the kind of transition that a scheduled key step causes, or "" if the
+// step is unknown.
 func transitionForStep(step string, usesSlots bool) string {
 	switch step {
 	case "publish":
@@ -77,18 +79,18 @@ func transitionForStep(step string, usesSlots bool) string {
 	return ""
 }
 
-// counts are what the checks at one kind of transition came to.
+// transitionStats counts the checks made at one kind of transition.
 type transitionStats struct {
-	events                    int // of all domains
-	checksBefore, checksAfter int // checks of mail from before it, and from after it
-	activations               int // that were held against the caches
+	events                    int // transitions of all domains, watched or not
+	checksBefore, checksAfter int // verifications of mail signed before and after the transition
+	activations               int // activations checked against the caches
 	failed, early             int
-	expectedFailures          int // of keys that were revoked by request
+	expectedFailures          int // of keys that were revoked on request or marked as unverifiable
 }
 
-// life is a run in which keys live fast: a cluster whose time is scaled, rotating
-// by schedule, by hand and in emergencies while it is hurt, and receivers that
-// verify what signers sign.
+// A lifecycleTest checks that signed mail always verifies while keys rotate. It runs a cluster in
+// accelerated time, triggers scheduled, manual and emergency rotations, injects faults, and plays
+// the parts of signers and receivers.
 type lifecycleTest struct {
 	cluster        *testCluster
 	clock          *scaledClock
@@ -96,30 +98,30 @@ type lifecycleTest struct {
 	caches         [numNodes]*worstCaseCache
 	queue          *checkQueue
 	customers      *fakeDNS
-	watchedByID    map[string]*watchedDomain // by ID
+	watchedByID    map[string]*watchedDomain
 	watchedDomains []*watchedDomain
 
-	mu               sync.Mutex // guards what follows
+	mu               sync.Mutex // guards the following fields
 	random           *rand.Rand
 	stats            map[string]*transitionStats
 	skippedChecks    map[string]int
 	faults           map[string]int
 	requests         map[string]int
 	numProblems      int
-	lastSeq          uint64 // the last change that was taken
+	lastSeq          uint64 // sequence number of the last event handled
 	rotations        int
-	standbys         map[string]standbyInfo // by domain and selector, unless they have signed
-	activatedKeys    map[string]bool        // those that have
-	done             chan struct{}          // closed once there were enough rotations
+	standbys         map[string]standbyInfo // keys that have not signed yet, by domain ID and selector
+	activatedKeys    map[string]bool        // keys that have signed, by domain ID and selector
+	done             chan struct{}          // closed when targetRotations is reached
 	targetRotations  int
-	faultFreeSince   time.Time // since when the cluster is left alone; zero: it is not
+	faultFreeSince   time.Time // zero while a fault is active
 	dnsStats         customerDNSStats
-	awaitingDNSCheck int // answers to signers that the next DNS checks have to change
+	awaitingDNSCheck int // responses to signers that upcoming DNS checks must correct
 }
 
-// standby is what the audit says of a key that did not sign yet.
+// A standbyInfo describes a standby key, according to the event stream.
 type standbyInfo struct {
-	isInitial   bool // its name was never known before
+	isInitial   bool // created with its domain, so no cache has an earlier answer
 	usesSlots   bool
 	confirmedAt time.Time
 }
@@ -141,15 +143,15 @@ func (l *lifecycleTest) reportProblem(format string, args ...any) {
 	l.reportProblemLocked(format, args...)
 }
 
-// complainLocked is complain with mu held. What goes wrong goes wrong again and again: the
-// first times are enough to look for it.
+// reportProblemLocked is like reportProblem, but the caller must hold l.mu. Problems tend to
+// repeat, so only the first 30 are printed.
 func (l *lifecycleTest) reportProblemLocked(format string, args ...any) {
 	if l.numProblems++; l.numProblems <= 30 {
 		fmt.Fprintf(l.out, "  "+format+"\n", args...)
 	}
 }
 
-// miss counts what could not be checked.
+// countSkippedCheck records that a check could not be made for the given reason.
 func (l *lifecycleTest) countSkippedCheck(reason string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -164,7 +166,7 @@ func (l *lifecycleTest) intN(n int) int {
 
 func (l *lifecycleTest) randomNode() *node { return l.cluster.nodes[l.intN(numNodes)] }
 
-// domain reads a domain from any node.
+// fetchDomain returns a domain and its keys from a random node.
 func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -179,8 +181,8 @@ func (l *lifecycleTest) fetchDomain(ctx context.Context, id string) (*apiDomain,
 	return v, json.Unmarshal(r.body, v)
 }
 
-// setUp makes the pools, and the domains over half a period, so that they do not all
-// rotate at once for ever.
+// setUp creates the pools and the domains. It spreads the domains' creation over half a rotation
+// period, so that they do not all rotate at the same time.
 func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	n := l.cluster.nodes[0]
 	for _, s := range []struct {
@@ -271,7 +273,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	return nil
 }
 
-// change is an event of the cluster, as far as it is about keys.
+// A keyEvent holds the fields of a cluster event that concern keys.
 type keyEvent struct {
 	Seq      uint64    `json:"seq"`
 	Time     time.Time `json:"time"`
@@ -285,8 +287,8 @@ type keyEvent struct {
 	} `json:"data"`
 }
 
-// follow takes the changes from a node as they happen. All nodes are followed at
-// once: whoever is cut off tells late.
+// followEvents reads n's event stream until ctx is done, and reconnects after errors. The test
+// follows all nodes at once, because a partitioned node delivers events late.
 func (l *lifecycleTest) followEvents(ctx context.Context, n *node) {
 	for ctx.Err() == nil {
 		if err := l.readEventStream(ctx, n); err != nil {
@@ -333,7 +335,8 @@ func (l *lifecycleTest) readEventStream(ctx context.Context, n *node) error {
 	return io.ErrUnexpectedEOF
 }
 
-// take counts a change that is new, and says of which kind it is; empty: of none.
+// handleEvent updates the statistics for e and returns its kind of transition. It returns "" if e
+// is a duplicate or not a transition.
 func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -391,10 +394,10 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	return kind
 }
 
-// activates holds an activation of any domain against its standby's confirmation
-// and what caches may have held then; mu is held.
+// checkActivationEvent checks that a key was not activated before it was confirmed and cached older
+// answers had expired. It returns the kind of transition. The caller must hold l.mu.
 func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool) string {
-	if l.activatedKeys[id] && !e.Data.Emergency { // an emergency may put a new key in the place of the stolen one
+	if l.activatedKeys[id] && !e.Data.Emergency { // an emergency may reuse the compromised key's selector
 		return transitionRolledBack
 	}
 	l.rotations++
@@ -407,15 +410,15 @@ func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool
 	}
 	standby, known := l.standbys[id]
 	if !known {
-		return kind // it was published before anybody followed
+		return kind // published before the test began to follow events
 	}
 	ready := standby.confirmedAt
 	switch {
 	case standby.isInitial:
 	case standby.usesSlots:
-		ready = ready.Add(time.Hour) // the TTL of a key that signed there before
+		ready = ready.Add(time.Hour) // TTL of the slot's previous key
 	default:
-		ready = ready.Add(300 * time.Second) // of its absence
+		ready = ready.Add(300 * time.Second) // negative TTL
 	}
 	if standby.confirmedAt.IsZero() || e.Time.Before(ready) {
 		if l.stats[kind] == nil {
@@ -429,8 +432,8 @@ func (l *lifecycleTest) checkActivationEvent(e *keyEvent, id string, manual bool
 	return kind
 }
 
-// poll asks the caches for standbys that are not confirmed: while a node does not
-// know them a cache holds that they are not there.
+// pollUnconfirmedKeys makes the caches query the names of unconfirmed standby keys, so that they
+// cache a negative answer from any node that lacks the record.
 func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
 	const maxNames = 16
 	for ctx.Err() == nil {
@@ -456,7 +459,7 @@ func (l *lifecycleTest) pollUnconfirmedKeys(ctx context.Context) {
 	}
 }
 
-// startLife starts a cluster for a run in scaled time.
+// startLifecycleTest starts a cluster in accelerated time, along with the customers' fake DNS.
 func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecycleTest, error) {
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return nil, err

@@ -11,10 +11,10 @@ import (
 	"github.com/miekg/dns"
 )
 
-// scaled is the time that the nodes of a run live in: it goes faster than ours,
-// and everything that lasts is counted in it, TTLs as well.
+// A scaledClock is the accelerated clock of the nodes in a life cycle test. All durations in the
+// cluster, including TTLs, are measured in this cluster time.
 type scaledClock struct {
-	epoch     int64 // what it was at began, in seconds since 1970
+	epoch     int64 // cluster time at realStart, in Unix seconds
 	realStart time.Time
 	factor    int64
 }
@@ -24,38 +24,37 @@ func newScaledClock(factor int64) *scaledClock {
 	return &scaledClock{now.Unix(), now, factor}
 }
 
-// now is the time in the run.
+// now returns the current cluster time.
 func (c *scaledClock) now() time.Time { return c.fromReal(time.Now()) }
 
 func (c *scaledClock) fromReal(t time.Time) time.Time {
 	return time.Unix(c.epoch, (t.UnixNano()-c.realStart.UnixNano())*c.factor)
 }
 
-// env tells a node the same.
+// envVar returns the environment variable that makes a node use this clock.
 func (c *scaledClock) envVar() string {
 	return fmt.Sprintf("AUTHD_LAB_TIME=%d,%d,%d", c.epoch, c.realStart.UnixNano(), c.factor)
 }
 
-// real is how long something of the run lasts for us.
+// realDuration converts a duration in cluster time to real time.
 func (c *scaledClock) realDuration(d time.Duration) time.Duration { return d / time.Duration(c.factor) }
 
-// until is how long we wait for a moment of the run.
+// realTimeUntil returns the real time that remains until the cluster time t.
 func (c *scaledClock) realTimeUntil(t time.Time) time.Duration {
 	return c.realDuration(t.Sub(time.Unix(c.epoch, 0))) - time.Since(c.realStart)
 }
 
-// answer is what a node said of a name: a TXT record, or (no text) that there is
-// none, and for how long that may be kept.
+// A txtAnswer is the text of a TXT record and its TTL. Empty text means a negative answer.
 type txtAnswer struct {
 	text string
 	ttl  time.Duration
 }
 
-// answerTime is how long a node may take, after which the question is as if it had
-// not been asked.
+// txtQueryTimeout is how long queryTXT waits for an answer, in real time. A query that times out is
+// not a failure.
 const txtQueryTimeout = 500 * time.Millisecond
 
-// askTXT asks a node for the TXT record of a name.
+// queryTXT queries a node for the TXT record of name.
 func queryTXT(node int, name string) (txtAnswer, error) {
 	q := new(dns.Msg).SetQuestion(name, dns.TypeTXT)
 	q.SetEdns0(1232, false)
@@ -67,7 +66,7 @@ func queryTXT(node int, name string) (txtAnswer, error) {
 	return parseTXTAnswer(r)
 }
 
-// readAnswer is the answer in a reply.
+// parseTXTAnswer extracts the TXT record or the negative answer from r.
 func parseTXTAnswer(r *dns.Msg) (txtAnswer, error) {
 	if r.Truncated || r.Rcode != dns.RcodeSuccess && r.Rcode != dns.RcodeNameError {
 		return txtAnswer{}, fmt.Errorf("%s, truncated %t", dns.RcodeToString[r.Rcode], r.Truncated)
@@ -78,36 +77,40 @@ func parseTXTAnswer(r *dns.Msg) (txtAnswer, error) {
 		}
 	}
 	for _, rr := range r.Ns {
-		if soa, ok := rr.(*dns.SOA); ok { // RFC 2308 section 5
+		if soa, ok := rr.(*dns.SOA); ok { // RFC 2308, section 5
 			return txtAnswer{ttl: time.Duration(min(soa.Hdr.Ttl, soa.Minttl)) * time.Second}, nil
 		}
 	}
 	return txtAnswer{}, fmt.Errorf("%s with %d answers and no SOA", dns.RcodeToString[r.Rcode], len(r.Answer))
 }
 
-// cache is the worst resolver that keeps to the rules: it asks its node at every
-// opportunity, keeps each answer for its full TTL, and replies with the oldest it
-// still may. A TTL counts from when the question was sent, so that how long a
-// reply was under way, which time makes thousands of times longer, counts for
-// nothing. Safe for concurrent use.
+// A worstCaseCache models the most stale resolver that the DNS standards allow. It queries its node
+// at every opportunity, keeps each answer for its full TTL, and replies with the oldest answer that
+// has not expired. A TTL starts when the query is sent, so that network latency, which the scaled
+// clock magnifies, does not extend it.
+//
+// It is safe for concurrent use.
 type worstCaseCache struct {
 	node  int
 	clock *scaledClock
 
-	mu      sync.Mutex // guards held
+	mu      sync.Mutex // guards entries
 	entries map[string][]cacheEntry
 }
 
-// held is an answer, kept by how often it was given from a time on.
+// A cacheEntry is an answer and the period in which the cache may return it. Consecutive identical
+// answers extend one entry.
 type cacheEntry struct {
 	text          string
 	from, expires time.Time
 }
 
-// keptFor is for how long answers are remembered that nobody gets any more.
+// cacheHistoryDuration is how long expired entries are kept, in real time, so that answerAt can
+// look into the past.
 const cacheHistoryDuration = 60 * time.Second
 
-// ask asks the node once, and says when and whether it answered.
+// refresh queries the node once and stores the answer. It returns the cluster time at which it sent
+// the query.
 func (c *worstCaseCache) refresh(name string) (at time.Time, err error) {
 	at = c.clock.now()
 	a, err := queryTXT(c.node, name)
@@ -118,10 +121,10 @@ func (c *worstCaseCache) refresh(name string) (at time.Time, err error) {
 	return at, nil
 }
 
-// get is what somebody gets who asks the cache now; not ok: nothing, because it
-// holds nothing and its node does not answer.
+// lookup refreshes name and returns the answer that a client of the cache would get now. It reports
+// false if nothing is cached and the node does not answer.
 func (c *worstCaseCache) lookup(name string) (text string, ok bool) {
-	at, _ := c.refresh(name) // where the node does not answer it has what it has
+	at, _ := c.refresh(name) // on error, use the cached entries
 	return c.answerAt(name, at)
 }
 
@@ -141,8 +144,8 @@ func (c *worstCaseCache) store(name string, a txtAnswer, at time.Time) {
 	c.entries[name] = slices.DeleteFunc(list, func(e cacheEntry) bool { return e.expires.Before(cutoff) })
 }
 
-// reply is what it replies at a time, which may be long past: the oldest answer
-// that it had and still might give.
+// answerAt returns the oldest answer for name that was valid at the given time, which may be in the
+// past.
 func (c *worstCaseCache) answerAt(name string, at time.Time) (text string, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,7 +157,7 @@ func (c *worstCaseCache) answerAt(name string, at time.Time) (text string, ok bo
 	return "", false
 }
 
-// describe lists what a cache holds, for a complaint.
+// describe formats the cached entries for name, for use in a problem report.
 func (c *worstCaseCache) describe(name string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

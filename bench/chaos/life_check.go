@@ -19,7 +19,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// keyView is a key as the API shows it.
+// An apiKey is a DKIM key as the API returns it.
 type apiKey struct {
 	ID          uint32     `json:"id"`
 	Selector    string     `json:"selector"`
@@ -32,7 +32,7 @@ type apiKey struct {
 	ActivatedAt *time.Time `json:"activated_at"`
 }
 
-// domainView is a domain as the API shows it.
+// An apiDomain is a domain as the API returns it.
 type apiDomain struct {
 	ID      string      `json:"id"`
 	State   string      `json:"state"`
@@ -40,7 +40,7 @@ type apiDomain struct {
 	Records []apiRecord `json:"records"`
 }
 
-// recordView is a record that the customer has to add.
+// An apiRecord is a DNS record that the API asks the customer to add.
 type apiRecord struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
@@ -50,37 +50,37 @@ type apiRecord struct {
 // owner returns the record's fully qualified name.
 func (r apiRecord) owner() string { return fqdn(r.Name) }
 
-// mail is a signed message with the right to verify for a time.
+// A signedMail is a DKIM-signed message that must verify until a deadline.
 type signedMail struct {
-	selector, public string // the p= of the key
+	selector, public string // public is the key's p= tag
 	text             []byte
-	keyFetchedAt     time.Time // when its key was asked for
-	validUntil       time.Time // how long it has to verify
-	finalCheckDone   bool      // its last check was made
-	unverifiable     bool      // as the node said that gave the key
+	keyFetchedAt     time.Time // when the signing key was requested
+	validUntil       time.Time // the message must verify until then
+	finalCheckDone   bool
+	unverifiable     bool // the node marked the key as unverifiable
 }
 
-// subject is a domain that is watched.
+// A watchedDomain is a domain whose mail is signed and verified at every key transition.
 type watchedDomain struct {
 	name, id        string
 	usesSlots       bool
 	customer        *customerZone
-	allowRevocation bool            // its keys may be revoked by request
-	initialKeys     map[uint32]bool // keys that signed from the first second: no standby before them
+	allowRevocation bool            // the test may request the revocation of its keys
+	initialKeys     map[uint32]bool // IDs of keys that were active from the start, and never standby
 
-	mu                 sync.Mutex            // one visit at a time; guards what follows
-	cnameTargets       map[string]string     // where the customer's CNAMEs point
-	mailByKey          map[string]signedMail // by the key's p=: the latest
-	checkedActivations map[string]bool       // activations that were checked
-	scheduledChecks    map[string]bool       // visits before a step that were planned
-	keyNames           []string              // of its keys
-	unconfirmedNames   []string              // names of standbys that are not confirmed
-	maybeRevoked       map[string]bool       // p= of keys that a request of ours may have revoked
-	lastSelector       string                // the first selector that signers got last
+	mu                 sync.Mutex            // serializes checks and guards the following fields
+	cnameTargets       map[string]string     // targets of the customer's CNAME records, by owner
+	mailByKey          map[string]signedMail // the latest mail signed with each key, by p= tag
+	checkedActivations map[string]bool
+	scheduledChecks    map[string]bool // queued checks that precede a key step or a mail's expiry
+	keyNames           []string        // DNS names of its keys
+	unconfirmedNames   []string        // DNS names of unconfirmed standby keys
+	maybeRevoked       map[string]bool // p= tags of keys that the test's requests may have revoked
+	lastSelector       string          // first selector in the latest response to a signer
 }
 
-// dnsName is where a receiver finds a selector's record: the customer's name,
-// after the customer's CNAME.
+// keyRecordName returns the name at which a receiver finds the selector's TXT record, after
+// following the customer's CNAME if there is one.
 func (wd *watchedDomain) keyRecordName(selector string) string {
 	name := selector + "._domainkey." + wd.name + "."
 	if target, ok := wd.cnameTargets[name]; ok {
@@ -89,7 +89,7 @@ func (wd *watchedDomain) keyRecordName(selector string) string {
 	return name
 }
 
-// see takes what the API says of the domain's names.
+// updateKeyNames updates the DNS names of the domain's keys from an API response.
 func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
 	if wd.usesSlots && len(wd.cnameTargets) == 0 {
 		wd.cnameTargets = map[string]string{}
@@ -111,14 +111,14 @@ func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
 
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
-// pOf is the p= of a TXT payload.
+// publicKeyTag returns the value of the p= tag in a DKIM key record.
 func publicKeyTag(payload string) string {
 	_, p, _ := strings.Cut(payload, "p=")
 	return p
 }
 
-// visit checks a domain because of a transition: mail from before it has to
-// verify, and mail that is signed now. before: the transition is yet to come.
+// checkDomain checks a domain at a transition of the given kind. Mail signed earlier must still
+// verify, and so must mail signed now. If before is set, the transition has not happened yet.
 func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind string, before bool) {
 	wd.mu.Lock()
 	defer wd.mu.Unlock()
@@ -137,7 +137,7 @@ func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind
 	}
 	for _, name := range wd.keyNames {
 		for _, c := range l.caches {
-			_, _ = c.refresh(name) // so that it has what it can hold against us later
+			_, _ = c.refresh(name) // cache an answer that may be stale later
 		}
 	}
 	l.checkExpiringMail(wd)
@@ -153,8 +153,8 @@ func (l *lifecycleTest) checkDomain(ctx context.Context, wd *watchedDomain, kind
 	l.scheduleChecks(wd, v)
 }
 
-// lastChecks verifies mail whose rights end, and lets go of what has none; s.mu is
-// held.
+// checkExpiringMail verifies mail that is about to expire one last time, and drops mail that has
+// expired. The caller must hold wd.mu.
 func (l *lifecycleTest) checkExpiringMail(wd *watchedDomain) {
 	for p, m := range wd.mailByKey {
 		switch remaining := l.clock.realTimeUntil(m.validUntil); {
@@ -171,16 +171,16 @@ func (l *lifecycleTest) checkExpiringMail(wd *watchedDomain) {
 	}
 }
 
-// lastCheck is how long before the end of a mail's rights it is verified a last
-// time, in our seconds, and preVisit how long before a step is due the domain is
-// visited.
+// These intervals are in real time. A mail is verified for the last time finalCheckLead before it
+// expires, and a domain is checked preStepCheckLead before a key step is due.
 const (
 	finalCheckLead    = 150 * time.Millisecond
 	preStepCheckLead  = 120 * time.Millisecond
 	idleCheckInterval = 10 * time.Second
 )
 
-// plan plans the next visits; s.mu is held.
+// scheduleChecks queues the domain's next idle check, and the checks before upcoming key steps and
+// mail expiries. The caller must hold wd.mu.
 func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 	now := time.Now()
 	l.queue.add(now.Add(idleCheckInterval), wd, transitionNone, false)
@@ -206,8 +206,8 @@ func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 	}
 }
 
-// activation holds an activation against what the key's standby waited for, and
-// against what the caches replied at that very moment.
+// checkActivation checks that an active key was not activated before it was ready, and that no
+// cache held a different record at that moment. It checks each activation once.
 func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind string) {
 	if k.Stage != "active" || k.ActivatedAt == nil {
 		return
@@ -218,10 +218,13 @@ func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind strin
 	}
 	wd.checkedActivations[id] = true
 	if wd.usesSlots && wd.allowRevocation && k.CreatedAt.Equal(*k.ActivatedAt) {
-		return // receivers find no other slot, so the key took the place of a stolen one: it is unverifiable for a while
+		// With no other slot available, the key replaced a compromised one, so it is unverifiable
+		// for a while.
+		return
 	}
-	// When the customer's records change, so does the time from when on a key is ready. With CNAMEs, each DNS check may change it, also one right
-	// after the activation. Then the audit alone says whether it was early: see activates.
+	// A key's ready time changes with the customer's records. In CNAME mode, any DNS check may
+	// change it, even right after the activation. In those cases only checkActivationEvent can tell
+	// whether the activation was early.
 	early := !wd.usesSlots && !wd.initialKeys[k.ID] && !l.customers.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
 	if early {
 		l.reportProblem("%s: %s is active since %s, its standby ready at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
@@ -241,7 +244,8 @@ func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind strin
 	})
 }
 
-// sign signs with whatever a node says is active.
+// signWithActiveKeys fetches the domain's signing keys from a random node, and signs one message
+// with each.
 func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomain, kind string) (signed []signedMail) {
 	n := l.randomNode()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -286,7 +290,8 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 	return signed
 }
 
-// signed1 signs a message as a mail server does.
+// signMessage returns a test message with a DKIM signature. The key is an RSA key in PEM or an
+// Ed25519 seed in base64.
 func signMessage(domain, selector, key string) ([]byte, error) {
 	var private crypto.Signer
 	if block, _ := pem.Decode([]byte(key)); block != nil {
@@ -312,8 +317,8 @@ func signMessage(domain, selector, key string) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// verify verifies a mail as a receiver does, through every node and through every
-// cache. What nobody answers is no check.
+// verifyEverywhere verifies m with the key record from every node and from every cache. It skips
+// those that do not answer.
 func (l *lifecycleTest) verifyEverywhere(wd *watchedDomain, m signedMail, kind string, before bool) {
 	name := wd.keyRecordName(m.selector)
 	for i, c := range l.caches {
@@ -333,7 +338,7 @@ func (l *lifecycleTest) verifyEverywhere(wd *watchedDomain, m signedMail, kind s
 func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind string, before bool, source, record string) {
 	err := verifyDKIM(m.text, record)
 	if err != nil && !l.clock.now().Before(m.validUntil) {
-		return // its rights ended while the question was under way
+		return // the mail expired while the query was in flight
 	}
 	expected := err != nil && (wd.maybeRevoked[m.public] || m.unverifiable)
 	l.updateStats(kind, func(c *transitionStats) {
@@ -357,7 +362,7 @@ func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind str
 		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.caches[cacheIndex].describe(wd.keyRecordName(m.selector)))
 }
 
-// verified verifies a message against a key record.
+// verifyDKIM verifies the single DKIM signature of message against a key record.
 func verifyDKIM(message []byte, record string) error {
 	results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
 		LookupTXT: func(string) ([]string, error) {
@@ -376,5 +381,5 @@ func verifyDKIM(message []byte, record string) error {
 	return results[0].Err
 }
 
-// errNoRecord is a name that is not there.
+// errNoRecord is the lookup error for a missing key record.
 var errNoRecord = fmt.Errorf("no such record")

@@ -11,28 +11,30 @@ import (
 	"time"
 )
 
-// How soon authd has to know what is so in a customer's DNS.
+// These constants bound the time that authd may take to detect a change in a customer's DNS.
 const (
-	// noticed is the time until then: it checks each domain once a day, and believes that records are gone
-	// after two more checks, ten minutes apart.
+	// detectionDelay is in cluster time. authd checks each domain once a day, and accepts that
+	// records are missing after two more checks, ten minutes apart.
 	detectionDelay = 24*time.Hour + 2*10*time.Minute
-	// checkSlack comes on top, in our time, because the leader begins checks once a second. So does the time in which
-	// questions wait for their turns: see busy.
+	// detectionSlack is added in real time, because the leader starts checks only once per second.
+	// The time that queries wait for the rate limiter is added too; see fakeDNS.maxQueueDelay.
 	detectionSlack = 6 * time.Second
-	// lostAfter is how long all of a domain's records are gone until nobody signs for it.
+	// lostDomainDelay is how long all of a domain's records must be missing before signers get no
+	// key.
 	lostDomainDelay = 72 * time.Hour
 )
 
-// dnsCounts are what customers did, and what came of it.
+// customerDNSStats counts the changes that customers made to their DNS, and the responses that
+// signers got as a result.
 type customerDNSStats struct {
-	recordsRemoved, recordsChanged, serverFailures int // records, and name servers
-	selectorSwitches, rotationsHeld                int // signing to another record, and rotations
-	verifiable                                     int // answers to signers with a key whose record is there
-	markedUnverifiable                             int // with a key that is marked so
-	markedWhenDue                                  int // of these, how many had to be marked by then
-	recentlyMissing                                int // with one whose record went away a moment ago
-	domainLost                                     int // with no key, because the records were gone for three days
-	wronglyVerifiable                              int // with a key that nobody can verify, and that is not marked
+	recordsRemoved, recordsChanged, serverFailures int
+	selectorSwitches, rotationsHeld                int // key switches due to a missing record; postponed rotations
+	verifiable                                     int // responses with a key whose record exists
+	markedUnverifiable                             int // responses with a key marked as unverifiable
+	markedWhenDue                                  int // of those, the responses that had to be marked by then
+	recentlyMissing                                int // responses with a key whose record went missing only recently
+	domainLost                                     int // responses without a key, because the domain was lost
+	wronglyVerifiable                              int // responses with an unverifiable key that was not marked
 }
 
 func (c *customerDNSStats) String() string {
@@ -46,7 +48,8 @@ func (c *customerDNSStats) String() string {
 		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.selectorSwitches, held, c.verifiable, c.markedUnverifiable, c.markedWhenDue, c.recentlyMissing, c.domainLost, c.wronglyVerifiable)
 }
 
-// prove has a node check the DNS of a new domain until it is verified and a key signs, as customers do.
+// verifyNewDomain requests DNS checks of a new domain, as a customer would, until it is verified
+// and has an active key. It then updates v.
 func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDomain) error {
 	return waitFor(ctx, recoveryTimeout, "verifying "+v.ID, func() error {
 		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+v.ID+"/verify?wait=served", nil, nil)
@@ -65,8 +68,9 @@ func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDoma
 	})
 }
 
-// keep is what a customer does to its records: now and then some vanish for a while, or change, or the name
-// server fails. At the end all stays as it is. A careless customer leaves a domain without any for days.
+// simulateCustomer repeatedly breaks and repairs a customer's DNS until ctx is done, and then
+// leaves it as it is. It removes records, changes them, or makes the name server fail. A careless
+// customer breaks all records for several days.
 func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, careless bool, seed uint64) {
 	random := mathrand.New(mathrand.NewPCG(seed, 6))
 	days := func(minDays, maxDays int) time.Duration {
@@ -92,7 +96,7 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 			indexes, duration = nil, days(0, 1)
 		case choice == 1 || numKeyRecords < 2:
 			duration = days(0, 2)
-		default: // the record of one key stays
+		default: // leave one key's record intact
 			kept := random.IntN(numKeyRecords)
 			indexes = slices.DeleteFunc(indexes[:1+random.IntN(len(indexes))], func(i int) bool { return i == kept })
 			duration = days(0, 6)
@@ -116,8 +120,9 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 	}
 }
 
-// findable holds the keys that a node gave against the customer's DNS; s.mu is held. Receivers must find one of
-// them, unless the node says that they do not, or nobody can know that yet.
+// checkKeyPublished checks the selectors that n returned to a signer against the customer's DNS. At
+// least one must have a record, unless n marked them as unverifiable or cannot have detected the
+// problem yet. The caller must hold wd.mu.
 func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors []string, unverifiable bool, kind string) {
 	missingSince := l.customers.missingSince(wd.customer, selectors[:1])
 	if wd.lastSelector != "" && wd.lastSelector != selectors[0] && !l.customers.missingSince(wd.customer, []string{wd.lastSelector}).IsZero() && missingSince.IsZero() {
@@ -152,8 +157,9 @@ func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors 
 	}
 }
 
-// overdue says whether all nodes must know by now what is so since a time; mu is held. Time in which the
-// cluster is hurt does not count. busy is for how long, in our time, their questions may have waited.
+// isDetectionOverdue reports whether all nodes must by now have detected a DNS change made at
+// since. Only the time since the last fault counts. queueDelay is the real time that the nodes'
+// queries may have waited for the rate limiter. The caller must hold l.mu.
 func (l *lifecycleTest) isDetectionOverdue(since time.Time, queueDelay time.Duration) bool {
 	if l.faultFreeSince.After(since) {
 		since = l.faultFreeSince
@@ -161,12 +167,12 @@ func (l *lifecycleTest) isDetectionOverdue(since time.Time, queueDelay time.Dura
 	return !l.faultFreeSince.IsZero() && l.clock.now().Sub(since) > l.detectionTimeout()+queueDelay*time.Duration(l.clock.factor)
 }
 
-// noticed is the time until all nodes must know.
+// detectionTimeout returns the cluster time within which all nodes must detect a DNS change.
 func (l *lifecycleTest) detectionTimeout() time.Duration {
 	return detectionDelay + detectionSlack*time.Duration(l.clock.factor)
 }
 
-// leave notes whether the cluster is left alone from now on.
+// setFaultFree records whether the cluster is free of injected faults from now on.
 func (l *lifecycleTest) setFaultFree(faultFree bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,8 +182,9 @@ func (l *lifecycleTest) setFaultFree(faultFree bool) {
 	}
 }
 
-// mayBeLost says whether a domain may be without a key: all its records were gone for three days, and the
-// customer has not added them again, or only a moment ago.
+// mayBeLost reports whether authd may consider the customer's domain lost, and so return no key.
+// That is the case if all its records were missing for three days, and are still missing or were
+// repaired only recently.
 func (l *lifecycleTest) mayBeLost(z *customerZone) bool {
 	removedAt, repairedAt := l.customers.lastTotalOutage(z)
 	queueDelay := l.customers.maxQueueDelay(z)

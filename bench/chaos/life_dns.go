@@ -10,51 +10,54 @@ import (
 	"github.com/miekg/dns"
 )
 
-// customersNetwork has a name server for each customer (RFC 2544), because a node asks no server more than
-// ten times a second, and time goes fast. One program answers at all of its addresses.
+// customerNetwork holds the addresses of the customers' name servers (RFC 2544). Each customer has
+// its own address, because a node sends at most ten queries per real second to one server, which
+// would be too few in accelerated time. This process answers at all of them.
 const customerNetwork = "198.18.0.0/15"
 
-// verification has the nodes ask the customers' DNS of a run.
+// verifyConfigSection is the part of a node's configuration that directs its DNS checks to fakeDNS.
 const verifyConfigSection = "\n[verify]\nresolvers = [\"" + hostAddress + ":53\"]\nallow = [\"192.0.2.0/24\", \"" + customerNetwork + "\"]\ntimeout = \"500ms\"\n"
 
 const (
-	// askedPerSecond is how many questions a node asks a name server in a second of ours. To find out what is wrong
-	// with eight records takes more than fifty, and another node asks them once more.
+	// nodeQueriesPerSecond is a node's rate limit for queries to one name server, in real time.
+	// Diagnosing eight records takes more than fifty queries, which a second node then repeats.
 	nodeQueriesPerSecond = 10
-	// mostBusy is how long all DNS checks take at most that are needed to know what is so.
+	// maxDNSCheckDuration is the longest real time that all the checks needed to detect a change
+	// may take.
 	maxDNSCheckDuration = 30 * time.Second
 )
 
-// customersDNS is the DNS of all customers: their zones, the zone test above them, the root, and the resolver
-// of the nodes. A question with the RD bit is for the resolver. Safe for concurrent use.
+// A fakeDNS serves the customers' zones, their parent zone "test" and the root zone. It also acts
+// as the nodes' resolver, for queries with the RD bit. It is safe for concurrent use.
 type fakeDNS struct {
 	clock *scaledClock
 
-	mu         sync.Mutex          // guards what follows, and the customers
-	records    map[string][]dns.RR // by owner
+	mu         sync.Mutex          // guards the following fields and all customerZones
+	records    map[string][]dns.RR // by owner name
 	zones      map[string]*customerZone
-	numQueries int // to customers' name servers
+	numQueries int // queries to customers' name servers
 }
 
-// customer is a customer's zone, with what authd asked the customer to add to it.
+// A customerZone is a customer's DNS zone, with the records that authd requires in it.
 type customerZone struct {
 	apex               string
 	records            []requiredRecord
 	failure            serverFailure
-	numChecks          int  // how often somebody asked for its first record
-	queriesSinceChange int  // questions to its name server since its records changed last
-	everBroken         bool // ever
-	// emptied is when all its records vanished at once, and mended when they came back.
+	numChecks          int // queries for its first record, which approximate DNS checks
+	queriesSinceChange int // queries to its name server since its records last changed
+	everBroken         bool
+	// allBrokenAt is when all its records were removed or changed at once, and repairedAt is when
+	// they were restored.
 	allBrokenAt, repairedAt time.Time
 }
 
-// asked is a record that authd asked for.
+// A requiredRecord is a record that authd asked the customer to add.
 type requiredRecord struct {
 	dns.RR
-	missingSince time.Time // since when something else is there, or nothing; zero: it is there
+	missingSince time.Time // when it was removed or changed; zero while it is correct
 }
 
-// failure is how a name server fails.
+// A serverFailure is the failure mode of a customer's name server.
 type serverFailure uint8
 
 const (
@@ -63,7 +66,8 @@ const (
 	failureServfail
 )
 
-// startCustomers answers from now on at all customers' name servers. The servers end with the program.
+// startFakeDNS routes customerNetwork to this process and serves DNS on port 53 until the program
+// exits.
 func startFakeDNS(clock *scaledClock) (*fakeDNS, error) {
 	steps := [][]string{{"route", "add", "local", customerNetwork, "dev", "lo"}}
 	for i := 1; i <= numNodes; i++ {
@@ -90,7 +94,8 @@ func startFakeDNS(clock *scaledClock) (*fakeDNS, error) {
 	return c, nil
 }
 
-// newCustomers has the zones above the customers', with the platform's delegation.
+// newFakeDNS returns a fakeDNS with the root zone, the zone "test" and the delegation of the
+// platform zone.
 func newFakeDNS(clock *scaledClock) *fakeDNS {
 	c := &fakeDNS{clock: clock, records: map[string][]dns.RR{}, zones: map[string]*customerZone{}}
 	c.addRecord(". 3600 SOA ns.test. hostmaster.test. 1 3600 600 86400 300")
@@ -103,7 +108,7 @@ func newFakeDNS(clock *scaledClock) *fakeDNS {
 	return c
 }
 
-// put adds a record. The program wrote its text.
+// addRecord adds a record given in zone file syntax. It panics if the record is invalid.
 func (c *fakeDNS) addRecord(format string, args ...any) {
 	rr, err := dns.NewRR(fmt.Sprintf(format, args...))
 	if err != nil {
@@ -112,14 +117,14 @@ func (c *fakeDNS) addRecord(format string, args ...any) {
 	c.records[rr.Header().Name] = append(c.records[rr.Header().Name], rr)
 }
 
-// zone makes a zone with a name server. All its negative answers may be kept for five minutes.
+// addZone adds a zone with one name server at address, and a negative TTL of five minutes.
 func (c *fakeDNS) addZone(apex, address string) {
 	c.addRecord("%s 3600 SOA ns.%s hostmaster.test. 1 3600 600 86400 300", apex, apex)
 	c.addRecord("%s 3600 NS ns.%s", apex, apex)
 	c.addRecord("ns.%s 3600 A %s", apex, address)
 }
 
-// add makes the zone of customer number i, with the records that authd asks for.
+// addCustomer adds the zone of the i'th customer, with the records that authd requires.
 func (c *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,14 +146,14 @@ func (c *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error
 
 func customerZoneName(i int) string { return fmt.Sprintf("c%d.test.", i) }
 
-// ServeDNS implements dns.Handler.
+// ServeDNS implements [dns.Handler].
 func (c *fakeDNS) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	if m := c.buildReply(query); m != nil {
-		_ = w.WriteMsg(m) // whoever gets no answer asks again
+		_ = w.WriteMsg(m) // the client retries if the reply is lost
 	}
 }
 
-// reply is the answer to a question; nil: there is none.
+// buildReply returns the reply to query, or nil if the name server is simulating a timeout.
 func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 	m := new(dns.Msg).SetReply(query)
 	q := query.Question[0]
@@ -170,7 +175,7 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 			return m
 		}
 	}
-	// The resolver says that it checks signatures: there are none.
+	// As a resolver, it claims to validate DNSSEC, although no zone is signed.
 	m.Authoritative, m.RecursionAvailable, m.AuthenticatedData = !query.RecursionDesired, query.RecursionDesired, query.RecursionDesired
 	for _, rr := range c.records[name] {
 		if t := rr.Header().Rrtype; t == q.Qtype || t == dns.TypeCNAME {
@@ -193,7 +198,7 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 	return m
 }
 
-// apexOf is the zone that a name lies in.
+// enclosingZone returns the apex of the closest zone that contains name.
 func (c *fakeDNS) enclosingZone(name string) string {
 	labels := dns.SplitDomainName(name)
 	for i := range labels {
@@ -205,7 +210,8 @@ func (c *fakeDNS) enclosingZone(name string) string {
 	return "."
 }
 
-// cutAbove are the NS records of a zone of another's that a name lies in; nil: it lies in none.
+// findZoneCut returns the NS records of a delegation below apex that covers name, or nil if there
+// is none.
 func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 	for owner := name; owner != apex; {
 		if rrs := c.records[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeNS {
@@ -220,8 +226,9 @@ func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 	return nil
 }
 
-// spoil takes some of a customer's records away, or puts something wrong in their place. None: its name
-// server fails.
+// breakZone removes the customer's records at the given indexes, or replaces them with wrong ones
+// if useWrongValue is set. If indexes is nil, the name server times out instead, or returns
+// SERVFAIL if useWrongValue is set.
 func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,7 +258,7 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 	}
 }
 
-// mend puts everything right again.
+// repairZone undoes breakZone.
 func (c *fakeDNS) repairZone(z *customerZone) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -263,12 +270,13 @@ func (c *fakeDNS) repairZone(z *customerZone) {
 	}
 }
 
-// gone is since when receivers find none of some selectors, and nodes can know that; zero: they find one.
+// missingSince returns the time since which the records of all the given selectors have been
+// missing. It returns the zero time if at least one is correct.
 func (c *fakeDNS) missingSince(z *customerZone, selectors []string) (since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range selectors {
-		r := z.records[0] // the delegation
+		r := z.records[0] // in a delegated domain, the NS record covers all selectors
 		for _, candidate := range z.records {
 			if strings.HasPrefix(candidate.Header().Name, s+"._domainkey.") {
 				r = candidate
@@ -284,30 +292,31 @@ func (c *fakeDNS) missingSince(z *customerZone, selectors []string) (since time.
 	return since
 }
 
-// bare is when all of a customer's records vanished at once the last time, and when they came back; zero: they
-// did not.
+// lastTotalOutage returns when the latest breakZone broke all of the customer's records, and when
+// they were repaired. Either time is zero if that has not happened.
 func (c *fakeDNS) lastTotalOutage(z *customerZone) (since, repairedAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return z.allBrokenAt, z.repairedAt
 }
 
-// busy is for how long, in our time, questions to a customer's name server may have waited for their turns since the
-// records changed last.
+// maxQueueDelay returns the real time that queries to the customer's name server may have waited
+// for the nodes' rate limiters since its records last changed.
 func (c *fakeDNS) maxQueueDelay(z *customerZone) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return min(time.Duration(z.queriesSinceChange)*time.Second/nodeQueriesPerSecond, maxDNSCheckDuration)
 }
 
-// touched says whether a customer's records were ever others than authd asked for, or nobody could be asked.
+// wasEverBroken reports whether breakZone has ever been called for z.
 func (c *fakeDNS) wasEverBroken(z *customerZone) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return z.everBroken
 }
 
-// checks is how often nodes checked customers' records, and how many questions they asked.
+// queryCounts returns the number of DNS checks and the number of queries that customers' name
+// servers have received.
 func (c *fakeDNS) queryCounts() (queryCounts, numQueries int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

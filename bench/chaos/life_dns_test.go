@@ -9,7 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// twoCustomers has customer 1 with aliases, and customer 2 with a delegation.
+// newTwoCustomerDNS returns a fakeDNS in which customer 1 has CNAME records and customer 2 has a
+// delegation.
 func newTwoCustomerDNS(t *testing.T) (c *fakeDNS, cnameZone, delegatingZone *customerZone) {
 	t.Helper()
 	c = newFakeDNS(newScaledClock(100))
@@ -23,7 +24,8 @@ func newTwoCustomerDNS(t *testing.T) (c *fakeDNS, cnameZone, delegatingZone *cus
 	return c, cnameZone, delegatingZone
 }
 
-// said is an answer in one line: how, and which records.
+// summarizeReply queries c and returns the response code, AA flag and records of the reply on one
+// line.
 func (c *fakeDNS) summarizeReply(name string, qtype uint16, recurse bool) string {
 	q := new(dns.Msg).SetQuestion(name, qtype)
 	q.RecursionDesired = recurse
@@ -85,7 +87,8 @@ func TestFakeDNSReplies(t *testing.T) {
 	checkReplies("mended", map[string]string{"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.", "NS send.c2.test.": "NOERROR NS ns1.x.p-dns.test."})
 }
 
-// Signers may get a key that receivers cannot find for as long as nobody can know it, and no longer.
+// A node may return a key without a DNS record, and not mark it as unverifiable, only until the
+// detection timeout expires.
 func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 	c, z, _ := newTwoCustomerDNS(t)
 	for name, test := range map[string]struct {
@@ -121,7 +124,7 @@ func TestMayBeLostRequiresLongOutage(t *testing.T) {
 	c, z, _ := newTwoCustomerDNS(t)
 	now := c.clock.now()
 	for name, test := range map[string]struct {
-		brokenAgo, repairedAgo time.Duration // before now; 0: never
+		brokenAgo, repairedAgo time.Duration // 0 means never
 		want                   bool
 	}{
 		"never empty":       {0, 0, false},

@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// writePrimes makes what RSA keys of the run are made of: half a thousand primes
-// are good for a hundred thousand keys.
+// writePrimes writes count primes to path, unless the file already exists. The nodes combine them
+// into RSA keys: 500 primes are enough for 100,000 keys.
 func writePrimes(path string, count int) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
@@ -34,7 +34,7 @@ func writePrimes(path string, count int) error {
 	return os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600)
 }
 
-// prime is one of 1024 bits that the usual exponent fits.
+// generateRSAPrime returns a 1024-bit prime that is usable with the public exponent 65537.
 func generateRSAPrime() (*big.Int, error) {
 	for {
 		p, err := rand.Prime(rand.Reader, 1024)

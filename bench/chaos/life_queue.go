@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// queue is the visits to come.
+// A checkQueue holds the upcoming checks of watched domains, ordered by time.
 type checkQueue struct {
-	mu            sync.Mutex // guards list and rests
+	mu            sync.Mutex // guards checks and nextIdleCheck
 	checks        checkHeap
 	wake          chan struct{}
-	nextIdleCheck map[*watchedDomain]time.Time // the next visit at rest
+	nextIdleCheck map[*watchedDomain]time.Time
 }
 
 type scheduledCheck struct {
@@ -39,7 +39,8 @@ func newCheckQueue() *checkQueue {
 	return &checkQueue{wake: make(chan struct{}, 1), nextIdleCheck: map[*watchedDomain]time.Time{}}
 }
 
-// add plans a visit. One at rest is planned once, until it was made.
+// add schedules a check. It ignores an idle check (transitionNone) if the domain already has one
+// pending.
 func (q *checkQueue) add(at time.Time, wd *watchedDomain, kind string, before bool) {
 	q.mu.Lock()
 	if kind == transitionNone {
@@ -57,7 +58,7 @@ func (q *checkQueue) add(at time.Time, wd *watchedDomain, kind string, before bo
 	}
 }
 
-// next waits for the next visit that is due.
+// next waits until a check is due and returns it. It reports false if ctx is done.
 func (q *checkQueue) next(ctx context.Context) (check scheduledCheck, ok bool) {
 	for ctx.Err() == nil {
 		q.mu.Lock()

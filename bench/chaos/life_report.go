@@ -12,12 +12,11 @@ import (
 	"time"
 )
 
-// primes is how many primes the RSA keys of a run are made of.
+// numPrimes returns the number of primes from which the nodes build RSA keys.
 func (o *options) numPrimes() int { return min(600, 40+o.rotations/10) }
 
-// enough is how many checks each kind of transition must have seen, of mail from
-// before it and from after, for a run of so many rotations to prove anything. A
-// short run proves little, and is not held to it.
+// minChecksPerKind returns how many verifications each kind of transition needs, of mail from
+// before it and from after it, for the run to pass. Short runs have no minimum.
 func (o *options) minChecksPerKind() int {
 	if o.rotations < 1000 {
 		return 0
@@ -25,8 +24,8 @@ func (o *options) minChecksPerKind() int {
 	return min(200, o.rotations/50)
 }
 
-// lifeFor runs time fast until there were enough rotations, and says whether every
-// mail verified.
+// runLifecycleTest runs the life cycle test that o describes and prints its report. It reports
+// whether the test passed.
 func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := mountPrivateRunDir(); err != nil {
 		return false, err
@@ -55,8 +54,8 @@ func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, erro
 	return passed, err
 }
 
-// run fills the cluster, hurts it and has it checked until there were enough
-// rotations; then it is left alone, and all has to verify once more.
+// run creates the domains, and then injects faults and checks mail until enough keys have rotated.
+// Finally it repairs the cluster and checks all watched domains once more.
 func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	workCtx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -83,7 +82,7 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 		return err
 	}
 	l.mu.Lock()
-	l.targetRotations = l.rotations + o.rotations // on a busy machine, there may have been enough before any trouble
+	l.targetRotations = l.rotations + o.rotations // on a slow machine, many rotations happen during setUp
 	l.mu.Unlock()
 	faultCtx, stopFaults := context.WithCancel(workCtx)
 	defer stopFaults()
@@ -129,10 +128,11 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 	return l.runFinalChecks(ctx)
 }
 
-// lastVisits visits all domains until the nodes know what is so in the customers' DNS, or until that is overdue.
+// runFinalChecks checks all watched domains repeatedly, until the nodes have detected every change
+// in the customers' DNS or the detection is overdue.
 func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 	for {
-		l.awaitingDNSCheck = 0 // nobody else visits any more
+		l.awaitingDNSCheck = 0 // the other goroutines have stopped
 		for _, wd := range l.watchedDomains {
 			l.checkDomain(ctx, wd, transitionNone, false)
 		}
@@ -143,7 +143,7 @@ func (l *lifecycleTest) runFinalChecks(ctx context.Context) error {
 	}
 }
 
-// heal undoes what was interrupted, and leaves the cluster alone.
+// repairCluster undoes any fault that was interrupted, and waits until the cluster is healthy.
 func (l *lifecycleTest) repairCluster(ctx context.Context) error {
 	for _, n := range l.cluster.nodes {
 		if err := l.cluster.reconnect(n); err != nil {
@@ -156,15 +156,15 @@ func (l *lifecycleTest) repairCluster(ctx context.Context) error {
 		}
 	}
 	err := l.cluster.waitHealthy(ctx, recoveryTimeout)
-	// A new leader checks all domains at once, and their questions wait in one line for the server of the zone above them.
-	// So the time for the last news is that of all checks together.
+	// A new leader checks all domains at once, and their queries share the rate limit of the parent
+	// zone's server. Allow time for all those checks to finish.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faultFreeSince = l.clock.fromReal(time.Now().Add(maxDNSCheckDuration))
 	return err
 }
 
-// carefulCustomers is how many customers there are for each that leaves a domain without records for days.
+// One in carelessCustomerRatio customers leaves its domain without records for days.
 const carelessCustomerRatio = 16
 
 func (l *lifecycleTest) printProgress() {
@@ -182,7 +182,7 @@ func (l *lifecycleTest) printProgress() {
 		l.clock.now().Sub(time.Unix(l.clock.epoch, 0)).Hours()/24, l.rotations, faults, checks, failed, early)
 }
 
-// good says whether nothing failed, and enough was checked.
+// passed reports whether no check failed, and there were enough rotations and checks.
 func (l *lifecycleTest) passed(o options) bool {
 	for _, kind := range transitionKinds {
 		c := l.stats[kind]
@@ -225,7 +225,7 @@ const (
 		"\n"
 )
 
-// report is what the run came to.
+// formatReport returns the results of the run in Markdown.
 func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -261,7 +261,7 @@ func (c *transitionStats) formatRow(kind string) string {
 	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.events, c.checksBefore, c.checksAfter, c.activations, c.failed, c.early, c.expectedFailures)
 }
 
-// listed lists counts by name.
+// formatCounts returns a list such as "2 a, 1 b", sorted by name, or "none" if m is empty.
 func formatCounts(m map[string]int) string {
 	var items []string
 	for name, n := range m {
@@ -278,7 +278,7 @@ func formatCounts(m map[string]int) string {
 	return strings.Join(items, ", ")
 }
 
-// addLife adds a run to the file of all that was ever run.
+// appendLifecycleReport appends the report of one run to the cumulative results file at path.
 func appendLifecycleReport(path, text string) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -291,7 +291,8 @@ func appendLifecycleReport(path, text string) error {
 	return os.WriteFile(path, []byte(strings.TrimRight(before, "\n")+"\n\n"+runs+text), 0o644)
 }
 
-// cutLives takes what addLife wrote from the end of a file.
+// cutLifecycleSection splits the text of the results file at lifecycleHeading. If there is no such
+// heading, runs is empty.
 func cutLifecycleSection(text string) (before, runs string) {
 	before, after, found := strings.Cut(text, lifecycleHeading)
 	if !found {

@@ -13,8 +13,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// A few rotations in fast time, so that a change by which mail fails is found
-// before the long run. "LIFE=10000 make chaos" has ten thousand.
+// This test runs a few rotations in accelerated time, to detect verification failures without the
+// long "LIFE=10000 make chaos".
 func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it, and installs nft")
@@ -31,7 +31,7 @@ func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 	}
 }
 
-// The cache must be as bad as it may be, and no worse.
+// The cache must be as stale as the TTLs allow, but no more.
 func TestCacheReturnsOldestUnexpiredAnswer(t *testing.T) {
 	clock := newScaledClock(1000)
 	c := &worstCaseCache{clock: clock, entries: map[string][]cacheEntry{}}
@@ -44,7 +44,7 @@ func TestCacheReturnsOldestUnexpiredAnswer(t *testing.T) {
 	store(100, "", 300) // still absent
 	store(200, "a", 3600)
 	store(500, "b", 300)
-	store(450, "a", 3600) // under way for longer than the one before
+	store(450, "a", 3600) // arrives out of order
 	store(600, "b", 300)
 	for _, want := range []struct {
 		seconds int
@@ -58,9 +58,9 @@ func TestCacheReturnsOldestUnexpiredAnswer(t *testing.T) {
 		{400, "a", true},
 		{700, "a", true},
 		{3799, "a", true},
-		{3800, "a", true}, // asked again at 450
+		{3800, "a", true}, // refreshed at 450
 		{4049, "a", true},
-		{4050, "", false}, // b was over long before
+		{4050, "", false}, // b expired long ago
 	} {
 		if text, ok := c.answerAt("x.", at(want.seconds)); text != want.text || ok != want.ok {
 			t.Errorf("after %d s: %q, %t, want %q, %t", want.seconds, text, ok, want.text, want.ok)
@@ -105,8 +105,8 @@ func TestScaledClock(t *testing.T) {
 	}
 }
 
-// A key that activates before its caches forgot that it was not there, or without
-// a confirmation, is early.
+// An activation is early if the key is unconfirmed, or if caches may still hold an older answer for
+// its name.
 func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 	type testEvent struct {
 		Selector, Type, Actor string

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// trouble hurts the cluster again and again, and heals it.
+// injectFaults injects and repairs random faults until ctx is done.
 func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 	t := &trial{testCluster: l.cluster, random: mathrand.New(mathrand.NewPCG(seed, 4))}
 	faults := []struct {
@@ -47,7 +47,8 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 			weighted = append(weighted, i)
 		}
 	}
-	const faultsPerQuietPeriod = 8 // hurts, after which all nodes have time to learn what customers did
+	// A quiet period lets all nodes detect the customers' DNS changes.
+	const faultsPerQuietPeriod = 8
 	for round := 1; ; round++ {
 		delay := t.randomDuration(1500*time.Millisecond, 6*time.Second)
 		if round%faultsPerQuietPeriod == 0 {
@@ -90,9 +91,9 @@ func (l *lifecycleTest) killAndRestart(ctx context.Context, n *node, downtime ti
 	return n.start()
 }
 
-// revokeBehind cuts a follower off and has keys made anew meanwhile, in an emergency:
-// they must not sign before that node answers them too, however long it takes. It
-// takes longer than the leader waits for an answer.
+// rotateDuringPartition isolates the follower n and meanwhile requests emergency rotations that
+// replace all keys. The new keys must not sign until n serves them too. The partition lasts longer
+// than the leader waits for a response.
 func (l *lifecycleTest) rotateDuringPartition(ctx context.Context, t *trial, n *node) error {
 	if err := t.isolate(n, false, false); err != nil {
 		return err
@@ -115,16 +116,17 @@ func partitionTemporarily(ctx context.Context, t *trial, n *node, canReceive, ca
 	return t.reconnect(n)
 }
 
-// order is something that operators ask for.
+// An operatorAction is an API request that an operator might make about a domain's keys.
 type operatorAction struct {
 	name      string
 	weight    int
-	mayRevoke bool // so that mail may fail by request
-	// ask is the request, and the key that it is for.
+	mayRevoke bool // signed mail may stop verifying as a result
+	// buildRequest returns the request and the key that it affects.
 	buildRequest func(wd *watchedDomain, v *apiDomain) (path string, body map[string]any, key apiKey)
 }
 
-// rotate is the name of a plain rotation, after which some want the old key back.
+// rotateActionName is the name of an ordinary manual rotation, which is sometimes followed by a
+// rollback.
 const rotateActionName = "rotate"
 
 func rollbackAction() operatorAction {
@@ -134,7 +136,8 @@ func rollbackAction() operatorAction {
 	}}
 }
 
-// emergencyOf is a request of an emergency.
+// emergencyRequest returns a buildRequest function for an emergency rotation with the given
+// parameters.
 func emergencyRequest(old, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 		k := findKeyInStage(v, "active")
@@ -168,7 +171,8 @@ func operatorActions() []operatorAction {
 	}
 }
 
-// keyAt is a key at a stage, the zero one where there is none.
+// findKeyInStage returns the domain's first key in the given stage, or the zero apiKey if there is
+// none.
 func findKeyInStage(v *apiDomain, stage string) apiKey {
 	for _, k := range v.Keys {
 		if k.Stage == stage {
@@ -178,7 +182,7 @@ func findKeyInStage(v *apiDomain, stage string) apiKey {
 	return apiKey{}
 }
 
-// hasty are the domains that operators ask for in haste.
+// revocableDomains returns the watched domains whose keys the test may revoke.
 func (l *lifecycleTest) revocableDomains() (list []*watchedDomain) {
 	for _, wd := range l.watchedDomains {
 		if wd.allowRevocation {
@@ -188,7 +192,7 @@ func (l *lifecycleTest) revocableDomains() (list []*watchedDomain) {
 	return list
 }
 
-// operate asks for rotations by hand, in emergencies, back and forth.
+// simulateOperator requests random rotations, rollbacks and revocations until ctx is done.
 func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanInterval time.Duration) {
 	random := mathrand.New(mathrand.NewPCG(seed, 5))
 	var weighted []operatorAction
@@ -211,14 +215,15 @@ func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanI
 		case followUp == 0:
 			sleep(ctx, time.Duration(random.Int64N(int64(l.clock.realDuration(24*time.Hour)/2))))
 			l.performAction(ctx, rollbackAction(), wd, n)
-		case followUp == 1: // once more at once: the standby after it has to be seen by all
+		case followUp == 1:
+			// Rotate again at once. This must wait until all nodes serve the new standby key.
 			sleep(ctx, 300*time.Millisecond)
 			l.performAction(ctx, action, wd, n)
 		}
 	}
 }
 
-// order asks for something and says whether it was done.
+// performAction sends the action's request for wd to n, and reports whether it succeeded.
 func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction, wd *watchedDomain, n *node) bool {
 	v, err := l.fetchDomain(ctx, wd.id)
 	if err != nil {
@@ -229,8 +234,8 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 		return false
 	}
 	if action.mayRevoke {
-		// The request names one key; in slots an emergency may take the older ones too,
-		// to make room.
+		// The request names one key, but an emergency rotation may also revoke retired keys to free
+		// a slot.
 		wd.mu.Lock()
 		for _, k := range v.Keys {
 			if k.ID == key.ID && body["old"] != "retire" || wd.usesSlots && body["emergency"] != nil && k.Stage == "retired" {

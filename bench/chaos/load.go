@@ -10,51 +10,54 @@ import (
 	"time"
 )
 
-// What the load works on: delegated domains with records, names that clients
-// claim and drop against each other, and names that each client claims once.
+// The workload writes records in a few delegated domains, adds and deletes domains whose names the
+// clients compete for, and adds domains with unique names.
 const (
 	numClients               = 9
-	waitServedClient         = 0 // waits until every node serves what it wrote
+	waitServedClient         = 0 // the client that writes with ?wait=served
 	numDelegatedDomains      = 6
-	sharedRegistersPerDomain = 3 // a domain
+	sharedRegistersPerDomain = 3
 	numContestedNames        = 6
 )
 
 func delegatedName(i int) string { return fmt.Sprintf("d%d.chaos.test", i) }
 func contestedName(i int) string { return fmt.Sprintf("c%d.contested.test", i) }
 
-// addedDomain is a name that was claimed once and must stay.
+// An addedDomain is a domain whose creation was acknowledged, so all nodes must keep serving it.
 type addedDomain struct {
 	name, id string
 	query    []byte
 }
 
-// load are the clients and what they know.
+// A workload is a set of concurrent API clients, together with the record of their writes.
 type workload struct {
 	cluster *testCluster
 	seed    uint64
 
 	history atomic.Pointer[history]
-	pauseMu sync.RWMutex // clients hold it for reading while they work
+	pauseMu sync.RWMutex // clients hold a read lock during each operation
 	stop    chan struct{}
 	wg      sync.WaitGroup
 	serial  atomic.Int64
 
-	mu                sync.Mutex // guards what follows
+	mu                sync.Mutex // guards the following fields
 	allRegisters      []*register
 	writableRegisters [numClients][]*register
 	domains           []addedDomain
-	trialNum          int       // of runs
-	lastAckAt         time.Time // of the last acknowledged write
+	trialNum          int       // number of the current trial
+	lastAckAt         time.Time // when a write was last acknowledged
 	maxWriteGap       time.Duration
-	faultAt           time.Time     // when the fault came
-	writeRecovery     time.Duration // until the first write that was begun after it was acknowledged; 0: none yet
+	faultAt           time.Time // when the fault was injected
+	// writeRecovery is the time from the fault until the first acknowledgment of a write that began
+	// after it, or 0 if there has been none.
+	writeRecovery time.Duration
 }
 
-// withoutCustomers are the settings of a cluster without customers' DNS: all their records count as found.
+// noVerificationSettings are cluster settings that turn off DNS checks, so that all customers'
+// records count as present.
 var noVerificationSettings = map[string]any{"verification_off": true, "brand": "k"}
 
-// setUp gives a new cluster what the load works on.
+// setUp creates the zone, tenant, domains and registers that the workload uses.
 func (w *workload) setUp(ctx context.Context) error {
 	n := w.cluster.nodes[0]
 	steps := []struct {
@@ -93,7 +96,7 @@ func (w *workload) setUp(ctx context.Context) error {
 	return nil
 }
 
-// newRegister makes a record for a client, and waits until all nodes answer it.
+// addRegister creates a register for a client and waits until all nodes serve it.
 func (w *workload) addRegister(ctx context.Context, client int) error {
 	k := w.serial.Add(1)
 	r := &register{domain: delegatedName(int(k) % numDelegatedDomains), label: fmt.Sprintf("r%d", k)}
@@ -102,7 +105,7 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	r.maxAcked.Store(1)
 	path := recordPath(r.domain, r.label) + "?wait=served"
 	body, start := recordBody(1), time.Now()
-	for _, n := range w.cluster.nodes { // whichever takes it
+	for _, n := range w.cluster.nodes { // try each node until one accepts the write
 		got, err := w.cluster.request(ctx, n, http.MethodPut, path, body, nil)
 		if err == nil && got.status == http.StatusOK {
 			r.maxServed.Store(1)
@@ -125,7 +128,7 @@ func recordBody(number int64) map[string]any {
 	return map[string]any{"ttl": 60, "values": []string{registerValue(number)}}
 }
 
-// registers are all that have been written, also those that rest.
+// registers returns all registers, including those that are no longer written.
 func (w *workload) registers() []*register {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -145,7 +148,7 @@ func (w *workload) stopClients() {
 	w.wg.Wait()
 }
 
-// acknowledged notes a write that was confirmed.
+// observeAck updates the write gap and recovery time for an acknowledged write that began at start.
 func (w *workload) observeAck(start time.Time) {
 	now := time.Now()
 	w.mu.Lock()
@@ -159,7 +162,7 @@ func (w *workload) observeAck(start time.Time) {
 	}
 }
 
-// begin starts the count of a run; strike is the moment of its fault.
+// beginTrial resets the measurements for a new trial.
 func (w *workload) beginTrial() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -173,8 +176,8 @@ func (w *workload) markFaultStart() {
 	w.faultAt, w.writeRecovery, w.maxWriteGap, w.lastAckAt = time.Now(), 0, 0, time.Now()
 }
 
-// gaps are the longest time without an acknowledged write since the fault, and
-// the time to the first that was begun after it.
+// writeGaps returns the longest interval between acknowledged writes since the fault, and the time
+// from the fault to the first acknowledgment of a write that began after it.
 func (w *workload) writeGaps() (maxWriteGap, writeRecovery time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,15 +1,16 @@
-// Command chaos breaks a real cluster of authd, again and again, and holds what
-// it says afterwards against what it had said before. It needs root, because it
-// makes networks and disks to break; they are in namespaces of its own, which end
-// with it.
+// Command chaos repeatedly injects faults into a real authd cluster, and checks that the cluster's
+// answers stay consistent with the writes that it acknowledged. It creates networks and disks in
+// its own namespaces, which disappear when it exits. It needs root, except with -plain or -life.
 //
 //	go build -tags lab -o authd ./cmd/authd
 //	chaos -binary ./authd -faults leader-kill,disk-full -runs 3 -seed 7
 //
-// With -life it does something else: time goes thousands of times faster for the
-// nodes, keys rotate, nodes are killed and cut off, and all mail has to verify.
+// With -life, it tests the key life cycle instead. The nodes' clocks run thousands of times faster,
+// keys rotate while nodes are killed and partitioned, and all signed mail must verify.
 //
 //	chaos -binary ./authd -life 10000 -seed 7
+//
+// Read the campaign type first for fault injection, and lifecycleTest for -life.
 package main
 
 import (
@@ -27,7 +28,7 @@ import (
 	"time"
 )
 
-// options are the command line.
+// options holds the command-line flags.
 type options struct {
 	binary, dir, totalsPath, commit, faults string
 	runs, rate                              int
@@ -74,7 +75,8 @@ func parseOptions(args []string) (o options, err error) {
 	if o.queries < 0 || o.queries > 0 && o.runs > 0 {
 		return o, errors.New("-queries: a positive number, and without -runs")
 	}
-	// A node would take a relative one to be below its configuration, beside the disk.
+	// A node would resolve a relative path against its configuration directory, and so store its
+	// data outside its disk.
 	o.dir, err = filepath.Abs(o.dir)
 	return o, err
 }
@@ -111,8 +113,8 @@ func main() {
 	}
 }
 
-// campaignFor runs what the options say and prints the table. It says whether
-// nothing was found.
+// runCampaign runs the fault campaign that o describes and prints the result table. It reports
+// whether all trials passed.
 func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 	selected := allFaults()
 	if o.faults != "" {

@@ -9,15 +9,16 @@ import (
 	"syscall"
 )
 
-// insideEnv marks the process that is in namespaces of its own.
+// inNamespacesEnv is the environment variable that reexecInNamespaces sets for its child.
 const inNamespacesEnv = "AUTHD_CHAOS_INSIDE"
 
-// inside says whether this process may make networks and mounts as it likes.
+// inOwnNamespaces reports whether this process runs in private namespaces, where it may create
+// networks and mounts.
 func inOwnNamespaces() bool { return os.Getenv(inNamespacesEnv) != "" }
 
-// reenter runs this program again as the first process of its own network,
-// process and mount namespaces: the kernel undoes what it made when it ends,
-// however it ends. It returns the program's exit status.
+// reexecInNamespaces runs this program again as the init process of new network, PID and mount
+// namespaces, and returns its exit status. The kernel cleans up everything that the child created,
+// however it exits.
 func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 	if os.Getuid() != 0 && !plainDirs {
 		return 1, errors.New("entering namespaces: faults of disks need loop mounts, and they need root: run as root, or with -plain")
@@ -28,7 +29,7 @@ func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 	c.Stdout, c.Stderr = stdout, stderr
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:   syscall.CLONE_NEWNET | syscall.CLONE_NEWPID,
-		Unshareflags: syscall.CLONE_NEWNS, // and mounts private, so that none leaks
+		Unshareflags: syscall.CLONE_NEWNS, // also makes mounts private, so that none leaks
 		Pdeathsig:    syscall.SIGTERM,
 	}
 	if os.Getuid() != 0 {
@@ -43,7 +44,7 @@ func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 	return 0, err
 }
 
-// settle makes a place of our own where ip keeps named network namespaces.
+// mountPrivateRunDir mounts a tmpfs on /run, where the ip command keeps named network namespaces.
 func mountPrivateRunDir() error {
 	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, "size=1m"); err != nil {
 		return fmt.Errorf("mounting /run: %w", err)
@@ -51,7 +52,7 @@ func mountPrivateRunDir() error {
 	return os.Mkdir("/run/netns", 0o755)
 }
 
-// run runs a program to its end.
+// runCommand runs a program and waits for it to exit. An error includes the program's output.
 func runCommand(name string, args ...string) error {
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {
@@ -60,8 +61,8 @@ func runCommand(name string, args ...string) error {
 	return nil
 }
 
-// The network: a bridge that the nodes and this process are on. Clients find a node at its address. The other nodes find it at its
-// home, which can change.
+// A bridgeName connects the nodes and this process. Each node has a fixed address for clients, and
+// a peer address, which can change, for the other nodes.
 const (
 	bridgeName   = "chaos0"
 	hostAddress  = "192.0.2.1" // RFC 5737
@@ -69,19 +70,20 @@ const (
 	peerNetwork  = "10.0.0.0/8"
 )
 
-// address of node i, and of its network card.
+// clientFacingAddr returns the IPv4 address at which clients reach node i.
 func clientFacingAddr(i int) string  { return fmt.Sprintf("192.0.2.1%d", i) }
 func clientFacingAddr6(i int) string { return fmt.Sprintf("2001:db8::1%d", i) }
 func nodeMAC(i int) string           { return fmt.Sprintf("02:00:00:00:02:1%d", i) }
 
-// home is the address of node i for the other nodes, in one of several networks.
+// peerAddress returns the address at which other nodes reach node i in the given subnet of
+// peerNetwork.
 func peerAddress(network, i int) string { return fmt.Sprintf("10.%d.0.1%d", network, i) }
 
-// nobody is a network card that is not there: what is sent to it is lost without
-// a word, as in a network that is cut.
+// blackholeMAC belongs to no interface. Packets sent to it are silently lost, as in a network
+// partition.
 const blackholeMAC = "02:00:00:00:ff:ff"
 
-// buildNetwork makes the bridge and one namespace a node.
+// createNetwork creates the bridge and one network namespace per node.
 func createNetwork(nodes int) error {
 	steps := [][]string{
 		{"link", "set", "lo", "up"},
@@ -111,7 +113,7 @@ func createNetwork(nodes int) error {
 
 func netnsName(i int) string { return fmt.Sprintf("node%d", i) }
 
-// settleAt gives a node another home. The others reach it there after join.
+// setPeerAddr changes n's peer address. Other nodes can reach the new address after unblockTraffic.
 func (n *node) setPeerAddr(addr string) error {
 	if err := runCommand("ip", "-n", netnsName(n.num), "addr", "flush", "dev", "eth0", "to", peerNetwork); err != nil {
 		return err
@@ -120,7 +122,7 @@ func (n *node) setPeerAddr(addr string) error {
 	return runCommand("ip", "-n", netnsName(n.num), "addr", "add", addr+"/8", "dev", "eth0")
 }
 
-// setIPv6 gives a node its IPv6 address, or takes away all that it has.
+// setIPv6 adds n's IPv6 address, or removes all of its IPv6 addresses.
 func (n *node) setIPv6(on bool) error {
 	if !on {
 		return runCommand("ip", "-n", netnsName(n.num), "-6", "addr", "flush", "dev", "eth0")
@@ -128,7 +130,8 @@ func (n *node) setIPv6(on bool) error {
 	return runCommand("ip", "-n", netnsName(n.num), "addr", "replace", clientFacingAddr6(n.num)+"/64", "dev", "eth0", "nodad")
 }
 
-// setFirewall decides whether other nodes can connect to a node. It can connect to them in any case.
+// setFirewall blocks or allows connections to n's peer port. It does not affect outgoing
+// connections.
 func (n *node) setFirewall(blocked bool) error {
 	rules := "add table inet chaos; delete table inet chaos"
 	if blocked {
@@ -137,7 +140,7 @@ func (n *node) setFirewall(blocked bool) error {
 	return runCommand("nsenter", "--net=/run/netns/"+netnsName(n.num), "nft", rules)
 }
 
-// neighbour says to which card one node sends what is for another.
+// setNeighborMAC sets the MAC address to which one node sends its packets for another.
 func setNeighborMAC(from, to *node, mac string) error {
 	for _, addr := range []string{to.peerAddr, clientFacingAddr(to.num)} {
 		if err := runCommand("ip", "-n", netnsName(from.num), "neigh", "replace", addr, "lladdr", mac, "nud", "permanent", "dev", "eth0"); err != nil {
@@ -147,9 +150,9 @@ func setNeighborMAC(from, to *node, mac string) error {
 	return nil
 }
 
-// cut loses everything that goes from one node to another, without a word to
-// either; the other direction is as it was.
+// blockTraffic silently drops all packets from one node to another. The opposite direction is not
+// affected.
 func blockTraffic(from, to *node) error { return setNeighborMAC(from, to, blackholeMAC) }
 
-// join undoes cut.
+// unblockTraffic undoes blockTraffic.
 func unblockTraffic(from, to *node) error { return setNeighborMAC(from, to, nodeMAC(to.num)) }

@@ -18,24 +18,24 @@ import (
 	"time"
 )
 
-// node is one process of authd with its disk and its network.
+// A node is one authd server, with its own disk and network namespace.
 type node struct {
 	num            int
-	peerAddr       string // where the other nodes find it
+	peerAddr       string // the address at which other nodes reach it
 	cluster        *testCluster
 	disk           *disk
-	configPath     string // the file that it starts with: as authd start --files wrote it, or joiner
-	joinConfigPath string // the same without the founding members
+	configPath     string // initially the file from "authd start --files", later possibly joinConfigPath
+	joinConfigPath string // the same configuration without the bootstrap section
 
-	pgid   int           // process group: the process, and successors that it started
-	exited chan struct{} // closed once all of them are gone
+	pgid   int           // process group of the process and its successors
+	exited chan struct{} // closed when the whole process group has exited
 
-	// touched: a fault is on this node, or it comes back from one. Queries that
-	// fail then are the node's own, not a survivor's.
+	// faulty is set while the node has a fault or is recovering from one. Queries to it may fail
+	// during that time.
 	faulty atomic.Bool
 
-	// renewing: a new process takes over. Its API knows of changes before its DNS server answers, and until then the old process
-	// answers what it knew.
+	// reloading is set while a new process takes over. The new process acknowledges writes before
+	// its DNS server answers, and until then the old process serves older data.
 	reloading atomic.Bool
 }
 
@@ -44,7 +44,8 @@ func (n *node) dataDir() string { return filepath.Join(n.disk.dir, "data") }
 func (n *node) logPath() string { return filepath.Join(n.cluster.dir, n.id()+".log") }
 func (n *node) apiURL() string  { return "https://" + clientFacingAddr(n.num) + ":8301" }
 
-// start starts the process; it does not wait for anything.
+// start starts the node's process without waiting for it to be ready. A prefix is a command, such
+// as strace, that wraps authd.
 func (n *node) start(prefix ...string) error {
 	logFile, err := os.OpenFile(n.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
@@ -56,7 +57,7 @@ func (n *node) start(prefix ...string) error {
 	c := exec.Command("nsenter", args...)
 	c.Stdout, c.Stderr = logFile, logFile
 	c.Env = append(append(os.Environ(), "STATE_DIRECTORY="+n.dataDir()), n.cluster.env...) // as systemd does
-	if len(n.cluster.env) == 0 {                                                           // else their time is another's matter
+	if len(n.cluster.env) == 0 {                                                           // otherwise env sets an accelerated clock
 		c.Env = append(c.Env, "AUTHD_LAB_CLOCK="+n.clockFile())
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -68,14 +69,14 @@ func (n *node) start(prefix ...string) error {
 	return c.Process.Release()
 }
 
-// reap waits for all of a process group. A fenced process starts its successor
-// and ends: the successor is this process's child then, which is the first of its
-// namespace. How they end does not matter here; a fault meant them to.
+// reapProcessGroup waits for all processes of a group and then closes exited. When a fenced process
+// starts a successor and exits, the successor becomes a child of this process, which is the init
+// process of its namespace. Exit statuses are ignored, because faults cause failures on purpose.
 func reapProcessGroup(pgid int, exited chan struct{}) {
 	defer close(exited)
 	for {
 		if _, err := syscall.Wait4(-pgid, nil, 0, nil); err != nil && !errors.Is(err, syscall.EINTR) {
-			return // ECHILD: none is left
+			return // ECHILD: no process is left
 		}
 	}
 }
@@ -92,8 +93,7 @@ func (n *node) isRunning() bool {
 	}
 }
 
-// signal goes to the whole process group, and with it to what was put before the
-// program.
+// signal sends s to the node's whole process group, including any wrapper command.
 func (n *node) signal(s syscall.Signal) error {
 	if !n.isRunning() {
 		return nil
@@ -104,7 +104,7 @@ func (n *node) signal(s syscall.Signal) error {
 	return nil
 }
 
-// kill ends the process with SIGKILL and waits until it is gone.
+// kill sends SIGKILL to the node and waits for it to exit.
 func (n *node) kill() error {
 	if err := n.signal(syscall.SIGKILL); err != nil {
 		return err
@@ -112,7 +112,7 @@ func (n *node) kill() error {
 	return n.waitExit(10 * time.Second)
 }
 
-// stop ends the process as an operator would.
+// stop sends SIGTERM to the node and waits for it to exit.
 func (n *node) stop() error {
 	if err := n.signal(syscall.SIGTERM); err != nil {
 		return err
@@ -134,14 +134,14 @@ func (n *node) waitExit(timeout time.Duration) error {
 
 func (n *node) pidFile() string { return filepath.Join(n.cluster.dir, n.id()+".pid") }
 
-// clockFile says by how many seconds the node's clock is wrong.
+// clockFile returns the path of the file that holds the node's clock offset in seconds.
 func (n *node) clockFile() string { return filepath.Join(n.cluster.dir, n.id()+".clock") }
 
 func (n *node) setClockOffset(offset time.Duration) error {
 	return os.WriteFile(n.clockFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
 }
 
-// pid is the process that runs now, as it wrote it.
+// readPID returns the ID of the node's current process, from its PID file.
 func (n *node) readPID() (int, error) {
 	text, err := os.ReadFile(n.pidFile())
 	if err != nil {
@@ -150,7 +150,7 @@ func (n *node) readPID() (int, error) {
 	return strconv.Atoi(strings.TrimSpace(string(text)))
 }
 
-// view is what a node says of the cluster.
+// A clusterStatus is a node's response to GET /v1/cluster.
 type clusterStatus struct {
 	Leader string `json:"leader"`
 	Nodes  []struct {
@@ -173,7 +173,7 @@ func (n *node) fetchClusterStatus(ctx context.Context) (v clusterStatus, err err
 	return v, json.Unmarshal(r.body, &v)
 }
 
-// ready says whether the node answers queries.
+// checkReady returns an error unless the node's /ready endpoint reports success.
 func (n *node) checkReady(ctx context.Context) error {
 	r, err := n.cluster.request(ctx, n, http.MethodGet, "/ready", nil, nil)
 	if err != nil {
@@ -185,7 +185,8 @@ func (n *node) checkReady(ctx context.Context) error {
 	return nil
 }
 
-// connect gives a node the network that it begins with, whatever a cluster before this one left.
+// resetNetwork restores the node's initial addresses and firewall, which a previous cluster may
+// have changed.
 func (n *node) resetNetwork() error {
 	return errors.Join(n.setPeerAddr(peerAddress(0, n.num)), n.setIPv6(true), n.setFirewall(false))
 }
@@ -197,7 +198,8 @@ var (
 	peerAddressRE      = regexp.MustCompile(`192\.0\.2\.1(\d):7301`)
 )
 
-// configure turns what authd start --files wrote into a file of this node's.
+// writeConfigs adapts the configuration from "authd start --files" to the test environment, and
+// writes a copy without the bootstrap section for rejoining.
 func (n *node) writeConfigs() error {
 	dir := filepath.Join(n.cluster.dir, "cluster", n.id())
 	n.configPath, n.joinConfigPath = filepath.Join(dir, "authd.toml"), filepath.Join(dir, "joiner.toml")
@@ -219,7 +221,7 @@ func (n *node) writeConfigs() error {
 	return os.WriteFile(n.configPath, append(text, extraConfig...), 0o600)
 }
 
-// advertise writes a node's home into its configuration.
+// updateAdvertisedAddr writes the node's current peer address to both of its configuration files.
 func (n *node) updateAdvertisedAddr() error {
 	for _, path := range []string{n.configPath, n.joinConfigPath} {
 		text, err := os.ReadFile(path)

@@ -17,24 +17,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// register is a TXT record that one client writes, each time a higher number:
-// what a node may answer has a lower and an upper bound at every moment.
+// A register is a TXT record to which a single client writes increasing numbers. At any moment, the
+// value that a node may serve therefore has a lower and an upper bound.
 type register struct {
 	domain, label string
-	query         []byte // the question in wire form, without its id
+	query         []byte // the DNS query for the record in wire format, with ID 0
 
-	maxSent   atomic.Int64           // the highest number ever sent to a node
-	maxAcked  atomic.Int64           // the highest acknowledged
-	maxServed atomic.Int64           // the highest confirmed to be answered by every node
-	maxSeen   [numNodes]atomic.Int64 // the highest that a node answered, or acknowledged
+	maxSent   atomic.Int64           // highest value sent to any node
+	maxAcked  atomic.Int64           // highest value acknowledged
+	maxServed atomic.Int64           // highest value that all nodes are confirmed to serve
+	maxSeen   [numNodes]atomic.Int64 // highest value that each node has served or acknowledged
 }
 
 func (r *register) name() string { return r.label + "." + r.domain }
 
-// value is the record's text for a number.
+// registerValue returns the text of a register that holds number.
 func registerValue(number int64) string { return "v" + strconv.FormatInt(number, 10) }
 
-// raise makes a bound at least n.
+// storeMax atomically raises bound to at least n.
 func storeMax(bound *atomic.Int64, n int64) {
 	for {
 		old := bound.Load()
@@ -44,12 +44,12 @@ func storeMax(bound *atomic.Int64, n int64) {
 	}
 }
 
-// lowest is the oldest number that a node may answer from now on.
+// lowerBound returns the lowest value that the node with the given index may serve from now on.
 func (r *register) lowerBound(node int) int64 {
 	return max(r.maxServed.Load(), r.maxSeen[node].Load())
 }
 
-// question is a query in wire form for the TXT record at a name, with the id 0.
+// packTXTQuery returns a TXT query for name in wire format, with ID 0.
 func packTXTQuery(name string) []byte {
 	const recursionDesired, typeTXT, classIN = 0x01, 16, 1
 	q := []byte{0, 0, recursionDesired, 0, 0, 1, 0, 0, 0, 0, 0, 0}
@@ -59,10 +59,11 @@ func packTXTQuery(name string) []byte {
 	return append(q, 0, 0, typeTXT, 0, classIN)
 }
 
-// errWrong marks a reply that should not have been.
+// errWrongAnswer is wrapped by the errors for malformed or unexpected DNS replies.
 var errWrongAnswer = errors.New("wrong answer")
 
-// readTXT is the first string of the first answer to a query of ours.
+// parseTXTReply checks that reply is an authoritative answer to query, and returns the first string
+// of its first record.
 func parseTXTReply(query, reply []byte) (string, error) {
 	const headerLen = 12
 	if len(reply) < len(query) || !bytes.EqualFold(reply[headerLen:len(query)], query[headerLen:]) {
@@ -72,7 +73,8 @@ func parseTXTReply(query, reply []byte) (string, error) {
 	if reply[2]&replyBit == 0 || reply[3]&rcodeBits != 0 || reply[2]&authoritative == 0 || binary.BigEndian.Uint16(reply[6:]) == 0 {
 		return "", fmt.Errorf("%w: flags %02x%02x, %d answers", errWrongAnswer, reply[2], reply[3], binary.BigEndian.Uint16(reply[6:]))
 	}
-	// A compressed owner, type, class, TTL, length, and the first string's length.
+	// The text follows 13 bytes: a compressed owner name, the type, class, TTL and RDATA length,
+	// and the length of the first string.
 	rr := reply[len(query):]
 	if len(rr) < 13 || rr[0]&0xc0 != 0xc0 || len(rr) < 13+int(rr[12]) {
 		return "", fmt.Errorf("%w: %x", errWrongAnswer, rr)
@@ -80,45 +82,45 @@ func parseTXTReply(query, reply []byte) (string, error) {
 	return string(rr[13 : 13+int(rr[12])]), nil
 }
 
-// tally counts what the queries to one node met.
+// probeStats counts the results of the probe queries to one node.
 type probeStats struct {
 	sent, healthyFailures, faultyFailures, wrongAnswers int64
-	lateAnswers                                         int64         // of failed, answered all the same
-	healthyQueries                                      int64         // of asked, answered or failed while the node was left alone
-	maxAnswerGap                                        time.Duration // the longest without an answer meanwhile
+	lateAnswers                                         int64         // healthyFailures that were answered after the timeout
+	healthyQueries                                      int64         // queries answered or timed out while the node had no fault
+	maxAnswerGap                                        time.Duration // longest interval between answers while the node had no fault
 }
 
-// probes ask every node all the time, and never twice.
+// A probeSet continuously queries every node and checks the answers. It never retries a query.
 type probeSet struct {
 	cluster       *testCluster
-	interval      time.Duration // a query to each node
+	interval      time.Duration // mean time between queries to one node
 	registers     func() []*register
 	reportProblem func(format string, args ...any)
 
-	mu           sync.Mutex // guards count and what the flights hold
+	mu           sync.Mutex // guards stats, statsResetAt and the probers' pending queries
 	stats        [numNodes]probeStats
-	statsResetAt time.Time // of the last take
+	statsResetAt time.Time // when takeStats was last called
 
 	stop chan struct{}
 	wg   sync.WaitGroup
 }
 
-// flight is a query under way.
+// A pendingQuery is a probe query that has not been answered yet.
 type pendingQuery struct {
-	sentAt     time.Time // zero: none
+	sentAt     time.Time // zero if the entry is unused
 	register   *register
 	lowerBound int64
 	nodeFaulty bool
-	timedOut   bool // counted as failed; an answer would be late
+	timedOut   bool // already counted as a failure, so an answer would be late
 }
 
-// patience is how long an answer may take.
+// queryTimeout is how long a node may take to answer a DNS query.
 const queryTimeout = 2 * time.Second
 
 const (
 	sweepInterval     = 100 * time.Millisecond
-	burstSize         = 10      // queries that are sent at once
-	receiveBufferSize = 8 << 20 // for answers that come while this program waits for a processor
+	burstSize         = 10      // queries sent at once
+	receiveBufferSize = 8 << 20 // holds the answers that arrive while this program waits for a CPU
 )
 
 func (p *probeSet) start() error {
@@ -143,7 +145,8 @@ func (p *probeSet) start() error {
 	return nil
 }
 
-// roomy gives a socket a large buffer, past the system's limit where that is allowed.
+// growReceiveBuffer sets a socket's receive buffer to receiveBufferSize, exceeding the system limit
+// if the process is allowed to.
 func growReceiveBuffer(raw syscall.RawConn) (err error) {
 	if e := raw.Control(func(fd uintptr) {
 		if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBufferSize) != nil {
@@ -160,7 +163,7 @@ func (p *probeSet) stopProbing() {
 	p.wg.Wait()
 }
 
-// take gives what was counted since the last take.
+// takeStats returns the statistics of each node and resets them.
 func (p *probeSet) takeStats() (all [numNodes]probeStats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -168,16 +171,16 @@ func (p *probeSet) takeStats() (all [numNodes]probeStats) {
 	return all
 }
 
-// prober asks one node.
+// A nodeProber sends probe queries to one node.
 type nodeProber struct {
 	set          *probeSet
 	node         int
 	conn         *net.UDPConn
 	raw          syscall.RawConn
-	pending      []pendingQuery // guarded by probes.mu
+	pending      []pendingQuery // indexed by query ID; guarded by probeSet.mu
 	lastID       uint16
 	query        []byte
-	lastAnswerAt time.Time // the last good answer; zero after the node was touched
+	lastAnswerAt time.Time // reset to zero when the node is faulty
 }
 
 func (p *nodeProber) isNodeFaulty() bool { return p.set.cluster.nodes[p.node].faulty.Load() }
@@ -212,11 +215,13 @@ func (p *nodeProber) sendQuery(r *register) {
 	p.pending[id] = pendingQuery{sentAt: time.Now(), register: r, lowerBound: r.lowerBound(p.node), nodeFaulty: p.isNodeFaulty()}
 	p.set.stats[p.node].sent++
 	p.set.mu.Unlock()
-	// An error here is an earlier query's ICMP; this one fails by its time.
+	// An error here stems from the ICMP response to an earlier query. If this query is lost, it
+	// times out.
 	_, _ = p.conn.Write(p.query)
 }
 
-// lose counts a query that was not answered in time; the lock is held.
+// markTimedOut counts q as failed, unless it is unused or already counted. The caller must hold
+// p.set.mu.
 func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	if q.sentAt.IsZero() || q.timedOut {
 		return
@@ -224,7 +229,7 @@ func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	q.timedOut, q.nodeFaulty = true, q.nodeFaulty || p.isNodeFaulty()
 	c := &p.set.stats[p.node]
 	switch {
-	case q.nodeFaulty && q.sentAt.Before(p.set.statsResetAt): // of the run before
+	case q.nodeFaulty && q.sentAt.Before(p.set.statsResetAt): // sent during the previous trial
 	case q.nodeFaulty:
 		c.faultyFailures++
 	default:
@@ -250,8 +255,8 @@ func (p *nodeProber) expireQueries() {
 	}
 }
 
-// receive takes replies, and looks for queries without one whenever all that came
-// is taken: a reply that waits here is no fault of the node.
+// receiveLoop handles replies. It expires queries only after it has drained the socket, so that a
+// reply waiting in the buffer does not count against the node.
 func (p *nodeProber) receiveLoop() {
 	buf, lastSweep := make([]byte, 4096), time.Now()
 	for {
@@ -260,7 +265,7 @@ func (p *nodeProber) receiveLoop() {
 			return
 		default:
 		}
-		// Errors are the deadline, and ICMP where nobody listens now.
+		// Errors are ignored: they are either the deadline, or ICMP errors while the node is down.
 		_ = p.conn.SetReadDeadline(time.Now().Add(sweepInterval))
 		_ = p.raw.Read(func(fd uintptr) bool {
 			for {
@@ -282,13 +287,13 @@ func (p *nodeProber) receiveLoop() {
 	}
 }
 
-// take judges one reply.
+// handleReply checks one reply against its register's bounds and updates the statistics.
 func (p *nodeProber) handleReply(reply []byte) {
 	p.set.mu.Lock()
 	defer p.set.mu.Unlock()
 	q := &p.pending[binary.BigEndian.Uint16(reply)]
 	if q.sentAt.IsZero() {
-		return // of a query long ago
+		return // no query with this ID is pending
 	}
 	if q.timedOut {
 		if !q.nodeFaulty {
@@ -327,7 +332,7 @@ func (p *nodeProber) handleReply(reply []byte) {
 	*q = pendingQuery{}
 }
 
-// ask asks a node once, outside the probes.
+// queryNode sends a single TXT query to a node and returns the text of the answer.
 func queryNode(nodeNum int, query []byte) (string, error) {
 	return queryServer(clientFacingAddr(nodeNum), query)
 }

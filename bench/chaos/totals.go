@@ -10,27 +10,27 @@ import (
 	"time"
 )
 
-// row is what the runs of one fault came to.
+// A faultSummary aggregates the trials of one fault. It is one row of the result tables.
 type faultSummary struct {
 	commit                   string
 	seed                     uint64
 	fault                    string
 	runs                     int
-	linearizable             int // legal ones, of which at least half of the operations succeeded
+	linearizable             int // conclusive trials with a linearizable history
 	inconsistent             int
 	ops                      int
 	lostWrites               int
 	wrongAnswers             int
 	aborted                  int
 	queries                  int64
-	healthyQueries           int64 // of asked, at nodes that were left alone; not counted before there was a column for it
+	healthyQueries           int64 // queries to nodes without a fault; zero in the oldest rows
 	healthyFailures          int64
 	faultyFailures           int64
-	maxWriteGap              time.Duration // write gap
-	recoveryP50, recoveryP99 time.Duration // until the first write after the fault
+	maxWriteGap              time.Duration
+	recoveryP50, recoveryP99 time.Duration // time from the fault to the next successful write
 }
 
-// sumUp makes a row of each fault.
+// summarizeByFault returns one summary for each fault that occurs in results.
 func summarizeByFault(results []trialResult, commit string, seed uint64) (rows []faultSummary) {
 	for _, f := range allFaults() {
 		r := faultSummary{commit: commit, seed: seed, fault: f.name}
@@ -76,8 +76,8 @@ func (r *faultSummary) addResult(result trialResult) {
 	}
 }
 
-// plus is two rows of one fault as one; percentiles cannot be added, so the worse
-// is kept.
+// merge returns the combination of two summaries. Percentiles cannot be combined, so it keeps the
+// higher ones.
 func (r faultSummary) merge(o faultSummary) faultSummary {
 	r.runs += o.runs
 	r.linearizable += o.linearizable
@@ -107,7 +107,7 @@ func (r faultSummary) formatRow() string {
 		r.lostWrites, r.wrongAnswers, r.queries, r.healthyQueries, r.healthyFailures, r.faultyFailures, seconds(r.maxWriteGap), seconds(r.recoveryP50), seconds(r.recoveryP99))
 }
 
-// table is rows as text, with their sum.
+// formatSummaryTable returns a Markdown table of rows, followed by their total.
 func formatSummaryTable(rows []faultSummary) string {
 	var b strings.Builder
 	b.WriteString(summaryTableHeader)
@@ -120,7 +120,8 @@ func formatSummaryTable(rows []faultSummary) string {
 	return b.String()
 }
 
-// introduction explains the table. What is said of failures is kept by hand.
+// totalsIntroduction is the beginning of the totals file. Its list of past failures is maintained
+// by hand.
 const totalsIntroduction = "# What `make chaos` has found\n\n" +
 	"`make chaos` breaks a real cluster of three nodes while clients read and write, and compares the answers\n" +
 	"with what the cluster had confirmed. Each node has a disk and a network of its own. The program writes this\n" +
@@ -152,7 +153,7 @@ const totalsIntroduction = "# What `make chaos` has found\n\n" +
 
 const additionsHeading = "## Additions\n\n"
 
-// addTotals adds rows to the file of all that was ever run.
+// appendTotals adds rows to the cumulative results file at path, and recomputes its totals.
 func appendTotals(path string, rows []faultSummary) error {
 	old, err := readTotals(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -188,7 +189,7 @@ func appendTotals(path string, rows []faultSummary) error {
 	return os.WriteFile(path, []byte(b.String()), 0o644)
 }
 
-// readTotals reads the additions back.
+// readTotals returns the rows that appendTotals has added to the file at path.
 func readTotals(path string) (rows []faultSummary, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

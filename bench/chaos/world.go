@@ -18,31 +18,32 @@ import (
 	"time"
 )
 
-// nodeCount is the size of the cluster.
+// numNodes is the size of the cluster.
 const numNodes = 3
 
-// Bounds of waiting. They are long because the machine may be busy with other
-// work; what is measured is measured, not bounded, by them.
+// These timeouts are generous because the machine may be busy with other work. They do not affect
+// the measurements.
 const (
 	startTimeout       = 5 * time.Minute
 	recoveryTimeout    = 5 * time.Minute
-	requestTimeout     = 9 * time.Second       // a node takes at most 8 s to decide a write
-	propagationTimeout = 21 * time.Second      // and 12 s more to hear from all
-	pollInterval       = 20 * time.Millisecond // between two checks
+	requestTimeout     = 9 * time.Second       // a node decides a write within 8s
+	propagationTimeout = 21 * time.Second      // and waits up to 12s more for all nodes to serve it
+	pollInterval       = 20 * time.Millisecond // between attempts in waitFor
 )
 
-// world is a cluster of real processes, each in a network of its own.
+// A testCluster is a cluster of real authd processes, each in its own network namespace.
 type testCluster struct {
 	dir         string
 	binary      string
 	token       string
-	env         []string // of the nodes, beside our own
+	env         []string // additional environment variables for the nodes
 	nodes       [numNodes]*node
 	httpClients [numNodes]*http.Client
 }
 
-// newWorld prepares a cluster as an operator would, and starts it. now is the clock
-// by which its certificates are judged, nil: ours; env what the nodes are told.
+// startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
+// certificates against now, or against the system clock if now is nil. The variables in env are
+// added to the nodes' environment.
 func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now func() time.Time, env ...string) (*testCluster, error) {
 	tc := &testCluster{dir: dir, binary: binary, env: env}
 	args := []string{"start", "--files", filepath.Join(dir, "cluster"), "--dns", "0.0.0.0:53"}
@@ -94,7 +95,7 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 	if err := tc.waitHealthy(ctx, startTimeout); err != nil {
 		return tc, err
 	}
-	// The first token expires, and the time of a run may go fast.
+	// The initial token expires, which can happen soon if the cluster's clock is accelerated.
 	var created struct{ Token string }
 	err = tc.retryRequest(ctx, tc.nodes[0], http.MethodPost, "/v1/tokens?wait=served", map[string]any{"scope": "admin", "never_expires": true}, &created)
 	if err == nil {
@@ -103,7 +104,7 @@ func startCluster(ctx context.Context, dir, binary string, plainDirs bool, now f
 	return tc, err
 }
 
-// close ends all that the world started.
+// close kills all nodes and removes their disks.
 func (tc *testCluster) close() error {
 	var errs []error
 	for _, n := range tc.nodes {
@@ -115,13 +116,13 @@ func (tc *testCluster) close() error {
 	return errors.Join(errs...)
 }
 
-// response is what a node said.
+// A response is the status and body of an API response.
 type response struct {
 	status int
 	body   []byte
 }
 
-// request makes one request to a node.
+// request sends one API request to n. A body of type []byte is sent as is, and any other as JSON.
 func (tc *testCluster) request(ctx context.Context, n *node, method, path string, body any, header map[string]string) (*response, error) {
 	var content io.Reader
 	if body != nil {
@@ -144,8 +145,8 @@ func (tc *testCluster) request(ctx context.Context, n *node, method, path string
 	if err != nil {
 		return nil, err
 	}
-	// Without GetBody net/http doesn't send a write with an Idempotency-Key again by itself.
-	// It would hide that the first one may have happened: the error is of the second alone.
+	// Clearing GetBody stops net/http from retrying a write that has an Idempotency-Key. A retry
+	// would return only the second attempt's error, and hide that the first may have been applied.
 	r.GetBody = nil
 	r.Header.Set("Authorization", "Bearer "+tc.token)
 	if _, raw := body.([]byte); raw {
@@ -168,7 +169,8 @@ func (tc *testCluster) request(ctx context.Context, n *node, method, path string
 	return &response{resp.StatusCode, text}, nil
 }
 
-// must makes a request that has to succeed, again while the cluster cannot.
+// retryRequest repeats an API request until it succeeds or recoveryTimeout expires. It decodes the
+// response into result, unless that is nil.
 func (tc *testCluster) retryRequest(ctx context.Context, n *node, method, path string, body, result any) error {
 	return waitFor(ctx, recoveryTimeout, fmt.Sprintf("%s %s", method, path), func() error {
 		r, err := tc.request(ctx, n, method, path, body, nil)
@@ -185,10 +187,10 @@ func (tc *testCluster) retryRequest(ctx context.Context, n *node, method, path s
 	})
 }
 
-// errUseless tells until that waiting longer is of no use.
+// errPermanent marks an error that makes waitFor give up at once.
 var errPermanent = errors.New("no use waiting")
 
-// until tries until there is no error.
+// waitFor calls try until it returns nil or errPermanent, the timeout expires, or ctx is done.
 func waitFor(ctx context.Context, timeout time.Duration, condition string, try func() error) error {
 	deadline := time.Now().Add(timeout)
 	for {
@@ -207,7 +209,8 @@ func waitFor(ctx context.Context, timeout time.Duration, condition string, try f
 	}
 }
 
-// leader is who leads, as the nodes that run see it.
+// findLeader waits until a running node reports a leader that is also running, and returns that
+// leader.
 func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err error) {
 	err = waitFor(ctx, recoveryTimeout, "a leader", func() error {
 		for _, n := range tc.nodes {
@@ -230,7 +233,8 @@ func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err er
 	return findLeader, err
 }
 
-// whole waits until every node runs, answers, votes, and is as far as the others. A node that was replaced votes after some seconds.
+// waitHealthy waits until every node is running, ready, a voter and caught up with the others. A
+// replaced node becomes a voter only after a few seconds.
 func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) error {
 	return waitFor(ctx, timeout, "the cluster whole", func() error {
 		var high uint64
@@ -264,7 +268,8 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 				low, high = min(low, m.Applied), max(high, m.Applied)
 			}
 		}
-		// With load they are never equal; behind by a second's worth is caught up.
+		// Under load the applied indexes are never equal, so allow a lag of about one second's
+		// writes.
 		if high-low > 500 {
 			return fmt.Errorf("applied from %d to %d", low, high)
 		}
@@ -272,7 +277,7 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 	})
 }
 
-// others are all nodes but one.
+// otherNodes returns all nodes except n.
 func (tc *testCluster) otherNodes(n *node) (otherNodes []*node) {
 	for _, o := range tc.nodes {
 		if o != n {
