@@ -137,10 +137,10 @@ func (c *campaign) resume(seedGiven bool) error {
 		if first {
 			var seed uint64
 			if err := json.Unmarshal(s.Bytes(), &seed); err != nil {
-				return fmt.Errorf("reading %s: %w: delete it to begin anew", c.progressFile(), err)
+				return fmt.Errorf("read %s: %w; delete it to start over", c.progressFile(), err)
 			}
 			if seedGiven && seed != c.seed {
-				return fmt.Errorf("%s is of seed %d, asked for is %d: delete it to begin anew", c.progressFile(), seed, c.seed)
+				return fmt.Errorf("%s has seed %d, not the requested %d; delete it to start over", c.progressFile(), seed, c.seed)
 			}
 			c.seed = seed
 			continue
@@ -200,10 +200,10 @@ func (c *campaign) printResult(number int, r trialResult) {
 	if !r.passed() {
 		status = "BAD"
 		if r.HealthyFailures > 0 {
-			status = fmt.Sprintf("BAD, %d of %d queries that failed were answered late", r.LateAnswers, r.HealthyFailures)
+			status = fmt.Sprintf("BAD, %d of %d failed queries were answered late", r.LateAnswers, r.HealthyFailures)
 		}
 	} else if !r.isConclusive() {
-		status = "good, but too little succeeded to count"
+		status = "good, but inconclusive: too few operations succeeded"
 	}
 	fmt.Fprintf(c.out, "%4d %-20s seed %-20d %5d of %5d writes, gap %6.2fs, back %6.2fs, %6d queries, %6d of them at nodes left alone, own failures %5d: %s\n", number, r.Fault, r.Seed,
 		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.WriteRecovery.Seconds(), r.Queries, r.HealthyQueries, r.FaultyFailures, status)
@@ -266,7 +266,7 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	defer c.workload.pauseMu.Unlock()
 	v, err := c.workload.verify(c.ctx, domains)
 	if err != nil {
-		return abort(fmt.Errorf("checking after %s: %w", f.name, err))
+		return abort(fmt.Errorf("verify after %s: %w", f.name, err))
 	}
 	c.summarizeTrial(&r, t, v)
 	c.workload.startNextHistory()
@@ -318,12 +318,12 @@ func (c *campaign) setUpCluster(seed uint64) error {
 	tc, err := startCluster(c.ctx, dir, c.binary, c.plainDirs, nil)
 	c.cluster = tc
 	if err != nil {
-		return fmt.Errorf("starting a cluster: %w", err)
+		return fmt.Errorf("start cluster: %w", err)
 	}
 	c.workload = &workload{cluster: tc, seed: seed}
 	c.workload.history.Store(newHistory())
 	if err := c.workload.setUp(c.ctx); err != nil {
-		return fmt.Errorf("filling a cluster: %w", err)
+		return fmt.Errorf("populate cluster: %w", err)
 	}
 	c.workload.startClients(c.ctx)
 	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRate), registers: c.workload.registers, reportProblem: c.reportProblem}
@@ -339,7 +339,7 @@ func (c *campaign) tearDownCluster() {
 		c.probes.stopProbing()
 	}
 	if err := c.cluster.close(); err != nil {
-		c.reportProblem("ending a cluster: %v", err)
+		c.reportProblem("stop cluster: %v", err)
 	}
 	if c.workload != nil && c.workload.stop != nil {
 		c.workload.stopClients()

@@ -22,7 +22,7 @@ import (
 // writes without the hour-long "make chaos".
 func TestClusterSurvivesFaults(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes a minute: make test-all runs it, and installs nft")
+		t.Skip("skipping in short mode: takes a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()
 	authd, chaos := filepath.Join(dir, "authd"), filepath.Join(dir, "chaos")
@@ -39,7 +39,7 @@ func TestClusterSurvivesFaults(t *testing.T) {
 			text, err := os.ReadFile(file)
 			t.Logf("%s: %v\n%s", filepath.Base(file), err, text)
 		}
-		t.Fatal(err)
+		t.Fatalf("chaos failed: %v", err)
 	}
 }
 
@@ -57,7 +57,7 @@ func goBuild(t *testing.T, out string, args ...string) {
 func TestParseOptionsMakesDirAbsolute(t *testing.T) {
 	o, err := parseOptions([]string{"-binary", "./authd", "-dir", "run"})
 	if err != nil || !filepath.IsAbs(o.dir) || filepath.Base(o.dir) != "run" {
-		t.Errorf("-dir run: %q, %v", o.dir, err)
+		t.Errorf("parseOptions(-dir run): dir = %q, err = %v, want an absolute path ending in run", o.dir, err)
 	}
 }
 
@@ -75,21 +75,21 @@ func TestLinearizabilityChecker(t *testing.T) {
 		ops          []operation
 		linearizable bool
 	}{
-		"read what was written":            {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, true},
-		"a write is lost":                  {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
-		"an older value comes back":        {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(1, opPut, b, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
-		"overlapping writes, either":       {[]operation{op(1, opPut, a, 1, 4, outcomeApplied), op(2, opPut, b, 2, 3, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, true},
-		"unknown, and it happened":         {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 9, 10, outcomeApplied)}, true},
-		"unknown, and it did not":          {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, "", 9, 10, outcomeApplied)}, true},
-		"unknown, happened, and undone":    {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, false},
-		"refused, and it happened":         {[]operation{op(1, opPut, a, 1, 2, outcomeNotApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, false},
-		"claimed twice":                    {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opAddDomain, b, 3, 4, outcomeApplied)}, false},
-		"claimed, dropped, claimed":        {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opAddDomain, b, 5, 6, outcomeApplied)}, true},
-		"dropped twice":                    {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opDeleteDomain, a, 3, 6, outcomeApplied), op(2, opGet, "", 7, 8, outcomeApplied)}, true},
-		"dropped, and there again":         {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
-		"a domain whose ID was lost":       {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, b, 5, 6, outcomeApplied)}, false},
-		"a lost domain, seen and dropped":  {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, true},
-		"an acknowledged domain is nobody": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
+		"read after write":                    {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, true},
+		"lost write":                          {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
+		"stale read":                          {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(1, opPut, b, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
+		"concurrent writes in either order":   {[]operation{op(1, opPut, a, 1, 4, outcomeApplied), op(2, opPut, b, 2, 3, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, true},
+		"unknown write applied":               {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 9, 10, outcomeApplied)}, true},
+		"unknown write not applied":           {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, "", 9, 10, outcomeApplied)}, true},
+		"unknown write applied, then lost":    {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, false},
+		"rejected write applied":              {[]operation{op(1, opPut, a, 1, 2, outcomeNotApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, false},
+		"name added twice with different IDs": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opAddDomain, b, 3, 4, outcomeApplied)}, false},
+		"add, delete, add":                    {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opAddDomain, b, 5, 6, outcomeApplied)}, true},
+		"deleted twice":                       {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opDeleteDomain, a, 3, 6, outcomeApplied), op(2, opGet, "", 7, 8, outcomeApplied)}, true},
+		"deleted domain reappears":            {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
+		"unknown add read with two IDs":       {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, b, 5, 6, outcomeApplied)}, false},
+		"unknown add, then delete":            {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, true},
+		"acknowledged domain missing":         {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
 	} {
 		h := &history{start: time.Unix(0, 0), ops: c.ops}
 		want := porcupine.Illegal
@@ -97,10 +97,10 @@ func TestLinearizabilityChecker(t *testing.T) {
 			want = porcupine.Ok
 		}
 		if got := h.checkLinearizable(); got != want {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("%s: checkLinearizable() = %s, want %s", name, got, want)
 		}
 		if found := len(h.describeViolations()) > 0; found == c.linearizable {
-			t.Errorf("%s: culprits %v", name, h.describeViolations())
+			t.Errorf("%s: describeViolations() = %q, want violations: %t", name, h.describeViolations(), !c.linearizable)
 		}
 	}
 }
@@ -133,11 +133,11 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 	for _, want := range []outcome{outcomeApplied, outcomeUnknown, outcomeNotApplied} {
 		c.nodeIndex = 0
 		if _, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody(1), "a key"); got != want {
-			t.Errorf("outcome %d, want %d", got, want)
+			t.Errorf("sendOnce() outcome = %d, want %d", got, want)
 		}
 	}
 	if n := requests.Load(); n != 2 {
-		t.Errorf("%d requests came, want 2", n)
+		t.Errorf("server received %d requests, want 2", n)
 	}
 }
 
@@ -146,17 +146,17 @@ func TestParseTXTReply(t *testing.T) {
 	reply := append(append([]byte(nil), query...), 0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 60, 0, 3, 2, 'v', '7')
 	reply[2], reply[3], reply[7] = 0x84, 0, 1
 	if text, err := parseTXTReply(query, reply); text != "v7" || err != nil {
-		t.Fatalf("%q, %v", text, err)
+		t.Fatalf("parseTXTReply() = %q, %v, want \"v7\", nil", text, err)
 	}
 	for n := range reply {
 		if text, err := parseTXTReply(query, reply[:n]); err == nil {
-			t.Errorf("cut to %d bytes it reads as %q", n, text)
+			t.Errorf("parseTXTReply(first %d bytes) = %q, want error", n, text)
 		}
 	}
 	refused := append([]byte(nil), reply...)
 	refused[3] = 5
 	if _, err := parseTXTReply(query, refused); err == nil {
-		t.Error("REFUSED reads as an answer")
+		t.Error("parseTXTReply(REFUSED) succeeded, want error")
 	}
 }
 
@@ -177,20 +177,20 @@ func TestAppendTotalsAccumulates(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(rows, append(first, first...)) {
-		t.Errorf("read back %+v", rows)
+		t.Errorf("readTotals() = %+v, want two copies of %+v", rows, first)
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(text), "| all | 6 | 2 | 2 | 0 | 46 | 2 | 0 | 200 | 140 | 4 | 0 | 4.00 s | 3.00 s | 3.00 s |") {
-		t.Errorf("%s", text)
+		t.Errorf("totals file lacks the expected \"all\" row for 6 runs:\n%s", text)
 	}
-	if err := os.WriteFile(path, []byte("| a table of another |"), 0o644); err != nil {
+	if err := os.WriteFile(path, []byte("| some other table |"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if err := appendTotals(path, first); err == nil {
-		t.Error("it writes over a file that it cannot read")
+		t.Error("appendTotals overwrote a file that it cannot parse, want error")
 	}
 }
 
@@ -205,16 +205,16 @@ func TestFaultScheduleIsDeterministic(t *testing.T) {
 		return names
 	}
 	if !reflect.DeepEqual(firstFaults(1), firstFaults(1)) {
-		t.Error("the same seed gives two plans")
+		t.Error("faultSchedule returned different schedules for the same seed")
 	}
 	if reflect.DeepEqual(firstFaults(1), firstFaults(2)) {
-		t.Error("two seeds give one plan")
+		t.Error("faultSchedule returned the same schedule for seeds 1 and 2")
 	}
 	count := map[string]int{}
 	for f := range faultSchedule(allFaults()[:3], 4, 1) {
 		count[f.name]++
 	}
 	if !reflect.DeepEqual(count, map[string]int{"leader-kill": 4, "follower-kill": 4, "all-kill": 4}) {
-		t.Errorf("%v", count)
+		t.Errorf("runs per fault = %v, want 4 of each of the first three faults", count)
 	}
 }

@@ -55,11 +55,11 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err
 	switch h.checkLinearizable() {
 	case porcupine.Illegal:
 		f.notLinearizable = true
-		f.reportProblem("the history has no order")
+		f.reportProblem("history is not linearizable")
 		f.illegalOps = h.describeViolations()
 	case porcupine.Unknown:
 		f.checkTimedOut = true
-		f.reportProblem("no order was found for the history in %s", linearizabilityTimeout)
+		f.reportProblem("linearizability check timed out after %s", linearizabilityTimeout)
 	}
 	return f, nil
 }
@@ -67,7 +67,7 @@ func (w *workload) verify(ctx context.Context, firstDomain int) (f findings, err
 // syncNodes makes a write and waits until all nodes have applied it, and thus all earlier writes.
 func (w *workload) syncNodes(ctx context.Context) error {
 	path := recordPath(delegatedName(0), "level") + "?wait=served"
-	return waitFor(ctx, recoveryTimeout, "all nodes level", func() error {
+	return waitFor(ctx, recoveryTimeout, "all nodes to apply a write", func() error {
 		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPut, path, recordBody(w.serial.Add(1)), nil)
 		if err != nil {
 			return err
@@ -88,7 +88,7 @@ func (w *workload) verifyRegisters(f *findings) {
 			text, err := queryWithRetry(i+1, r.query)
 			if err != nil {
 				f.wrongAnswers++
-				f.reportProblem("node-%d, asked for %s: %v", i+1, r.name(), err)
+				f.reportProblem("node-%d: query %s: %v", i+1, r.name(), err)
 				continue
 			}
 			values[text] = true
@@ -96,15 +96,15 @@ func (w *workload) verifyRegisters(f *findings) {
 			switch acked := r.maxAcked.Load(); {
 			case err != nil || number > r.maxSent.Load():
 				f.wrongAnswers++
-				f.reportProblem("node-%d has %s as %q, and nobody wrote that", i+1, r.name(), text)
+				f.reportProblem("node-%d: %s = %q, which was never written", i+1, r.name(), text)
 			case number < acked:
 				f.lostWrites++
-				f.reportProblem("node-%d has %s at %d, acknowledged was %d", i+1, r.name(), number, acked)
+				f.reportProblem("node-%d: %s = %d, but %d was acknowledged", i+1, r.name(), number, acked)
 			}
 		}
 		if len(values) > 1 {
 			f.wrongAnswers++
-			f.reportProblem("nodes differ in %s: %v", r.name(), values)
+			f.reportProblem("nodes disagree on %s: %v", r.name(), values)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (w *workload) verifyDomains(f *findings, firstDomain int) {
 		for i := range w.cluster.nodes {
 			if text, err := queryWithRetry(i+1, c.query); err != nil || !strings.HasPrefix(text, "v=DKIM1") {
 				f.lostWrites++
-				f.reportProblem("node-%d does not answer for domain %s of %s: %q %v", i+1, c.id, c.name, text, err)
+				f.reportProblem("node-%d: no DKIM key for domain %s (%s): got %q, %v", i+1, c.id, c.name, text, err)
 			}
 		}
 	}
@@ -214,12 +214,12 @@ func (w *workload) startNextHistory() {
 	w.history.Store(next)
 }
 
-var errStatesDiffer = errors.New("they have different data")
+var errStatesDiffer = errors.New("states differ")
 
 // compareSnapshots waits until the snapshots of all nodes are identical. It syncs the nodes before
 // each attempt, because a node without a leader may merely be behind.
 func (w *workload) compareSnapshots(ctx context.Context) error {
-	return waitFor(ctx, 20*time.Second, "equal machines", func() error {
+	return waitFor(ctx, 20*time.Second, "identical snapshots", func() error {
 		if err := w.syncNodes(ctx); err != nil {
 			return err
 		}
@@ -251,7 +251,7 @@ func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int
 		text, err := queryWithRetry(n.num, r.query)
 		if err != nil {
 			f.wrongAnswers++
-			f.reportProblem("%s alone, asked for %s: %v", n.id(), r.name(), err)
+			f.reportProblem("%s (alone): query %s: %v", n.id(), r.name(), err)
 			continue
 		}
 		number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
@@ -259,15 +259,15 @@ func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int
 		switch {
 		case err != nil || number > r.maxSent.Load():
 			f.wrongAnswers++
-			f.reportProblem("%s alone has %s as %q, and nobody wrote that", n.id(), r.name(), text)
+			f.reportProblem("%s (alone): %s = %q, which was never written", n.id(), r.name(), text)
 		case number < served:
 			f.lostWrites++
-			f.reportProblem("%s alone has %s at %d, confirmed by all was %d", n.id(), r.name(), number, served)
+			f.reportProblem("%s (alone): %s = %d, but all nodes had confirmed %d", n.id(), r.name(), number, served)
 		case number < seenBeforePowerLoss[r]:
 			forgotten++
 		case number < seen:
 			f.lostWrites++
-			f.reportProblem("%s alone has %s at %d, it had answered %d", n.id(), r.name(), number, seen)
+			f.reportProblem("%s (alone): %s = %d, but it had already served %d", n.id(), r.name(), number, seen)
 		}
 	}
 	return f, forgotten

@@ -64,7 +64,7 @@ func (d *disk) unmount() error {
 		return err
 	}
 	if err := unix.Unmount(d.dir, 0); err != nil {
-		return fmt.Errorf("unmounting %s: %w", d.dir, err)
+		return fmt.Errorf("unmount %s: %w", d.dir, err)
 	}
 	d.mounted = false
 	return nil
@@ -83,7 +83,7 @@ const (
 
 func (d *disk) ioctl(request uintptr, argument uint32) error {
 	if d.image == "" {
-		return errors.New("a plain directory cannot fail: run without -plain")
+		return errors.New("disk faults are not supported with -plain")
 	}
 	f, err := os.Open(d.dir)
 	if err != nil {
@@ -100,7 +100,7 @@ func (d *disk) ioctl(request uintptr, argument uint32) error {
 // freeze makes every write and sync block until thaw is called.
 func (d *disk) freeze() error {
 	if err := d.ioctl(ioctlFreeze, 0); err != nil {
-		return fmt.Errorf("freezing %s: %w", d.dir, err)
+		return fmt.Errorf("freeze %s: %w", d.dir, err)
 	}
 	d.frozen = true
 	return nil
@@ -111,7 +111,7 @@ func (d *disk) thaw() error {
 		return nil
 	}
 	if err := d.ioctl(ioctlThaw, 0); err != nil {
-		return fmt.Errorf("thawing %s: %w", d.dir, err)
+		return fmt.Errorf("thaw %s: %w", d.dir, err)
 	}
 	d.frozen = false
 	return nil
@@ -121,7 +121,7 @@ func (d *disk) thaw() error {
 // writes and syncs return EIO.
 func (d *disk) fail() error {
 	if err := d.ioctl(ioctlShutdown, shutdownNoLogFlush); err != nil {
-		return fmt.Errorf("failing %s: %w", d.dir, err)
+		return fmt.Errorf("shut down %s: %w", d.dir, err)
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func (d *disk) fillerPath() string { return filepath.Join(d.dir, "filler") }
 // fill allocates all free space to a filler file.
 func (d *disk) fill() error {
 	if d.image == "" {
-		return errors.New("a plain directory cannot be filled: run without -plain")
+		return errors.New("filling a disk is not supported with -plain")
 	}
 	f, err := os.Create(d.fillerPath())
 	if err != nil {
@@ -163,7 +163,7 @@ func (d *disk) fill() error {
 		case errors.Is(err, unix.ENOSPC):
 			step /= 2
 		case err != nil:
-			return fmt.Errorf("filling %s: %w", d.dir, err)
+			return fmt.Errorf("fill %s: %w", d.dir, err)
 		default:
 			if _, err := f.Seek(0, 2); err != nil {
 				return err

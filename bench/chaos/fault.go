@@ -35,39 +35,39 @@ func allFaults() []fault {
 	return []fault{
 		{"leader-kill", "SIGKILL of the leader, then a restart", onLeader((*trial).crashNode), 20},
 		{"follower-kill", "SIGKILL of a follower, then a restart", onFollower((*trial).crashNode), 5},
-		{"all-kill", "SIGKILL of all; one alone answers in the dark; then all", killAllNodes, 5},
-		{"power-loss", "all lose power: what was not synced is gone", cutPower, 5},
-		{"leader-stop", "SIGSTOP of the leader for 4 s", onLeader(suspendNode(3*time.Second, 7*time.Second)), 3},
-		{"follower-stop", "SIGSTOP of a follower for 4 s", onFollower(suspendNode(3*time.Second, 6*time.Second)), 3},
-		{"leader-cut", "the leader is cut from its peers", onLeader(partitionNode(false, false, 4*time.Second, 8*time.Second)), 3},
-		{"follower-cut", "a follower is cut from its peers", onFollower(partitionNode(false, false, 3*time.Second, 7*time.Second)), 3},
-		{"deaf-leader", "the leader sends and hears nothing", onLeader(partitionNode(false, true, 4*time.Second, 8*time.Second)), 3},
-		{"mute-leader", "the leader hears and sends nothing", onLeader(partitionNode(true, false, 4*time.Second, 8*time.Second)), 3},
-		{"unreachable-leader", "the leader reaches all others, and nobody can connect to it", onLeader((*trial).blockInboundPeers), 3},
+		{"all-kill", "SIGKILL of all nodes; one restarts and answers alone, then the others restart", killAllNodes, 5},
+		{"power-loss", "all nodes lose power, and with it their unsynced data", cutPower, 5},
+		{"leader-stop", "SIGSTOP of the leader for 3 to 7 s", onLeader(suspendNode(3*time.Second, 7*time.Second)), 3},
+		{"follower-stop", "SIGSTOP of a follower for 3 to 6 s", onFollower(suspendNode(3*time.Second, 6*time.Second)), 3},
+		{"leader-cut", "the leader is partitioned from its peers", onLeader(partitionNode(false, false, 4*time.Second, 8*time.Second)), 3},
+		{"follower-cut", "a follower is partitioned from its peers", onFollower(partitionNode(false, false, 3*time.Second, 7*time.Second)), 3},
+		{"deaf-leader", "the leader can send to its peers, but not receive", onLeader(partitionNode(false, true, 4*time.Second, 8*time.Second)), 3},
+		{"mute-leader", "the leader can receive from its peers, but not send", onLeader(partitionNode(true, false, 4*time.Second, 8*time.Second)), 3},
+		{"unreachable-leader", "the leader can connect to its peers, but they cannot connect to it", onLeader((*trial).blockInboundPeers), 3},
 		{"all-moved", "all nodes get new addresses at the same time", moveAllNodes, 3},
 		{"ipv6-gone", "all nodes lose their IPv6 addresses for a while, and one restarts", removeIPv6, 3},
-		{"flapping", "the network between the nodes comes and goes", flapLinks, 3},
+		{"flapping", "links between the nodes fail and recover at random", flapLinks, 3},
 		{"disk-full", "the leader's disk is full", onLeader((*trial).fillDisk), 3},
 		{"follower-disk-full", "a follower's disk is full", onFollower((*trial).fillDisk), 2},
 		{"disk-stall", "the leader's disk hangs for 12 s", onLeader(stallDisk(12 * time.Second)), 3},
 		{"follower-disk-stall", "a follower's disk hangs for 6 s", onFollower(stallDisk(6 * time.Second)), 2},
-		{"disk-slow", "every disk hangs for 150 ms, again and again", stallDisksRepeatedly, 2},
+		{"disk-slow", "all disks repeatedly hang for 150 ms", stallDisksRepeatedly, 2},
 		{"slow-sync", "each fsync of the leader takes 50 ms (strace)", delayFsync, 2},
-		{"disk-error", "the leader's disk gives EIO", onLeader((*trial).failDisk), 3},
-		{"follower-disk-error", "a follower's disk gives EIO", onFollower((*trial).failDisk), 2},
-		{"sync-error", "fsync of a follower gives EIO (strace)", failFsync, 2},
-		{"corrupt-log", "bytes of a stopped node's raft.db are turned, or its end is gone", corruptLog, 10},
-		{"corrupt-snapshot", "the same of its newest snapshot", corruptSnapshot, 5},
-		{"corrupt-applied-index", "the same of its applied index", corruptAppliedIndex, 5},
+		{"disk-error", "the leader's disk returns EIO", onLeader((*trial).failDisk), 3},
+		{"follower-disk-error", "a follower's disk returns EIO", onFollower((*trial).failDisk), 2},
+		{"sync-error", "fsync returns EIO on a follower (strace)", failFsync, 2},
+		{"corrupt-log", "a stopped node's raft.db is corrupted or truncated", corruptLog, 10},
+		{"corrupt-snapshot", "a stopped node's newest snapshot is corrupted or truncated", corruptSnapshot, 5},
+		{"corrupt-applied-index", "a stopped node's applied index is corrupted or truncated", corruptAppliedIndex, 5},
 		{"wiped", "a follower comes back with an empty disk", wipeFollower, 3},
 		{"restore", "the state is saved and restored, through the log", saveAndRestore, 2},
 		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
-		{"leader-clock", "the leader's clock is an hour or ten years wrong for a while", onLeader((*trial).stepClock), 3},
-		{"follower-clock", "the same of a follower", onFollower((*trial).stepClock), 2},
-		{"rolling-restart", "SIGTERM and start, node after node", rollingRestart, 3},
-		{"broken-configuration", "all nodes get a configuration with a mistake, reload and restart", breakConfig, 3},
-		{"hand-over", "a successor takes over from each running node", reloadEachNode, 3},
-		{"transfer", "leadership is handed over", transferLeadership, 5},
+		{"leader-clock", "the leader's clock is off by an hour or ten years for a while", onLeader((*trial).stepClock), 3},
+		{"follower-clock", "a follower's clock is off by an hour or ten years for a while", onFollower((*trial).stepClock), 2},
+		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
+		{"broken-configuration", "all nodes get an invalid configuration, then reload and restart", breakConfig, 3},
+		{"hand-over", "each node hands over to a new process", reloadEachNode, 3},
+		{"transfer", "leadership is transferred", transferLeadership, 5},
 	}
 }
 
@@ -100,7 +100,7 @@ func lookupFault(name string) (fault, error) {
 			return f, nil
 		}
 	}
-	return fault{}, fmt.Errorf("no fault %q: see -list", name)
+	return fault{}, fmt.Errorf("unknown fault %q: see -list", name)
 }
 
 // sleep waits for d or until ctx is done.
@@ -132,9 +132,9 @@ func (t *trial) injectAt(n *node, inject func() error) error {
 // faulty flag.
 func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
-		err := waitFor(ctx, recoveryTimeout, n.id()+" answering", func() error {
+		err := waitFor(ctx, recoveryTimeout, n.id()+" to answer", func() error {
 			if !n.isRunning() {
-				return fmt.Errorf("it has ended: see %s: %w", n.logPath(), errPermanent)
+				return fmt.Errorf("process has exited: see %s: %w", n.logPath(), errPermanent)
 			}
 			if err := n.checkReady(ctx); err != nil {
 				return err
@@ -154,7 +154,7 @@ func (t *trial) waitRecovered(ctx context.Context, nodes ...*node) error {
 func (t *trial) waitForWrites(ctx context.Context) error {
 	return waitFor(ctx, recoveryTimeout, "a write after the fault", func() error {
 		if _, recovery := t.workload.writeGaps(); recovery == 0 {
-			return fmt.Errorf("none was acknowledged")
+			return fmt.Errorf("no write was acknowledged")
 		}
 		return nil
 	})

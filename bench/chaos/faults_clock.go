@@ -60,7 +60,7 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 		}
 		if skew.Abs() > maxClockSkew {
 			t.findings.wrongAnswers++
-			t.findings.reportProblem("machine time is %s from the clock of %s after one was set wrong", -skew, n.id())
+			t.findings.reportProblem("state machine time is %s off the clock of %s after a clock step", -skew, n.id())
 		}
 	}
 	return nil

@@ -80,7 +80,7 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 			return err
 		}
 		if err := syscall.Kill(before[i], syscall.SIGHUP); err != nil {
-			return fmt.Errorf("SIGHUP to %s: %w", n.id(), err)
+			return fmt.Errorf("send SIGHUP to %s: %w", n.id(), err)
 		}
 	}
 	if err := t.waitConfigFallback(ctx, true); err != nil {
@@ -92,7 +92,7 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 			return err
 		}
 		if after != before[i] {
-			return fmt.Errorf("%s reloaded a configuration with a mistake", n.id())
+			return fmt.Errorf("%s reloaded an invalid configuration", n.id())
 		}
 	}
 	return nil
@@ -102,13 +102,13 @@ func (t *trial) expectReloadFailure(ctx context.Context) error {
 // that they are running with an older configuration.
 func (t *trial) waitConfigFallback(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
-		err := waitFor(ctx, recoveryTimeout, n.id()+" to judge its configuration", func() error {
+		err := waitFor(ctx, recoveryTimeout, n.id()+" to report its configuration status", func() error {
 			r, err := n.cluster.request(ctx, n, http.MethodGet, "/ready", nil, nil)
 			if err != nil {
 				return err
 			}
 			if got := strings.Contains(string(r.body), "older configuration"); got != want {
-				return fmt.Errorf("it says: %s", r.body)
+				return fmt.Errorf("/ready returned: %s", r.body)
 			}
 			return nil
 		})

@@ -39,7 +39,7 @@ func (t *trial) waitOrRestart(ctx context.Context, n *node) error {
 		return err
 	}
 	t.manualRestarts++
-	t.findings.reportProblem("%s was restarted by hand: %v", n.id(), err)
+	t.findings.reportProblem("%s needed a manual restart: %v", n.id(), err)
 	return t.killAndRestart(ctx, n)
 }
 
@@ -228,7 +228,7 @@ func (t *trial) corruptNodeFile(ctx context.Context, pattern string) error {
 		return err
 	}
 	if len(files) == 0 {
-		return fmt.Errorf("%s has no file %s to damage", n.id(), pattern)
+		return fmt.Errorf("%s has no file matching %s", n.id(), pattern)
 	}
 	path := files[len(files)-1] // for snapshots, this is the newest
 	if err := t.corruptFile(path); err != nil {
@@ -293,7 +293,7 @@ func (t *trial) ensureSnapshots(ctx context.Context) error {
 				return err
 			}
 			if len(files) == 0 {
-				return fmt.Errorf("%s has none", n.id())
+				return fmt.Errorf("%s has no snapshot", n.id())
 			}
 		}
 		return nil
@@ -339,7 +339,7 @@ func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []
 		return nil, nil, err
 	}
 	if r.status != http.StatusOK {
-		return nil, nil, fmt.Errorf("saving: %d: %s", r.status, r.body)
+		return nil, nil, fmt.Errorf("download snapshot: %d: %s", r.status, r.body)
 	}
 	return leader, r.body, nil
 }
@@ -393,7 +393,7 @@ func saveAndRestore(ctx context.Context, t *trial) error {
 	}
 	// The snapshot equals the current state, so an unknown outcome is acceptable.
 	if r.status/100 != 2 && classifyResponse(r) != outcomeUnknown {
-		return fmt.Errorf("restoring: %d: %s", r.status, bytes.TrimSpace(r.body))
+		return fmt.Errorf("restore snapshot: %d: %s", r.status, bytes.TrimSpace(r.body))
 	}
 	if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 		return err

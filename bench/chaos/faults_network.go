@@ -88,7 +88,7 @@ func (t *trial) blockInboundPeers(ctx context.Context, n *node) (err error) {
 func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
 	for _, n := range nodes {
 		if err := t.retryRequest(ctx, n, http.MethodPut, recordPath(delegatedName(0), "level"), recordBody(t.workload.serial.Add(1)), nil); err != nil {
-			return fmt.Errorf("a change at %s: %w", n.id(), err)
+			return fmt.Errorf("write through %s: %w", n.id(), err)
 		}
 	}
 	return nil
@@ -194,7 +194,7 @@ func removeIPv6(ctx context.Context, t *trial) (err error) {
 		}
 	}
 	for _, n := range t.nodes {
-		err := waitFor(ctx, recoveryTimeout, n.id()+" answering over IPv6", func() error {
+		err := waitFor(ctx, recoveryTimeout, n.id()+" to answer over IPv6", func() error {
 			_, err := queryServer(clientFacingAddr6(n.num), t.workload.registers()[0].query)
 			return err
 		})

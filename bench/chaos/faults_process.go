@@ -81,7 +81,7 @@ func (t *trial) startAndVerifyAlone(ctx context.Context, n *node, lostPower bool
 		return err
 	}
 	// Wait only for DNS answers, because the node cannot become ready without a leader.
-	err := waitFor(ctx, startTimeout, n.id()+" answering alone", func() error {
+	err := waitFor(ctx, startTimeout, n.id()+" to answer alone", func() error {
 		_, err := queryNode(n.num, t.workload.registers()[0].query)
 		return err
 	})
@@ -175,17 +175,17 @@ func (t *trial) reload(ctx context.Context, nodes ...*node) error {
 			return err
 		}
 		if err := syscall.Kill(before[n], syscall.SIGHUP); err != nil {
-			return fmt.Errorf("SIGHUP to %s: %w", n.id(), err)
+			return fmt.Errorf("send SIGHUP to %s: %w", n.id(), err)
 		}
 	}
 	for _, n := range nodes {
-		err := waitFor(ctx, startTimeout, n.id()+" handing over", func() error {
+		err := waitFor(ctx, startTimeout, n.id()+" to hand over", func() error {
 			after, err := n.readPID()
 			if err == nil && after == before[n] {
-				err = errors.New("the first process goes on")
+				err = errors.New("no new process has taken over")
 			}
 			if err == nil && syscall.Kill(before[n], 0) == nil {
-				err = errors.New("the first process has not ended")
+				err = errors.New("old process has not exited")
 			}
 			return err
 		})

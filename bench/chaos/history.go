@@ -184,7 +184,7 @@ func (h *history) describeViolations() (lines []string) {
 		if part.checkLinearizable() != porcupine.Illegal {
 			continue
 		}
-		lines = append(lines, "no order for "+key+":")
+		lines = append(lines, "not linearizable: "+key+":")
 		for _, o := range part.ops {
 			lines = append(lines, fmt.Sprintf("  %.4f to %.4f client %d %s", o.start.Sub(h.start).Seconds(), o.end.Sub(h.start).Seconds(), o.client, o))
 		}

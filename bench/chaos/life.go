@@ -466,7 +466,7 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	}
 	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.numPrimes()))
 	if err := writePrimes(primes, o.numPrimes()); err != nil {
-		return nil, fmt.Errorf("making primes: %w", err)
+		return nil, fmt.Errorf("generate primes: %w", err)
 	}
 	dir := filepath.Join(o.dir, "life")
 	if err := os.RemoveAll(dir); err != nil {
@@ -485,7 +485,7 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	}
 	var err error
 	if l.customers, err = startFakeDNS(l.clock); err != nil {
-		return l, fmt.Errorf("starting the customers' DNS: %w", err)
+		return l, fmt.Errorf("start customer DNS: %w", err)
 	}
 	tc, err := startCluster(ctx, dir, o.binary, true, l.clock.now, l.clock.envVar(), "AUTHD_LAB_PRIMES="+primes)
 	l.cluster = tc

@@ -227,13 +227,13 @@ func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind strin
 	// whether the activation was early.
 	early := !wd.usesSlots && !wd.initialKeys[k.ID] && !l.customers.wasEverBroken(wd.customer) && (k.ReadyAt == nil || k.ActivatedAt.Before(*k.ReadyAt))
 	if early {
-		l.reportProblem("%s: %s is active since %s, its standby ready at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
+		l.reportProblem("%s: %s was activated at %s, but was ready only at %v", wd.name, k.Selector, k.ActivatedAt, k.ReadyAt)
 	}
 	for i, c := range l.caches {
 		text, ok := c.answerAt(wd.keyRecordName(k.Selector), *k.ActivatedAt)
 		if ok && text != k.Public {
 			early = true
-			l.reportProblem("%s: %s is active since %s, when the cache of node-%d still had another record: %s", wd.name, k.Selector, k.ActivatedAt, i+1, c.describe(wd.keyRecordName(k.Selector)))
+			l.reportProblem("%s: %s was activated at %s, while the cache of node-%d still had another record: %s", wd.name, k.Selector, k.ActivatedAt, i+1, c.describe(wd.keyRecordName(k.Selector)))
 		}
 	}
 	l.updateStats(kind, func(c *transitionStats) {
@@ -271,7 +271,7 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 		return nil
 	}
 	if err != nil || len(doc.Data.Selectors) == 0 {
-		l.reportProblem("%s gives no key to sign for %s with: %s", n.id(), wd.name, r.body)
+		l.reportProblem("%s returned no signing key for %s: %s", n.id(), wd.name, r.body)
 		l.updateStats(kind, func(c *transitionStats) { c.failed++ })
 		return nil
 	}
@@ -280,7 +280,7 @@ func (l *lifecycleTest) signWithActiveKeys(ctx context.Context, wd *watchedDomai
 		selectors = append(selectors, k.Selector)
 		m := signedMail{selector: k.Selector, public: k.Public, keyFetchedAt: keyFetchedAt, validUntil: keyFetchedAt.Add(signerHoldDuration + minRetireDuration), unverifiable: doc.Data.Unverifiable}
 		if m.text, err = signMessage(wd.name, k.Selector, k.Key); err != nil {
-			l.reportProblem("%s: signing with %s from %s: %v", wd.name, k.Selector, n.id(), err)
+			l.reportProblem("%s: sign with %s from %s: %v", wd.name, k.Selector, n.id(), err)
 			l.updateStats(kind, func(c *transitionStats) { c.failed++ })
 			continue
 		}
@@ -303,7 +303,7 @@ func signMessage(domain, selector, key string) ([]byte, error) {
 	} else {
 		seed, err := base64.StdEncoding.DecodeString(key)
 		if err != nil || len(seed) != ed25519.SeedSize {
-			return nil, fmt.Errorf("a key that is neither PEM nor a seed (%w)", err)
+			return nil, fmt.Errorf("key is neither PEM nor an Ed25519 seed: %w", err)
 		}
 		private = ed25519.NewKeyFromSeed(seed)
 	}
@@ -358,7 +358,7 @@ func (l *lifecycleTest) verifyAndCount(wd *watchedDomain, m signedMail, kind str
 		return
 	}
 	cacheIndex := slices.IndexFunc(l.caches[:], func(c *worstCaseCache) bool { return strings.HasSuffix(source, fmt.Sprint(c.node)) })
-	l.reportProblem("%s (%s): mail of %s signed with %s fails at %s on %s: %v; it answers %.60q; that cache: %s", wd.name, wd.id, m.keyFetchedAt.UTC().Format("02T15:04:05"), m.selector,
+	l.reportProblem("%s (%s): mail signed at %s with %s failed to verify through %s at %s: %v; record: %.60q; cache: %s", wd.name, wd.id, m.keyFetchedAt.UTC().Format("02T15:04:05"), m.selector,
 		source, l.clock.now().UTC().Format("02T15:04:05"), err, record, l.caches[cacheIndex].describe(wd.keyRecordName(m.selector)))
 }
 
@@ -376,7 +376,7 @@ func verifyDKIM(message []byte, record string) error {
 	case err != nil:
 		return err
 	case len(results) != 1:
-		return fmt.Errorf("%d signatures", len(results))
+		return fmt.Errorf("got %d signatures, want 1", len(results))
 	}
 	return results[0].Err
 }

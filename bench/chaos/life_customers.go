@@ -51,7 +51,7 @@ func (c *customerDNSStats) String() string {
 // verifyNewDomain requests DNS checks of a new domain, as a customer would, until it is verified
 // and has an active key. It then updates v.
 func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDomain) error {
-	return waitFor(ctx, recoveryTimeout, "verifying "+v.ID, func() error {
+	return waitFor(ctx, recoveryTimeout, "verification of "+v.ID, func() error {
 		r, err := l.cluster.request(ctx, n, http.MethodPost, "/v1/domains/"+v.ID+"/verify?wait=served", nil, nil)
 		if err != nil {
 			return err
@@ -152,7 +152,7 @@ func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors 
 			l.stats[kind] = &transitionStats{}
 		}
 		l.stats[kind].failed++
-		l.reportProblemLocked("%s (%s): %s gives %s as verifiable on %s, but the customer's DNS has had no such record since %s", wd.name, wd.id, n.id(),
+		l.reportProblemLocked("%s (%s): %s returned %s as verifiable at %s, but the customer's record has been missing since %s", wd.name, wd.id, n.id(),
 			strings.Join(selectors, " and "), l.clock.now().UTC().Format("02T15:04:05"), missingSince.UTC().Format("02T15:04:05"))
 	}
 }

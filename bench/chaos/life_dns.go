@@ -135,7 +135,7 @@ func (c *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error
 	for _, r := range required {
 		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", r.owner(), r.Type, fqdn(r.Value)))
 		if err != nil {
-			return nil, fmt.Errorf("a record that a customer cannot add: %w", err)
+			return nil, fmt.Errorf("parse required record: %w", err)
 		}
 		z.records = append(z.records, requiredRecord{RR: rr})
 		c.records[rr.Header().Name] = []dns.RR{rr}

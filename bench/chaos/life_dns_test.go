@@ -31,7 +31,7 @@ func (c *fakeDNS) summarizeReply(name string, qtype uint16, recurse bool) string
 	q.RecursionDesired = recurse
 	m := c.buildReply(q)
 	if m == nil {
-		return "silent"
+		return "timeout"
 	}
 	text := dns.RcodeToString[m.Rcode]
 	if m.Authoritative {
@@ -51,11 +51,11 @@ func TestFakeDNSReplies(t *testing.T) {
 		for question, want := range wantByQuestion {
 			qtype, name, _ := strings.Cut(question, " ")
 			if got := c.summarizeReply(name, dns.StringToType[qtype], false); got != want {
-				t.Errorf("%s: %s: %q, want %q", phase, question, got, want)
+				t.Errorf("%s: reply to %s = %q, want %q", phase, question, got, want)
 			}
 		}
 	}
-	checkReplies("all is there", map[string]string{
+	checkReplies("intact", map[string]string{
 		"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.",
 		"TXT k9._domainkey.c1.test.": "NXDOMAIN authority SOA ns.c1.test.",
 		"MX c1.test.":                "NOERROR authority MX 10",
@@ -69,22 +69,22 @@ func TestFakeDNSReplies(t *testing.T) {
 	for question, want := range map[string]string{"NS c1.test.": "NOERROR NS ns.c1.test.", "A ns.c1.test.": "NOERROR A 198.18.1.1", "SOA .": "NOERROR SOA ns.test.", "NS _domainkey.c1.test.": "NXDOMAIN SOA ns.c1.test."} {
 		qtype, name, _ := strings.Cut(question, " ")
 		if got := c.summarizeReply(name, dns.StringToType[qtype], true); got != want {
-			t.Errorf("the resolver: %s: %q, want %q", question, got, want)
+			t.Errorf("recursive reply to %s = %q, want %q", question, got, want)
 		}
 	}
 	c.breakZone(cnameZone, []int{0}, false)
 	c.breakZone(delegatingZone, []int{0}, true)
-	checkReplies("spoilt", map[string]string{
+	checkReplies("broken records", map[string]string{
 		"TXT k1._domainkey.c1.test.": "NXDOMAIN authority SOA ns.c1.test.",
 		"TXT k2._domainkey.c1.test.": "NOERROR authority CNAME k2.x.p-dns.test.",
 		"NS send.c2.test.":           "NOERROR NS ns.test.",
 	})
 	c.breakZone(cnameZone, nil, false)
 	c.breakZone(delegatingZone, nil, true)
-	checkReplies("failing", map[string]string{"TXT k2._domainkey.c1.test.": "silent", "NS send.c2.test.": "SERVFAIL"})
+	checkReplies("failing servers", map[string]string{"TXT k2._domainkey.c1.test.": "timeout", "NS send.c2.test.": "SERVFAIL"})
 	c.repairZone(cnameZone)
 	c.repairZone(delegatingZone)
-	checkReplies("mended", map[string]string{"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.", "NS send.c2.test.": "NOERROR NS ns1.x.p-dns.test."})
+	checkReplies("repaired", map[string]string{"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.", "NS send.c2.test.": "NOERROR NS ns1.x.p-dns.test."})
 }
 
 // A node may return a key without a DNS record, and not mark it as unverifiable, only until the
@@ -97,12 +97,12 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 		unverifiable   bool
 		want           customerDNSStats
 	}{
-		"there":               {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
-		"another is gone":     {[]int{1}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
-		"gone for an hour":    {[]int{0}, time.Hour, 48 * time.Hour, false, customerDNSStats{recentlyMissing: 1}},
-		"the cluster is hurt": {[]int{0}, 48 * time.Hour, 0, false, customerDNSStats{recentlyMissing: 1}},
-		"gone for two days":   {[]int{0}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{wronglyVerifiable: 1}},
-		"marked":              {[]int{0}, 48 * time.Hour, 48 * time.Hour, true, customerDNSStats{markedUnverifiable: 1, markedWhenDue: 1}},
+		"record present":         {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
+		"other record missing":   {[]int{1}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{verifiable: 1}},
+		"missing for an hour":    {[]int{0}, time.Hour, 48 * time.Hour, false, customerDNSStats{recentlyMissing: 1}},
+		"missing during a fault": {[]int{0}, 48 * time.Hour, 0, false, customerDNSStats{recentlyMissing: 1}},
+		"missing for two days":   {[]int{0}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{wronglyVerifiable: 1}},
+		"marked unverifiable":    {[]int{0}, 48 * time.Hour, 48 * time.Hour, true, customerDNSStats{markedUnverifiable: 1, markedWhenDue: 1}},
 	} {
 		l := &lifecycleTest{clock: c.clock, customers: c, stats: map[string]*transitionStats{}, out: t.Output()}
 		c.repairZone(z)
@@ -115,7 +115,7 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 		}
 		l.checkKeyPublished(&watchedDomain{customer: z}, &node{}, []string{"k1"}, test.unverifiable, transitionNone)
 		if l.dnsStats != test.want || (l.stats[transitionNone] != nil) != (test.want.wronglyVerifiable > 0) {
-			t.Errorf("%s: %+v, want %+v", name, l.dnsStats, test.want)
+			t.Errorf("%s: stats = %+v, want %+v (and a failure only if wronglyVerifiable > 0)", name, l.dnsStats, test.want)
 		}
 	}
 }
@@ -127,12 +127,12 @@ func TestMayBeLostRequiresLongOutage(t *testing.T) {
 		brokenAgo, repairedAgo time.Duration // 0 means never
 		want                   bool
 	}{
-		"never empty":       {0, 0, false},
-		"empty for a day":   {24 * time.Hour, 0, false},
-		"empty for long":    {73 * time.Hour, 0, true},
-		"back since now":    {100 * time.Hour, time.Hour, true},
-		"back for two days": {200 * time.Hour, 48 * time.Hour, false},
-		"empty for a while": {30 * time.Hour, time.Hour, false},
+		"never broken":                  {0, 0, false},
+		"broken for a day":              {24 * time.Hour, 0, false},
+		"broken for over three days":    {73 * time.Hour, 0, true},
+		"repaired an hour ago":          {100 * time.Hour, time.Hour, true},
+		"repaired two days ago":         {200 * time.Hour, 48 * time.Hour, false},
+		"repaired after a short outage": {30 * time.Hour, time.Hour, false},
 	} {
 		ago := func(d time.Duration) (at time.Time) {
 			if d > 0 {
@@ -143,7 +143,7 @@ func TestMayBeLostRequiresLongOutage(t *testing.T) {
 		z.allBrokenAt, z.repairedAt = ago(test.brokenAgo), ago(test.repairedAgo)
 		l := &lifecycleTest{clock: c.clock, customers: c, faultFreeSince: now.Add(-1000 * time.Hour)}
 		if got := l.mayBeLost(z); got != test.want {
-			t.Errorf("%s: %t, want %t", name, got, test.want)
+			t.Errorf("%s: mayBeLost() = %t, want %t", name, got, test.want)
 		}
 	}
 }

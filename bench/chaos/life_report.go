@@ -31,7 +31,7 @@ func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, erro
 		return false, err
 	}
 	if err := createNetwork(numNodes); err != nil {
-		return false, fmt.Errorf("making the network: %w", err)
+		return false, fmt.Errorf("create network: %w", err)
 	}
 	if o.seed == 0 {
 		o.seed = mathrand.Uint64N(1 << 40)
@@ -41,7 +41,7 @@ func runLifecycleTest(ctx context.Context, o options, out io.Writer) (bool, erro
 		defer l.cluster.close()
 	}
 	if err != nil {
-		return false, fmt.Errorf("starting a cluster: %w", err)
+		return false, fmt.Errorf("start cluster: %w", err)
 	}
 	start := time.Now()
 	err = l.run(ctx, o)

@@ -17,7 +17,7 @@ import (
 // long "LIFE=10000 make chaos".
 func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it takes half a minute: make test-all runs it, and installs nft")
+		t.Skip("skipping in short mode: takes half a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()
 	authd, chaos := filepath.Join(dir, "authd"), filepath.Join(dir, "chaos")
@@ -27,7 +27,7 @@ func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 		"-life", "30", "-domains", "60", "-watched", "30", "-scale", "50000", "-seed", "1", "-limit", "2m").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("chaos -life failed: %v", err)
 	}
 }
 
@@ -63,11 +63,11 @@ func TestCacheReturnsOldestUnexpiredAnswer(t *testing.T) {
 		{4050, "", false}, // b expired long ago
 	} {
 		if text, ok := c.answerAt("x.", at(want.seconds)); text != want.text || ok != want.ok {
-			t.Errorf("after %d s: %q, %t, want %q, %t", want.seconds, text, ok, want.text, want.ok)
+			t.Errorf("answerAt(%d s) = %q, %t, want %q, %t", want.seconds, text, ok, want.text, want.ok)
 		}
 	}
 	if text := c.describe("x."); strings.Count(text, " to ") != 4 {
-		t.Errorf("it holds %s", text)
+		t.Errorf("describe() = %s, want 4 entries", text)
 	}
 }
 
@@ -79,15 +79,15 @@ func TestParseTXTAnswer(t *testing.T) {
 		want    txtAnswer
 		wantErr bool
 	}{
-		"strings are joined":     {reply: dns.Msg{Answer: []dns.RR{txt}}, want: txtAnswer{"v=DKIM1; p=abc", time.Minute}},
-		"no data":                {reply: dns.Msg{Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
-		"no name":                {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}, Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
-		"refused":                {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeRefused}}, wantErr: true},
-		"truncated":              {reply: dns.Msg{MsgHdr: dns.MsgHdr{Truncated: true}, Answer: []dns.RR{txt}}, wantErr: true},
-		"a negative with no SOA": {reply: dns.Msg{}, wantErr: true},
+		"strings are joined":          {reply: dns.Msg{Answer: []dns.RR{txt}}, want: txtAnswer{"v=DKIM1; p=abc", time.Minute}},
+		"NODATA":                      {reply: dns.Msg{Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
+		"NXDOMAIN":                    {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}, Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
+		"REFUSED":                     {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeRefused}}, wantErr: true},
+		"truncated":                   {reply: dns.Msg{MsgHdr: dns.MsgHdr{Truncated: true}, Answer: []dns.RR{txt}}, wantErr: true},
+		"negative answer without SOA": {reply: dns.Msg{}, wantErr: true},
 	} {
 		if got, err := parseTXTAnswer(&c.reply); got != c.want || (err != nil) != c.wantErr {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: parseTXTAnswer() = %+v, %v, want %+v, error: %t", name, got, err, c.want, c.wantErr)
 		}
 	}
 }
@@ -95,13 +95,13 @@ func TestParseTXTAnswer(t *testing.T) {
 func TestScaledClock(t *testing.T) {
 	s := &scaledClock{epoch: 1_000_000, realStart: time.Unix(50, 0), factor: 8000}
 	if got := s.fromReal(time.Unix(51, 0)); !got.Equal(time.Unix(1_008_000, 0)) {
-		t.Errorf("a second later it is %d", got.Unix())
+		t.Errorf("fromReal(start + 1s) = %d, want 1008000", got.Unix())
 	}
 	if got := s.realDuration(8 * time.Hour); got != 3600*time.Millisecond {
-		t.Errorf("eight hours take %s", got)
+		t.Errorf("realDuration(8h) = %s, want 3.6s", got)
 	}
 	if s.envVar() != "AUTHD_LAB_TIME=1000000,50000000000,8000" {
-		t.Error(s.envVar())
+		t.Errorf("envVar() = %q, want AUTHD_LAB_TIME=1000000,50000000000,8000", s.envVar())
 	}
 }
 
@@ -118,12 +118,12 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 		kind      string
 		rotations int
 	}{
-		"in time":                     {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", At: time.Unix(1300, 0)}}, 0, transitionScheduledSwitch, 1},
-		"before the caches forgot":    {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", Actor: "a1", At: time.Unix(1299, 0)}}, 1, transitionManualSwitch, 1},
-		"not confirmed":               {[]testEvent{{Type: "published"}, {Type: "activated", At: time.Unix(9000, 0)}}, 1, transitionScheduledSwitch, 1},
-		"a standby of the domain":     {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}}, 0, transitionScheduledSwitch, 1},
-		"a slot that was used before": {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "confirmed"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
-		"back again":                  {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
+		"on time":                         {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", At: time.Unix(1300, 0)}}, 0, transitionScheduledSwitch, 1},
+		"before the negative TTL expired": {[]testEvent{{Type: "published"}, {Type: "confirmed"}, {Type: "activated", Actor: "a1", At: time.Unix(1299, 0)}}, 1, transitionManualSwitch, 1},
+		"not confirmed":                   {[]testEvent{{Type: "published"}, {Type: "activated", At: time.Unix(9000, 0)}}, 1, transitionScheduledSwitch, 1},
+		"initial standby key":             {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}}, 0, transitionScheduledSwitch, 1},
+		"reused slot":                     {[]testEvent{{Selector: "k2", Type: "published"}, {Selector: "k2", Type: "confirmed"}, {Selector: "k2", Type: "activated", At: time.Unix(4599, 0)}}, 1, transitionScheduledSwitch, 1},
+		"rollback":                        {[]testEvent{{Type: "confirmed"}, {Type: "activated", At: time.Unix(1000, 0)}, {Type: "activated", Actor: "a1", At: time.Unix(1001, 0)}}, 0, transitionRolledBack, 1},
 	} {
 		l := &lifecycleTest{out: io.Discard, stats: map[string]*transitionStats{}, standbys: map[string]standbyInfo{}, activatedKeys: map[string]bool{}}
 		kind := ""
@@ -140,7 +140,7 @@ func TestHandleEventDetectsEarlyActivation(t *testing.T) {
 			early += n.early
 		}
 		if early != c.early || kind != c.kind || l.rotations != c.rotations {
-			t.Errorf("%s: %d early, %q, %d rotations", name, early, kind, l.rotations)
+			t.Errorf("%s: got %d early, kind %q, %d rotations; want %d, %q, %d", name, early, kind, l.rotations, c.early, c.kind, c.rotations)
 		}
 	}
 }
@@ -159,7 +159,7 @@ func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 		}
 	}
 	if got, err := readTotals(path); err != nil || len(got) != 2 {
-		t.Errorf("%d rows, %v", len(got), err)
+		t.Errorf("readTotals() = %d rows, %v, want 2 rows", len(got), err)
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -167,7 +167,7 @@ func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 	}
 	for _, fragment := range []string{"### first", "### second", lifecycleIntroduction, lifecycleHeading, additionsHeading} {
 		if strings.Count(string(text), fragment) != 1 {
-			t.Errorf("%q is not in it once:\n%s", fragment, text)
+			t.Errorf("file does not contain %q exactly once:\n%s", fragment, text)
 		}
 	}
 }

@@ -117,7 +117,7 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("adding record %s: no node takes it", r.name())
+	return fmt.Errorf("add record %s: no node accepted the write", r.name())
 }
 
 func recordPath(domain, label string) string {

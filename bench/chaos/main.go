@@ -43,37 +43,37 @@ type options struct {
 
 func parseOptions(args []string) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	f.StringVar(&o.binary, "binary", "", "the authd to break, built with -tags lab so that keys cost nothing")
-	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "where disks, logs and progress are; an interrupted run goes on from there")
-	f.StringVar(&o.faults, "faults", "", "which faults, separated by commas; empty: all")
-	f.IntVar(&o.runs, "runs", 0, "how often each; 0: each once, then by weight until the time is over")
-	f.IntVar(&o.rate, "rate", 1000, "DNS queries a second to each node")
-	f.Int64Var(&o.queries, "queries", 0, "repeat each fault until so many queries were sent to nodes that were left alone; 0: as -runs says")
-	f.Uint64Var(&o.seed, "seed", 0, "what chance is made of; 0: a new one")
-	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "no run begins later than this")
-	f.StringVar(&o.totalsPath, "totals", "", "the file of all that was ever run, to add to; empty: none")
-	f.StringVar(&o.commit, "commit", "unknown", "what the binary was built from, for the totals")
-	f.BoolVar(&o.list, "list", false, "only list the faults")
-	f.BoolVar(&o.allowLateAnswers, "busy", false, "other work has the processors: an answer that comes late is no failure")
-	f.BoolVar(&o.plainDirs, "plain", false, "no disks of the nodes' own: needs no root, and cannot do what disks do")
-	f.IntVar(&o.rotations, "life", 0, "instead of faults: run time fast until there were so many rotations, verifying what is signed")
-	f.IntVar(&o.domains, "domains", 900, "with -life: how many domains")
-	f.IntVar(&o.watched, "watched", 150, "with -life: how many of them sign and are verified at each transition")
-	f.Int64Var(&o.clockScale, "scale", 8000, "with -life: how many seconds of the cluster a second has")
+	f.StringVar(&o.binary, "binary", "", "authd binary to test, built with -tags lab so that key generation is free")
+	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "directory for disks, logs and progress; an interrupted run resumes from it")
+	f.StringVar(&o.faults, "faults", "", "comma-separated list of faults (default all)")
+	f.IntVar(&o.runs, "runs", 0, "number of runs of each fault; with 0, run each once and then by weight until -limit")
+	f.IntVar(&o.rate, "rate", 1000, "DNS queries per second to each node")
+	f.Int64Var(&o.queries, "queries", 0, "repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
+	f.Uint64Var(&o.seed, "seed", 0, "random seed; 0 chooses a new one")
+	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "time after which no new run starts")
+	f.StringVar(&o.totalsPath, "totals", "", "file of cumulative results to add to")
+	f.StringVar(&o.commit, "commit", "unknown", "commit that the binary was built from, for -totals")
+	f.BoolVar(&o.list, "list", false, "list the faults and exit")
+	f.BoolVar(&o.allowLateAnswers, "busy", false, "do not count late answers as failures, for machines that are busy with other work")
+	f.BoolVar(&o.plainDirs, "plain", false, "use ordinary directories as disks; needs no root, but does not support disk faults")
+	f.IntVar(&o.rotations, "life", 0, "test the key life cycle in accelerated time until this many rotations have happened")
+	f.IntVar(&o.domains, "domains", 900, "with -life: number of domains")
+	f.IntVar(&o.watched, "watched", 150, "with -life: number of domains whose mail is verified at each transition")
+	f.Int64Var(&o.clockScale, "scale", 8000, "with -life: cluster seconds per real second")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	if !o.list && o.binary == "" {
-		return o, fmt.Errorf("-binary: which authd is to be broken?")
+		return o, fmt.Errorf("-binary is required")
 	}
 	if o.rotations > 0 && (o.domains < 9 || o.watched < 1 || o.watched > o.domains || o.clockScale < 100 || o.clockScale > 50000) {
-		return o, fmt.Errorf("-life: want 9 or more domains, some of them watched, and a scale from 100 to 50000")
+		return o, fmt.Errorf("-life requires -domains of at least 9, -watched from 1 to -domains, and -scale from 100 to 50000")
 	}
 	if o.rate < 1 || o.rate > 20000 {
 		return o, fmt.Errorf("-rate: %d is not between 1 and 20000", o.rate)
 	}
 	if o.queries < 0 || o.queries > 0 && o.runs > 0 {
-		return o, errors.New("-queries: a positive number, and without -runs")
+		return o, errors.New("-queries must be positive and cannot be combined with -runs")
 	}
 	// A node would resolve a relative path against its configuration directory, and so store its
 	// data outside its disk.
@@ -134,7 +134,7 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 		return false, err
 	}
 	if err := createNetwork(numNodes); err != nil {
-		return false, fmt.Errorf("making the network: %w", err)
+		return false, fmt.Errorf("create network: %w", err)
 	}
 	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, queryRate: o.rate, queriesPerFault: o.queries, plainDirs: o.plainDirs, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
 	if c.seed == 0 {
@@ -143,7 +143,7 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := c.resume(o.seed != 0); err != nil {
 		return false, err
 	}
-	fmt.Fprintf(out, "seed %d, %d runs done before\n", c.seed, len(c.results))
+	fmt.Fprintf(out, "seed %d, %d runs already done\n", c.seed, len(c.results))
 	if err := c.run(selected, o.runs, time.Now().Add(o.timeLimit)); err != nil {
 		return false, err
 	}
@@ -154,7 +154,7 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 		passed = passed && c.results[i].passed()
 	}
 	if ctx.Err() != nil {
-		fmt.Fprintf(out, "\ninterrupted; the same command goes on from %s\n", c.progressFile())
+		fmt.Fprintf(out, "\ninterrupted; run the same command to resume from %s\n", c.progressFile())
 		return passed, nil
 	}
 	if o.totalsPath != "" && len(rows) > 0 {

@@ -21,7 +21,7 @@ func inOwnNamespaces() bool { return os.Getenv(inNamespacesEnv) != "" }
 // however it exits.
 func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 	if os.Getuid() != 0 && !plainDirs {
-		return 1, errors.New("entering namespaces: faults of disks need loop mounts, and they need root: run as root, or with -plain")
+		return 1, errors.New("enter namespaces: disk faults need loop mounts, which require root; run as root or use -plain")
 	}
 	c := exec.Command("/proc/self/exe", os.Args[1:]...)
 	c.Args[0] = os.Args[0]
@@ -47,7 +47,7 @@ func reexecInNamespaces(stdout, stderr *os.File, plainDirs bool) (int, error) {
 // mountPrivateRunDir mounts a tmpfs on /run, where the ip command keeps named network namespaces.
 func mountPrivateRunDir() error {
 	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, "size=1m"); err != nil {
-		return fmt.Errorf("mounting /run: %w", err)
+		return fmt.Errorf("mount /run: %w", err)
 	}
 	return os.Mkdir("/run/netns", 0o755)
 }

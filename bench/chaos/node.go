@@ -62,7 +62,7 @@ func (n *node) start(prefix ...string) error {
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.Start(); err != nil {
-		return fmt.Errorf("starting %s: %w", n.id(), err)
+		return fmt.Errorf("start %s: %w", n.id(), err)
 	}
 	n.pgid, n.exited = c.Process.Pid, make(chan struct{})
 	go reapProcessGroup(n.pgid, n.exited)
@@ -99,7 +99,7 @@ func (n *node) signal(s syscall.Signal) error {
 		return nil
 	}
 	if err := syscall.Kill(-n.pgid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return fmt.Errorf("signal %v for %s: %w", s, n.id(), err)
+		return fmt.Errorf("send signal %v to %s: %w", s, n.id(), err)
 	}
 	return nil
 }
@@ -128,7 +128,7 @@ func (n *node) waitExit(timeout time.Duration) error {
 	case <-n.exited:
 		return nil
 	case <-time.After(timeout):
-		return fmt.Errorf("%s is still there after %s", n.id(), timeout)
+		return fmt.Errorf("%s is still running after %s", n.id(), timeout)
 	}
 }
 
@@ -211,7 +211,7 @@ func (n *node) writeConfigs() error {
 	text = peerAddressRE.ReplaceAll(text, []byte("10.0.0.1$1:7301"))
 	text = bytes.Replace(text, []byte(`"0.0.0.0:53"`), fmt.Appendf(nil, `"0.0.0.0:53", "[%s]:53"`, clientFacingAddr6(n.num)), 1)
 	if !bootstrapSectionRE.Match(text) {
-		return fmt.Errorf("%s has no founding members", n.configPath)
+		return fmt.Errorf("%s has no [bootstrap] section", n.configPath)
 	}
 	extraConfig := "\n[dns.rate_limit]\nexempt = [\"192.0.2.0/24\", \"" + peerNetwork + "\"]\n" + verifyConfigSection
 	joinConfig := bootstrapSectionRE.ReplaceAll(text, nil)

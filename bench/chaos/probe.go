@@ -67,7 +67,7 @@ var errWrongAnswer = errors.New("wrong answer")
 func parseTXTReply(query, reply []byte) (string, error) {
 	const headerLen = 12
 	if len(reply) < len(query) || !bytes.EqualFold(reply[headerLen:len(query)], query[headerLen:]) {
-		return "", fmt.Errorf("%w: not our question", errWrongAnswer)
+		return "", fmt.Errorf("%w: question does not match the query", errWrongAnswer)
 	}
 	const replyBit, rcodeBits, authoritative = 0x80, 0x0f, 0x04
 	if reply[2]&replyBit == 0 || reply[3]&rcodeBits != 0 || reply[2]&authoritative == 0 || binary.BigEndian.Uint16(reply[6:]) == 0 {
@@ -235,7 +235,7 @@ func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	default:
 		c.healthyFailures++
 		c.healthyQueries++
-		p.set.reportProblem("node-%d did not answer %s, asked at %s, within %s", p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
+		p.set.reportProblem("node-%d did not answer the query for %s, sent at %s, within %s", p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
 	}
 }
 
@@ -311,10 +311,10 @@ func (p *nodeProber) handleReply(reply []byte) {
 	switch {
 	case err != nil:
 		c.wrongAnswers++
-		p.set.reportProblem("node-%d answers %s: %v", p.node+1, r.name(), err)
+		p.set.reportProblem("node-%d: bad answer for %s: %v", p.node+1, r.name(), err)
 	case number < q.lowerBound || number > r.maxSent.Load():
 		c.wrongAnswers++
-		p.set.reportProblem("node-%d answers %s with %d, not from %d (served %d, seen here %d) to %d", p.node+1, r.name(), number,
+		p.set.reportProblem("node-%d: %s = %d, want from %d (served by all %d, seen here %d) to %d", p.node+1, r.name(), number,
 			q.lowerBound, r.maxServed.Load(), r.maxSeen[p.node].Load(), r.maxSent.Load())
 	default:
 		storeMax(&r.maxSeen[p.node], number)

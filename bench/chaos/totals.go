@@ -157,7 +157,7 @@ const additionsHeading = "## Additions\n\n"
 func appendTotals(path string, rows []faultSummary) error {
 	old, err := readTotals(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("reading totals: %w", err)
+		return fmt.Errorf("read totals: %w", err)
 	}
 	all := append(old, rows...)
 	var totals []faultSummary
@@ -213,7 +213,7 @@ func readTotals(path string) (rows []faultSummary, err error) {
 func parseSummaryRow(line string) (r faultSummary, err error) {
 	cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
 	if len(cells) != 17 {
-		return r, fmt.Errorf("%q has %d cells, not 17", line, len(cells))
+		return r, fmt.Errorf("%q has %d cells, want 17", line, len(cells))
 	}
 	number := func(i int) int64 {
 		n, e := strconv.ParseInt(strings.TrimSpace(cells[i]), 10, 64)

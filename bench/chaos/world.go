@@ -188,7 +188,7 @@ func (tc *testCluster) retryRequest(ctx context.Context, n *node, method, path s
 }
 
 // errPermanent marks an error that makes waitFor give up at once.
-var errPermanent = errors.New("no use waiting")
+var errPermanent = errors.New("permanent failure")
 
 // waitFor calls try until it returns nil or errPermanent, the timeout expires, or ctx is done.
 func waitFor(ctx context.Context, timeout time.Duration, condition string, try func() error) error {
@@ -199,11 +199,11 @@ func waitFor(ctx context.Context, timeout time.Duration, condition string, try f
 			return nil
 		}
 		if errors.Is(err, errPermanent) || time.Now().After(deadline) {
-			return fmt.Errorf("%s: not within %s: %w", condition, timeout, err)
+			return fmt.Errorf("wait for %s (timeout %s): %w", condition, timeout, err)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", condition, ctx.Err())
+			return fmt.Errorf("wait for %s: %w", condition, ctx.Err())
 		case <-time.After(pollInterval):
 		}
 	}
@@ -228,7 +228,7 @@ func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err er
 				}
 			}
 		}
-		return errors.New("no node names one")
+		return errors.New("no node reports a running leader")
 	})
 	return findLeader, err
 }
@@ -236,13 +236,13 @@ func (tc *testCluster) findLeader(ctx context.Context) (findLeader *node, err er
 // waitHealthy waits until every node is running, ready, a voter and caught up with the others. A
 // replaced node becomes a voter only after a few seconds.
 func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) error {
-	return waitFor(ctx, timeout, "the cluster whole", func() error {
+	return waitFor(ctx, timeout, "a healthy cluster", func() error {
 		var high uint64
 		var low uint64 = 1<<64 - 1
 		leader := ""
 		for _, n := range tc.nodes {
 			if !n.isRunning() {
-				return fmt.Errorf("%s has ended: see %s", n.id(), n.logPath())
+				return fmt.Errorf("%s has exited: see %s", n.id(), n.logPath())
 			}
 			if err := n.checkReady(ctx); err != nil {
 				return err
@@ -252,18 +252,18 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 				return err
 			}
 			if v.Leader == "" || leader != "" && v.Leader != leader {
-				return fmt.Errorf("%s takes %q for the leader, another %q", n.id(), v.Leader, leader)
+				return fmt.Errorf("%s reports leader %q, but another node reports %q", n.id(), v.Leader, leader)
 			}
 			leader = v.Leader
 			if len(v.Nodes) != numNodes {
-				return fmt.Errorf("%s knows %d nodes", n.id(), len(v.Nodes))
+				return fmt.Errorf("%s reports %d nodes", n.id(), len(v.Nodes))
 			}
 			for _, m := range v.Nodes {
 				if !m.Serving || !m.Healthy {
-					return fmt.Errorf("%s says that %s does not serve, or is not healthy", n.id(), m.ID)
+					return fmt.Errorf("%s reports that %s is not serving or not healthy", n.id(), m.ID)
 				}
 				if !m.Voter {
-					return fmt.Errorf("%s says that %s has no vote", n.id(), m.ID)
+					return fmt.Errorf("%s reports that %s is not a voter", n.id(), m.ID)
 				}
 				low, high = min(low, m.Applied), max(high, m.Applied)
 			}
@@ -271,7 +271,7 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 		// Under load the applied indexes are never equal, so allow a lag of about one second's
 		// writes.
 		if high-low > 500 {
-			return fmt.Errorf("applied from %d to %d", low, high)
+			return fmt.Errorf("applied indexes range from %d to %d", low, high)
 		}
 		return nil
 	})
