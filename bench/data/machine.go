@@ -24,80 +24,80 @@ import (
 
 // Names and sizes of the world.
 const (
-	apex    = "platform.test"
-	tenants = 1000
-	pools   = 16
-	batch   = 128 // claims a log entry
+	platformApex = "platform.test"
+	numTenants   = 1000
+	numPools     = 16
+	batchSize    = 128 // claims a log entry
 )
 
 // customer is what the questions need to know of a domain.
-type customer struct {
+type domainInfo struct {
 	id        state.ID
 	selectors [2]string // of a delegated domain: active, standby
 }
 
 // world is the machine while it grows, as a cluster's leader would make it.
-type world struct {
+type generator struct {
 	options
-	machine   state.State
-	founded   state.State // before the first domain
-	index     uint64
-	at        int64
-	random    *rand.Rand
-	entropy   *rand.ChaCha8
-	keks      keys.KEKStore
-	source    keys.PairSource
-	customers []customer // CNAME customers, then delegated domains
+	st           state.State
+	initialState state.State // before the first domain
+	logIndex     uint64
+	createdAt    int64
+	random       *rand.Rand
+	entropy      *rand.ChaCha8
+	keks         keys.KEKStore
+	pairSource   keys.PairSource
+	domains      []domainInfo // CNAME customers, then delegated domains
 }
 
-func newWorld(o options) (*world, error) {
+func newGenerator(o options) (*generator, error) {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], o.seed)
-	w := &world{options: o, machine: state.Empty(), at: time.Now().Unix(), entropy: rand.NewChaCha8(seed)}
-	w.random = rand.New(w.entropy)
+	g := &generator{options: o, st: state.Empty(), createdAt: time.Now().Unix(), entropy: rand.NewChaCha8(seed)}
+	g.random = rand.New(g.entropy)
 	var err error
-	if w.keks, err = keys.OpenKEKFile(filepath.Join(o.cluster, "kek")); err != nil {
+	if g.keks, err = keys.OpenKEKFile(filepath.Join(o.clusterDir, "kek")); err != nil {
 		return nil, err
 	}
-	w.source, _ = keys.NewLabSource(o.seed)
-	token, err := os.ReadFile(filepath.Join(o.cluster, "admin.token"))
+	g.pairSource, _ = keys.NewLabSource(o.seed)
+	token, err := os.ReadFile(filepath.Join(o.clusterDir, "admin.token"))
 	if err != nil {
 		return nil, err
 	}
-	return w, w.found(bytes.TrimSpace(token))
+	return g, g.bootstrap(bytes.TrimSpace(token))
 }
 
 // found makes all that is there before the first domain.
-func (w *world) found(token []byte) error {
+func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: w.at}},
-		platform.PutZone{Apex: name(apex), Contact: name("hostmaster." + apex)},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: g.createdAt}},
+		platform.PutZone{Apex: mustParseName(platformApex), Contact: mustParseName("hostmaster." + platformApex)},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
 	}
 	for i, host := range []string{"mx1", "mx2"} {
-		set, err := zone.ParseRRset(name(host+"."+apex), zone.TypeA, 3600, []string{fmt.Sprintf("198.51.100.%d", 11+i)})
+		set, err := zone.ParseRRset(mustParseName(host+"."+platformApex), zone.TypeA, 3600, []string{fmt.Sprintf("198.51.100.%d", 11+i)})
 		if err != nil {
 			return err
 		}
-		commands = append(commands, state.SetRecords{Apex: name(apex), Sets: []zone.RRset{set}})
+		commands = append(commands, state.SetRecords{Apex: mustParseName(platformApex), Sets: []zone.RRset{set}})
 	}
-	for i := range pools {
-		commands = append(commands, platform.PutPool{ID: pool(i), Spec: platform.PoolSpec{
+	for i := range numPools {
+		commands = append(commands, platform.PutPool{ID: poolID(i), Spec: platform.PoolSpec{
 			SPF: []string{fmt.Sprintf("ip4:198.51.100.%d/28", i*16)}, SPFAll: "~all",
-			MX:                []zone.MX{{Preference: 10, Host: name("mx1." + apex)}, {Preference: 20, Host: name("mx2." + apex)}},
+			MX:                []zone.MX{{Preference: 10, Host: mustParseName("mx1." + platformApex)}, {Preference: 20, Host: mustParseName("mx2." + platformApex)}},
 			TrackingAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},
 			Policy:            keys.DefaultPolicy(),
 		}})
 	}
-	for i := range tenants {
-		commands = append(commands, accounts.AddTenant{ID: tenant(i), Name: tenant(i)})
+	for i := range numTenants {
+		commands = append(commands, accounts.AddTenant{ID: tenantID(i), Name: tenantID(i)})
 	}
 	for len(commands) > 0 {
-		n := min(len(commands), batch)
-		if err := w.apply(commands[:n]); err != nil {
+		n := min(len(commands), batchSize)
+		if err := g.apply(commands[:n]); err != nil {
 			return err
 		}
 		commands = commands[n:]
@@ -105,11 +105,11 @@ func (w *world) found(token []byte) error {
 	return nil
 }
 
-func pool(i int) string   { return fmt.Sprintf("pool%d", i%pools) }
-func tenant(i int) string { return fmt.Sprintf("tenant%d", i%tenants) }
+func poolID(i int) string   { return fmt.Sprintf("pool%d", i%numPools) }
+func tenantID(i int) string { return fmt.Sprintf("tenant%d", i%numTenants) }
 
 // name parses a name that the program itself made.
-func name(text string) zone.Name {
+func mustParseName(text string) zone.Name {
 	n, err := zone.ParseName(text)
 	if err != nil {
 		panic(err)
@@ -118,32 +118,32 @@ func name(text string) zone.Name {
 }
 
 // apply applies commands as one log entry; none may be refused.
-func (w *world) apply(commands []state.Command) error {
+func (g *generator) apply(commands []state.Command) error {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: w.at, Actor: "bench", Command: c}
+		entries[i] = state.Entry{At: g.createdAt, Actor: "bench", Command: c}
 	}
-	w.index++
-	next, results, _ := w.machine.Apply(w.index, entries)
+	g.logIndex++
+	next, results, _ := g.st.Apply(g.logIndex, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
 			return fmt.Errorf("%T refused: %w", commands[i], r.Rejection)
 		}
 	}
-	w.machine = next
+	g.st = next
 	return nil
 }
 
 // populate claims every domain and confirms its standby, as the cluster would
 // have done within the minute: an idle cluster has nothing due.
-func (w *world) populate() error {
-	w.founded = w.machine
-	total := w.cnames + w.delegated
-	w.customers = make([]customer, 0, total)
+func (g *generator) addDomains() error {
+	g.initialState = g.st
+	total := g.numCNAME + g.numDelegated
+	g.domains = make([]domainInfo, 0, total)
 	for i := 0; i < total; {
-		var commands, confirms, activations, thirds []state.Command
-		for ; i < total && len(commands) < batch; i++ {
-			add, err := w.claim(i)
+		var commands, confirms, activations, publishes []state.Command
+		for ; i < total && len(commands) < batchSize; i++ {
+			add, err := g.newDomainCommand(i)
 			if err != nil {
 				return err
 			}
@@ -153,25 +153,25 @@ func (w *world) populate() error {
 				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: add.Standby[0].ID},
 			})
 			activations = append(activations, state.RotateKeys{Domain: add.ID, To: state.RotateToNext})
-			third, err := w.third(add)
+			publish, err := g.publishThirdKeyCommand(add)
 			if err != nil {
 				return err
 			}
-			thirds = append(thirds, third)
+			publishes = append(publishes, publish)
 		}
-		if err := w.apply(commands); err != nil {
+		if err := g.apply(commands); err != nil {
 			return err
 		}
-		if err := w.apply(confirms); err != nil {
+		if err := g.apply(confirms); err != nil {
 			return err
 		}
-		if !w.bare {
+		if !g.bare {
 			continue // questions ask for the first two keys alone
 		}
-		if err := w.apply(activations); err != nil {
+		if err := g.apply(activations); err != nil {
 			return err
 		}
-		if err := w.apply(thirds); err != nil {
+		if err := g.apply(publishes); err != nil {
 			return err
 		}
 		for k := range confirms {
@@ -179,7 +179,7 @@ func (w *world) populate() error {
 			c.Step.KeyID = 3
 			confirms[k] = c
 		}
-		if err := w.apply(confirms); err != nil {
+		if err := g.apply(confirms); err != nil {
 			return err
 		}
 	}
@@ -188,66 +188,66 @@ func (w *world) populate() error {
 
 // third publishes a third key: retired, active and standby, as most domains have
 // after their first rotation.
-func (w *world) third(add state.AddDomain) (state.StepKey, error) {
+func (g *generator) publishThirdKeyCommand(add state.AddDomain) (state.StepKey, error) {
 	c := state.StepKey{Domain: add.ID, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}}
-	if !w.bare {
+	if !g.bare {
 		return c, nil
 	}
 	selector := "k3"
 	if add.Mode == zone.ModeDelegated {
 		var err error
-		if selector, err = keys.NewUniqueSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
+		if selector, err = keys.NewUniqueSelector(g.entropy, time.Unix(g.createdAt, 0)); err != nil {
 			return c, err
 		}
 	}
-	m, err := w.key(add.ID, 3, selector)
+	m, err := g.newSealedKey(add.ID, 3, selector)
 	c.Material = &m
 	return c, err
 }
 
 // claim makes the i-th domain: CNAME customers come first.
-func (w *world) claim(i int) (state.AddDomain, error) {
-	c := state.AddDomain{Mode: zone.ModeCNAME, Tenant: tenant(i), Pool: pool(i)}
-	if _, err := io.ReadFull(w.entropy, c.ID[:]); err != nil {
+func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
+	c := state.AddDomain{Mode: zone.ModeCNAME, Tenant: tenantID(i), Pool: poolID(i)}
+	if _, err := io.ReadFull(g.entropy, c.ID[:]); err != nil {
 		return c, err
 	}
-	c.RegisteredDomain = name(fmt.Sprintf("k%07d.test", i))
+	c.RegisteredDomain = mustParseName(fmt.Sprintf("k%07d.test", i))
 	c.Name = c.RegisteredDomain
 	selectors := [2]string{"k1", "k2"}
-	if i >= w.cnames {
+	if i >= g.numCNAME {
 		c.Mode = zone.ModeDelegated
-		c.Name = name(zoneOf(i - w.cnames))
+		c.Name = mustParseName(delegatedZoneName(i - g.numCNAME))
 		c.RegisteredDomain = c.Name.Parent()
 		for j := range selectors {
 			var err error
-			if selectors[j], err = keys.NewUniqueSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
+			if selectors[j], err = keys.NewUniqueSelector(g.entropy, time.Unix(g.createdAt, 0)); err != nil {
 				return c, err
 			}
 		}
 	}
 	c.DMARC = fmt.Sprintf("v=DMARC1; p=none; rua=mailto:%s@reports.test", c.ID)
-	active, err := w.key(c.ID, 1, selectors[0])
+	active, err := g.newSealedKey(c.ID, 1, selectors[0])
 	if err != nil {
 		return c, err
 	}
-	standby, err := w.key(c.ID, 2, selectors[1])
+	standby, err := g.newSealedKey(c.ID, 2, selectors[1])
 	if err != nil {
 		return c, err
 	}
 	c.Active, c.Standby = []keys.Material{active}, []keys.Material{standby}
-	w.customers = append(w.customers, customer{id: c.ID, selectors: selectors})
+	g.domains = append(g.domains, domainInfo{id: c.ID, selectors: selectors})
 	return c, nil
 }
 
-func zoneOf(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
+func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
 // key seals a pair of the lab for its place, as a node would.
-func (w *world) key(t state.ID, id uint32, selector string) (keys.Material, error) {
-	p, err := w.source.TakePair(context.Background(), keys.RSA2048)
+func (g *generator) newSealedKey(domainID state.ID, id uint32, selector string) (keys.Material, error) {
+	p, err := g.pairSource.TakePair(context.Background(), keys.RSA2048)
 	if err != nil {
 		return keys.Material{}, err
 	}
-	sealed, err := w.keks.Seal(w.entropy, keys.SealBinding{Owner: t.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
+	sealed, err := g.keks.Seal(g.entropy, keys.SealBinding{Owner: domainID.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
 	if err != nil {
 		return keys.Material{}, err
 	}

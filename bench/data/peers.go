@@ -12,34 +12,34 @@ import (
 // configure writes the peers' configurations, all with the same zones, the same
 // number of workers (which bench/run fills in), minimal responses where that is not the default, no rate
 // limiting and no query log. bench/run knows the ports.
-func (w *world) configure() error {
-	zones := make([]string, w.delegated)
+func (g *generator) writeServerConfigs() error {
+	zones := make([]string, g.numDelegated)
 	for i := range zones {
-		zones[i] = zoneOf(i)
+		zones[i] = delegatedZoneName(i)
 	}
 	values := struct {
 		Dir, Apex string
 		Zones     []string
 		Workers   string
-	}{w.dir, apex, zones, "@WORKERS@"}
+	}{g.dir, platformApex, zones, "@WORKERS@"}
 	for _, dir := range []string{"template", "run/knot", "run/nsd", "run/bind", "run/pdns"} {
-		if err := os.MkdirAll(filepath.Join(w.dir, filepath.FromSlash(dir)), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(g.dir, filepath.FromSlash(dir)), 0o755); err != nil {
 			return err
 		}
 	}
-	for file, text := range configurations {
+	for file, text := range serverConfigTemplates {
 		var b strings.Builder
 		if err := template.Must(template.New(file).Parse(text)).Execute(&b, values); err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(w.dir, "template", file), []byte(b.String()), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(g.dir, "template", file), []byte(b.String()), 0o644); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-var configurations = map[string]string{
+var serverConfigTemplates = map[string]string{
 	"knot.conf": `server:
   listen: 127.0.0.1@5501
   rundir: {{.Dir}}/run/knot

@@ -14,58 +14,58 @@ import (
 )
 
 // mix is the mail mix in percent: what receivers of a platform's mail ask.
-var mix = [...]struct {
-	kind  string
-	share int
+var queryMix = [...]struct {
+	kind    string
+	percent int
 }{{"dkim", 45}, {"spf", 25}, {"mx", 15}, {"click", 10}, {"dmarc", 3}, {"nx", 2}}
 
 // activeShare is how much of the DKIM questions is for the active key; the rest
 // is for the standby, as for the retired key after a rotation.
-const activeShare = 0.8
+const activeKeyFraction = 0.8
 
 // ask writes the question files, a line "name TYPE" each. A name that begins
 // with nx- does not exist, any other has what is asked for.
-func (w *world) ask() error {
-	if err := os.MkdirAll(filepath.Join(w.dir, "q"), 0o755); err != nil {
+func (g *generator) writeQueryFiles() error {
+	if err := os.MkdirAll(filepath.Join(g.dir, "q"), 0o755); err != nil {
 		return err
 	}
-	total := len(w.customers)
-	anyone := func() int { return w.random.IntN(total) }
-	zipf := w.zipf(total)
-	victim := zoneOf(0)
+	total := len(g.domains)
+	uniform := func() int { return g.random.IntN(total) }
+	zipfian := g.newZipfSampler(total)
+	victim := delegatedZoneName(0)
 	files := []struct {
 		name string
 		next func() string
 	}{
-		{"uniform", func() string { return w.question(anyone(), w.kind()) }},
-		{"zipf", func() string { return w.question(zipf(), w.kind()) }},
-		{"txt", func() string { return w.question(anyone(), "active") }},
-		{"case", func() string { return w.scramble(w.question(anyone(), w.kind())) }},
+		{"uniform", func() string { return g.queryLine(uniform(), g.randomQueryKind()) }},
+		{"zipf", func() string { return g.queryLine(zipfian(), g.randomQueryKind()) }},
+		{"txt", func() string { return g.queryLine(uniform(), "active") }},
+		{"case", func() string { return g.randomizeCase(g.queryLine(uniform(), g.randomQueryKind())) }},
 		// A random-subdomain flood of one tenant's zone.
-		{"nx", func() string { return fmt.Sprintf("nx-%x.%s A", w.random.Uint64(), victim) }},
-		{"cname", func() string { return w.question(w.random.IntN(w.cnames), w.kind()) }},
-		{"deleg", func() string { return w.question(w.cnames+w.random.IntN(w.delegated), w.kind()) }},
+		{"nx", func() string { return fmt.Sprintf("nx-%x.%s A", g.random.Uint64(), victim) }},
+		{"cname", func() string { return g.queryLine(g.random.IntN(g.numCNAME), g.randomQueryKind()) }},
+		{"deleg", func() string { return g.queryLine(g.numCNAME+g.random.IntN(g.numDelegated), g.randomQueryKind()) }},
 	}
 	for _, f := range files {
-		if err := w.questionFile(f.name, f.next); err != nil {
+		if err := g.writeWorkload(f.name, f.next); err != nil {
 			return err
 		}
 	}
 	// The first and last domain of each mode: these answer once all is loaded.
-	first := []int{0, w.cnames - 1, w.cnames, total - 1}
-	at := 0
-	return w.questionsTo("ready", len(first), func() string {
-		at++
-		return w.question(first[at-1], "active")
+	boundaries := []int{0, g.numCNAME - 1, g.numCNAME, total - 1}
+	pos := 0
+	return g.writeQueryFile("ready", len(boundaries), func() string {
+		pos++
+		return g.queryLine(boundaries[pos-1], "active")
 	})
 }
 
-func (w *world) questionFile(name string, next func() string) error {
-	return w.questionsTo(name, w.questions, next)
+func (g *generator) writeWorkload(name string, next func() string) error {
+	return g.writeQueryFile(name, g.numQueries, next)
 }
 
-func (w *world) questionsTo(name string, count int, next func() string) error {
-	f, err := os.Create(filepath.Join(w.dir, "q", name+".q"))
+func (g *generator) writeQueryFile(name string, count int, next func() string) error {
+	f, err := os.Create(filepath.Join(g.dir, "q", name+".q"))
 	if err != nil {
 		return err
 	}
@@ -78,10 +78,10 @@ func (w *world) questionsTo(name string, count int, next func() string) error {
 }
 
 // kind draws from the mix.
-func (w *world) kind() string {
-	n := w.random.IntN(100)
-	for _, m := range mix {
-		if n -= m.share; n < 0 {
+func (g *generator) randomQueryKind() string {
+	n := g.random.IntN(100)
+	for _, m := range queryMix {
+		if n -= m.percent; n < 0 {
 			return m.kind
 		}
 	}
@@ -89,42 +89,42 @@ func (w *world) kind() string {
 }
 
 // zipf draws customers with frequencies 1/rank; who has which rank is drawn, too.
-func (w *world) zipf(total int) func() int {
-	who := w.random.Perm(total)
-	sums := make([]float64, total)
+func (g *generator) newZipfSampler(total int) func() int {
+	byRank := g.random.Perm(total)
+	cumulative := make([]float64, total)
 	sum := 0.0
-	for i := range sums {
+	for i := range cumulative {
 		sum += 1 / float64(i+1)
-		sums[i] = sum
+		cumulative[i] = sum
 	}
 	return func() int {
-		at := sort.SearchFloat64s(sums, math.Nextafter(w.random.Float64()*sum, 0))
-		return who[min(at, total-1)]
+		pos := sort.SearchFloat64s(cumulative, math.Nextafter(g.random.Float64()*sum, 0))
+		return byRank[min(pos, total-1)]
 	}
 }
 
 // question is one about customer i.
-func (w *world) question(i int, kind string) string {
-	c := &w.customers[i]
+func (g *generator) queryLine(i int, kind string) string {
+	c := &g.domains[i]
 	selector := c.selectors[0]
-	if kind == "dkim" && w.random.Float64() >= activeShare {
+	if kind == "dkim" && g.random.Float64() >= activeKeyFraction {
 		selector = c.selectors[1]
 	}
 	owner := map[string]string{}
-	if i < w.cnames {
-		t := c.id.String()
-		owner["dkim"] = selector + "." + t + ".dkim." + apex
-		owner["spf"] = t + ".bounce." + apex
-		owner["click"] = t + ".click." + apex
-		owner["dmarc"] = t + ".dmarc." + apex
-		owner["nx"] = fmt.Sprintf("nx-%x.%s.dkim.%s", w.random.Uint32(), t, apex)
+	if i < g.numCNAME {
+		id := c.id.String()
+		owner["dkim"] = selector + "." + id + ".dkim." + platformApex
+		owner["spf"] = id + ".bounce." + platformApex
+		owner["click"] = id + ".click." + platformApex
+		owner["dmarc"] = id + ".dmarc." + platformApex
+		owner["nx"] = fmt.Sprintf("nx-%x.%s.dkim.%s", g.random.Uint32(), id, platformApex)
 	} else {
-		z := zoneOf(i - w.cnames)
+		z := delegatedZoneName(i - g.numCNAME)
 		owner["dkim"] = selector + "._domainkey." + z
 		owner["spf"] = z
 		owner["click"] = "click." + z
 		owner["dmarc"] = "_dmarc." + z
-		owner["nx"] = fmt.Sprintf("nx-%x._domainkey.%s", w.random.Uint32(), z)
+		owner["nx"] = fmt.Sprintf("nx-%x._domainkey.%s", g.random.Uint32(), z)
 	}
 	switch kind {
 	case "active":
@@ -132,7 +132,7 @@ func (w *world) question(i int, kind string) string {
 	case "mx":
 		return owner["spf"] + " MX"
 	case "click":
-		if w.random.Float64() < 0.6 {
+		if g.random.Float64() < 0.6 {
 			return owner["click"] + " A"
 		}
 		return owner["click"] + " AAAA"
@@ -141,17 +141,17 @@ func (w *world) question(i int, kind string) string {
 }
 
 // scramble is the name with the case of every letter drawn (0x20 encoding).
-func (w *world) scramble(question string) string {
-	owner, t, _ := strings.Cut(question, " ")
+func (g *generator) randomizeCase(query string) string {
+	owner, qtype, _ := strings.Cut(query, " ")
 	b := []byte(owner)
-	mark := 0
+	start := 0
 	if strings.HasPrefix(owner, "nx-") {
-		mark = 3 // the load generator knows such names by it
+		start = 3 // the load generator knows such names by it
 	}
-	for i := mark; i < len(b); i++ {
-		if c := b[i] | 0x20; c >= 'a' && c <= 'z' && w.random.IntN(2) == 0 {
+	for i := start; i < len(b); i++ {
+		if c := b[i] | 0x20; c >= 'a' && c <= 'z' && g.random.IntN(2) == 0 {
 			b[i] ^= 0x20
 		}
 	}
-	return string(b) + " " + t
+	return string(b) + " " + qtype
 }
