@@ -12,8 +12,8 @@ import (
 	"authd/zone"
 )
 
-// export writes every zone as authd serves it, in the text of RFC 1035 section 5.
-// Names of the platform zone that belong to domains go into its file.
+// exportZones writes every zone that authd serves as a zone file (RFC 1035, section 5). Domains'
+// records below the platform zone go into that zone's file.
 func (g *generator) exportZones() error {
 	if err := os.MkdirAll(filepath.Join(g.dir, "zones", "d"), 0o755); err != nil {
 		return err
@@ -39,8 +39,8 @@ func (g *generator) exportZones() error {
 	return errors.Join(out.Flush(), f.Close())
 }
 
-// exportPlatform writes the head of the platform zone, as zone.RenderPlatform
-// makes it; bench/agree holds authd to it.
+// exportPlatformZone writes the platform zone's own records. They must match [zone.RenderPlatform],
+// which bench/agree verifies.
 func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 	p, ok := g.st.PlatformConfig().ZoneByApex(mustParseName(platformApex))
 	if !ok {
@@ -63,8 +63,8 @@ func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 	return nil
 }
 
-// exportZone writes the RRsets of a domain: its own zone into a file, what is in
-// the platform zone to platform.
+// exportDomain writes a domain's RRsets. Those in its delegated zone go to a file of their own, and
+// all others go to platform.
 func (g *generator) exportDomain(apex zone.Name, sets []zone.RRset, platform *bufio.Writer, delegated bool) error {
 	if !delegated {
 		for _, s := range sets {
@@ -78,7 +78,7 @@ func (g *generator) exportDomain(apex zone.Name, sets []zone.RRset, platform *bu
 	}
 	defer f.Close()
 	zoneOut := bufio.NewWriterSize(f, 8<<10)
-	// The SOA comes first: pdns and nsd want it there.
+	// PowerDNS and NSD require the SOA record to come first.
 	for _, wantSOA := range []bool{true, false} {
 		for _, s := range sets {
 			switch {

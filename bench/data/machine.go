@@ -22,32 +22,32 @@ import (
 	"authd/zone"
 )
 
-// Names and sizes of the world.
+// These constants describe the generated data set.
 const (
 	platformApex = "platform.test"
 	numTenants   = 1000
 	numPools     = 16
-	batchSize    = 128 // claims a log entry
+	batchSize    = 128 // domains added per log entry
 )
 
-// customer is what the questions need to know of a domain.
+// A domainInfo holds the data needed to generate queries for one domain.
 type domainInfo struct {
 	id        state.ID
-	selectors [2]string // of a delegated domain: active, standby
+	selectors [2]string // of the active key and the standby key
 }
 
-// world is the machine while it grows, as a cluster's leader would make it.
+// A generator builds the benchmark's state by applying the commands that a leader would propose.
 type generator struct {
 	options
 	st           state.State
-	initialState state.State // before the first domain
+	initialState state.State // the state before the first domain was added
 	logIndex     uint64
 	createdAt    int64
 	random       *rand.Rand
 	entropy      *rand.ChaCha8
 	keks         keys.KEKStore
 	pairSource   keys.PairSource
-	domains      []domainInfo // CNAME customers, then delegated domains
+	domains      []domainInfo // domains in CNAME mode, then delegated domains
 }
 
 func newGenerator(o options) (*generator, error) {
@@ -67,7 +67,7 @@ func newGenerator(o options) (*generator, error) {
 	return g, g.bootstrap(bytes.TrimSpace(token))
 }
 
-// found makes all that is there before the first domain.
+// bootstrap creates the settings, admin token, platform zone, pools and tenants.
 func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
@@ -108,7 +108,7 @@ func (g *generator) bootstrap(token []byte) error {
 func poolID(i int) string   { return fmt.Sprintf("pool%d", i%numPools) }
 func tenantID(i int) string { return fmt.Sprintf("tenant%d", i%numTenants) }
 
-// name parses a name that the program itself made.
+// mustParseName parses a generated domain name. It panics if the name is invalid.
 func mustParseName(text string) zone.Name {
 	n, err := zone.ParseName(text)
 	if err != nil {
@@ -117,7 +117,7 @@ func mustParseName(text string) zone.Name {
 	return n
 }
 
-// apply applies commands as one log entry; none may be refused.
+// apply applies commands as one log entry. It returns an error if any of them is rejected.
 func (g *generator) apply(commands []state.Command) error {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
@@ -134,8 +134,9 @@ func (g *generator) apply(commands []state.Command) error {
 	return nil
 }
 
-// populate claims every domain and confirms its standby, as the cluster would
-// have done within the minute: an idle cluster has nothing due.
+// addDomains adds every domain and confirms its standby key, as a real cluster would within a
+// minute, so that the nodes have no work due when they start. With -bare, it also rotates each
+// domain's key once.
 func (g *generator) addDomains() error {
 	g.initialState = g.st
 	total := g.numCNAME + g.numDelegated
@@ -166,7 +167,7 @@ func (g *generator) addDomains() error {
 			return err
 		}
 		if !g.bare {
-			continue // questions ask for the first two keys alone
+			continue // the query files cover only the first two keys
 		}
 		if err := g.apply(activations); err != nil {
 			return err
@@ -186,8 +187,9 @@ func (g *generator) addDomains() error {
 	return nil
 }
 
-// third publishes a third key: retired, active and standby, as most domains have
-// after their first rotation.
+// publishThirdKeyCommand returns the command that publishes a domain's third key. The domain then
+// has a retired, an active and a standby key, as most do after their first rotation. The key is
+// generated only with -bare.
 func (g *generator) publishThirdKeyCommand(add state.AddDomain) (state.StepKey, error) {
 	c := state.StepKey{Domain: add.ID, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}}
 	if !g.bare {
@@ -205,7 +207,8 @@ func (g *generator) publishThirdKeyCommand(add state.AddDomain) (state.StepKey, 
 	return c, err
 }
 
-// claim makes the i-th domain: CNAME customers come first.
+// newDomainCommand returns the command that adds the i'th domain, and appends the domain to
+// g.domains. Domains in CNAME mode come first.
 func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
 	c := state.AddDomain{Mode: zone.ModeCNAME, Tenant: tenantID(i), Pool: poolID(i)}
 	if _, err := io.ReadFull(g.entropy, c.ID[:]); err != nil {
@@ -241,7 +244,8 @@ func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
 
 func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
-// key seals a pair of the lab for its place, as a node would.
+// newSealedKey takes a fake key pair from the lab source and seals it for the given domain, key ID
+// and selector, as a node would.
 func (g *generator) newSealedKey(domainID state.ID, id uint32, selector string) (keys.Material, error) {
 	p, err := g.pairSource.TakePair(context.Background(), keys.RSA2048)
 	if err != nil {

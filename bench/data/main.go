@@ -1,16 +1,16 @@
 //go:build lab
 
-// Command data makes what the comparison in bench serves and asks: a cluster's
-// state with a platform zone, CNAME customers and delegated zones, made by the
-// replicated machine itself; from it a snapshot for each node of an authd
-// cluster, and every zone with its real content as zone files for the peers,
-// their configurations, and the questions.
+// Command data generates the input for the name server benchmarks. It uses authd's state machine to
+// build a state with a platform zone, domains in CNAME mode and delegated domains. From that state
+// it writes a snapshot for each node of an authd cluster, equivalent zone files and configurations
+// for the other name servers, and the query files.
 //
-// Keys are of the lab: of production size, sealed as real ones are, unable to
-// sign. Only a build with the tag lab can make them; what is measured is the
-// shipping binary, which opens the snapshots.
+// The DKIM keys are fakes: they have production size and are sealed like real keys, but cannot
+// sign. Generating them requires the lab build tag. The benchmarks measure the release binary,
+// which only loads the snapshots.
 //
-// It does not start or ask anything: bench/run does. Read machine.go next.
+// The command starts no servers and sends no queries; bench/run does that. Read the generator type
+// first.
 package main
 
 import (
@@ -22,16 +22,16 @@ import (
 	"time"
 )
 
-// options are what the flags set.
+// options holds the command-line flags.
 type options struct {
-	dir          string // where everything goes
-	clusterDir   string // directory of a stopped `authd dev`, for its key and members
+	dir          string // output directory
+	clusterDir   string // data directory of a stopped "authd dev", for its KEK and members
 	numCNAME     int
 	numDelegated int
 	numQueries   int
 	seed         uint64
-	bare         bool   // only the snapshots, and some names to ask for
-	laggingNode  string // this node gets the state before the first domain
+	bare         bool   // write only the snapshots and a sample of names
+	laggingNode  string // ID of a node that gets the state without any domains
 }
 
 func main() {
@@ -81,7 +81,7 @@ func run(o options) (err error) {
 	return nil
 }
 
-// files writes what is read besides the snapshots.
+// writeAuxiliaryFiles writes all output other than the snapshots.
 func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 	if g.bare {
 		return g.writeSampleNames()
@@ -97,8 +97,8 @@ func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 	return g.writeServerConfigs()
 }
 
-// names writes one name with a DKIM record and one ID a line, of customers
-// from all over the state.
+// writeSampleNames writes the file "names", which samples 1,000 domains evenly. Each line holds the
+// name of a DKIM record and the domain's ID.
 func (g *generator) writeSampleNames() error {
 	var b strings.Builder
 	for i := range 1000 {

@@ -9,9 +9,9 @@ import (
 	"text/template"
 )
 
-// configure writes the peers' configurations, all with the same zones, the same
-// number of workers (which bench/run fills in), minimal responses where that is not the default, no rate
-// limiting and no query log. bench/run knows the ports.
+// writeServerConfigs writes configuration templates for the other name servers. All have the same
+// zones, the same number of workers (which bench/run fills in), minimal responses, no rate limiting
+// and no query log. The ports must match those in bench/run.
 func (g *generator) writeServerConfigs() error {
 	zones := make([]string, g.numDelegated)
 	for i := range zones {

@@ -13,18 +13,18 @@ import (
 	"strings"
 )
 
-// mix is the mail mix in percent: what receivers of a platform's mail ask.
+// queryMix is the distribution of the queries that receivers of a platform's mail send.
 var queryMix = [...]struct {
 	kind    string
 	percent int
 }{{"dkim", 45}, {"spf", 25}, {"mx", 15}, {"click", 10}, {"dmarc", 3}, {"nx", 2}}
 
-// activeShare is how much of the DKIM questions is for the active key; the rest
-// is for the standby, as for the retired key after a rotation.
+// activeKeyFraction is the fraction of DKIM queries that ask for the active key. The rest ask for
+// the standby key, which stands in for the retired key after a rotation.
 const activeKeyFraction = 0.8
 
-// ask writes the question files, a line "name TYPE" each. A name that begins
-// with nx- does not exist, any other has what is asked for.
+// writeQueryFiles writes one query file per workload. Each line has the form "name TYPE". Names
+// that begin with "nx-" do not exist, and all others have records of the given type.
 func (g *generator) writeQueryFiles() error {
 	if err := os.MkdirAll(filepath.Join(g.dir, "q"), 0o755); err != nil {
 		return err
@@ -41,7 +41,7 @@ func (g *generator) writeQueryFiles() error {
 		{"zipf", func() string { return g.queryLine(zipfian(), g.randomQueryKind()) }},
 		{"txt", func() string { return g.queryLine(uniform(), "active") }},
 		{"case", func() string { return g.randomizeCase(g.queryLine(uniform(), g.randomQueryKind())) }},
-		// A random-subdomain flood of one tenant's zone.
+		// This workload is a random-subdomain attack on one tenant's zone.
 		{"nx", func() string { return fmt.Sprintf("nx-%x.%s A", g.random.Uint64(), victim) }},
 		{"cname", func() string { return g.queryLine(g.random.IntN(g.numCNAME), g.randomQueryKind()) }},
 		{"deleg", func() string { return g.queryLine(g.numCNAME+g.random.IntN(g.numDelegated), g.randomQueryKind()) }},
@@ -51,7 +51,7 @@ func (g *generator) writeQueryFiles() error {
 			return err
 		}
 	}
-	// The first and last domain of each mode: these answer once all is loaded.
+	// A server has finished loading once it answers for the first and last domain of each mode.
 	boundaries := []int{0, g.numCNAME - 1, g.numCNAME, total - 1}
 	pos := 0
 	return g.writeQueryFile("ready", len(boundaries), func() string {
@@ -77,7 +77,7 @@ func (g *generator) writeQueryFile(name string, count int, next func() string) e
 	return errors.Join(out.Flush(), f.Close())
 }
 
-// kind draws from the mix.
+// randomQueryKind returns a kind of query, drawn according to queryMix.
 func (g *generator) randomQueryKind() string {
 	n := g.random.IntN(100)
 	for _, m := range queryMix {
@@ -88,7 +88,8 @@ func (g *generator) randomQueryKind() string {
 	panic("the mix is not 100 percent")
 }
 
-// zipf draws customers with frequencies 1/rank; who has which rank is drawn, too.
+// newZipfSampler returns a function that draws domain indexes with a probability proportional to
+// 1/rank. Ranks are assigned at random.
 func (g *generator) newZipfSampler(total int) func() int {
 	byRank := g.random.Perm(total)
 	cumulative := make([]float64, total)
@@ -103,7 +104,7 @@ func (g *generator) newZipfSampler(total int) func() int {
 	}
 }
 
-// question is one about customer i.
+// queryLine returns a query of the given kind for the i'th domain, in the form "name TYPE".
 func (g *generator) queryLine(i int, kind string) string {
 	c := &g.domains[i]
 	selector := c.selectors[0]
@@ -140,13 +141,13 @@ func (g *generator) queryLine(i int, kind string) string {
 	return owner[kind] + " TXT"
 }
 
-// scramble is the name with the case of every letter drawn (0x20 encoding).
+// randomizeCase randomizes the case of each letter in the query's name (0x20 encoding).
 func (g *generator) randomizeCase(query string) string {
 	owner, qtype, _ := strings.Cut(query, " ")
 	b := []byte(owner)
 	start := 0
 	if strings.HasPrefix(owner, "nx-") {
-		start = 3 // the load generator knows such names by it
+		start = 3 // the load generator recognizes nonexistent names by this prefix
 	}
 	for i := start; i < len(b); i++ {
 		if c := b[i] | 0x20; c >= 'a' && c <= 'z' && g.random.IntN(2) == 0 {

@@ -17,9 +17,8 @@ import (
 	"authd/cluster/state"
 )
 
-// snapshot puts the machine into every node of the cluster as the only thing
-// that its disk holds: a snapshot of Raft's. The nodes start from it as they
-// would after a night, with no log to replay.
+// installSnapshots replaces the Raft data of every node with a snapshot of the generated state, so
+// that the nodes start with no log to replay.
 func (g *generator) installSnapshots() error {
 	nodes, err := g.readMembers()
 	if err != nil {
@@ -53,7 +52,7 @@ func writeRaftSnapshot(dir string, st state.State, members raft.Configuration) e
 		return err
 	}
 	const term = 1
-	_, encoder := raft.NewInmemTransport("") // only writes the members down
+	_, encoder := raft.NewInmemTransport("") // used only to encode the members
 	sink, err := store.Create(raft.SnapshotVersionMax, st.Index(), term, members, 1, encoder)
 	if err != nil {
 		return err
@@ -64,13 +63,13 @@ func writeRaftSnapshot(dir string, st state.State, members raft.Configuration) e
 	return sink.Close()
 }
 
-// member is a node of the cluster.
+// A member is the ID and peer address of a cluster node.
 type member struct{ id, addr string }
 
-// linkListen finds the address of the node link in a node's file.
+// peerListenRE matches the peer listen address in a node's configuration file.
 var peerListenRE = regexp.MustCompile(`(?s)\[link\][^\[]*?\nlisten\s*=\s*"([^"]+)"`)
 
-// nodes reads the nodes' names and links from their files.
+// readMembers reads the nodes' IDs and peer addresses from their configuration files.
 func (g *generator) readMembers() ([]member, error) {
 	files, err := filepath.Glob(filepath.Join(g.clusterDir, "node-*.toml"))
 	if err != nil {
