@@ -30,7 +30,7 @@ func (g *generator) exportZones() error {
 	for d := range g.st.Domains([16]byte{}) {
 		sets := g.st.ServedRRsets(d)
 		if len(sets) == 0 {
-			return fmt.Errorf("%s: nothing is served", d.Name)
+			return fmt.Errorf("%s: no records to serve", d.Name)
 		}
 		if err := g.exportDomain(d.Name, sets, out, d.Mode == zone.ModeDelegated); err != nil {
 			return err

@@ -127,7 +127,7 @@ func (g *generator) apply(commands []state.Command) error {
 	next, results, _ := g.st.Apply(g.logIndex, entries)
 	for i, r := range results {
 		if r.Rejection != nil {
-			return fmt.Errorf("%T refused: %w", commands[i], r.Rejection)
+			return fmt.Errorf("%T rejected: %w", commands[i], r.Rejection)
 		}
 	}
 	g.st = next

@@ -36,14 +36,14 @@ type options struct {
 
 func main() {
 	var o options
-	flag.StringVar(&o.dir, "dir", "", "directory to fill")
+	flag.StringVar(&o.dir, "dir", "", "output directory")
 	flag.StringVar(&o.clusterDir, "cluster", "", "directory of a stopped authd dev, whose nodes get the snapshot (default DIR/authd)")
-	flag.IntVar(&o.numCNAME, "n", 100_000, "CNAME customers")
-	flag.IntVar(&o.numDelegated, "m", 10_000, "delegated zones")
-	flag.IntVar(&o.numQueries, "q", 1_000_000, "questions a file")
-	flag.Uint64Var(&o.seed, "seed", 1, "of all that is drawn")
-	flag.BoolVar(&o.bare, "bare", false, "write only the snapshots, and names to ask for to DIR/names: no zone files, no questions")
-	flag.StringVar(&o.laggingNode, "behind", "", "give this node the state before the first domain, so that it is sent a snapshot")
+	flag.IntVar(&o.numCNAME, "n", 100_000, "number of domains in CNAME mode")
+	flag.IntVar(&o.numDelegated, "m", 10_000, "number of delegated zones")
+	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries per file")
+	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
+	flag.BoolVar(&o.bare, "bare", false, "write only the snapshots and a sample of names (DIR/names), without zone files or queries")
+	flag.StringVar(&o.laggingNode, "behind", "", "give this node the state without domains, so that the leader sends it a snapshot")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, "data:", err)
@@ -53,7 +53,7 @@ func main() {
 
 func run(o options) (err error) {
 	if o.dir == "" || o.numCNAME < 1 || o.numDelegated < 1 || o.numQueries < 1 {
-		return fmt.Errorf("-dir is missing, or a number is below 1")
+		return fmt.Errorf("-dir is required, and -n, -m and -q must be at least 1")
 	}
 	if o.dir, err = filepath.Abs(o.dir); err != nil {
 		return err
@@ -70,7 +70,7 @@ func run(o options) (err error) {
 	if err := g.addDomains(); err != nil {
 		return err
 	}
-	logProgress(fmt.Sprintf("machine of %d domains", g.st.DomainCount()))
+	logProgress(fmt.Sprintf("state with %d domains", g.st.DomainCount()))
 	if err := g.writeAuxiliaryFiles(logProgress); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 	if err := g.writeQueryFiles(); err != nil {
 		return err
 	}
-	logProgress("questions")
+	logProgress("queries")
 	return g.writeServerConfigs()
 }
 

@@ -8,6 +8,6 @@ import (
 )
 
 func main() {
-	fmt.Fprintln(os.Stderr, "this needs the clock of a lab build: go run -tags lab ./bench/data")
+	fmt.Fprintln(os.Stderr, "data: the lab build tag is required: go run -tags lab ./bench/data")
 	os.Exit(1)
 }

@@ -85,7 +85,7 @@ func (g *generator) randomQueryKind() string {
 			return m.kind
 		}
 	}
-	panic("the mix is not 100 percent")
+	panic("queryMix does not add up to 100 percent")
 }
 
 // newZipfSampler returns a function that draws domain indexes with a probability proportional to

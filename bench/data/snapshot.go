@@ -40,7 +40,7 @@ func (g *generator) installSnapshots() error {
 			st = g.initialState
 		}
 		if err := writeRaftSnapshot(dir, st, members); err != nil {
-			return fmt.Errorf("snapshot of %s: %w", n.id, err)
+			return fmt.Errorf("write snapshot for %s: %w", n.id, err)
 		}
 	}
 	return nil
@@ -83,7 +83,7 @@ func (g *generator) readMembers() ([]member, error) {
 		}
 		match := peerListenRE.FindSubmatch(text)
 		if match == nil {
-			return nil, fmt.Errorf("%s has no listen in [link]", file)
+			return nil, fmt.Errorf("%s: missing listen in [link]", file)
 		}
 		id := strings.TrimSuffix(filepath.Base(file), ".toml")
 		list = append(list, member{id, string(match[1])})
