@@ -18,26 +18,26 @@ import (
 )
 
 // records holds RRsets by owner name, in lower case, and type.
-type records map[dns.Question][]dns.RR
+type recordMap map[dns.Question][]dns.RR
 
 func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: miekg ADDRESS DIRECTORY")
 	}
-	all := make(records)
+	records := make(recordMap)
 	err := filepath.WalkDir(os.Args[2], func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".zone" {
 			return err
 		}
-		return all.load(path)
+		return records.loadZoneFile(path)
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	log.Fatal(dns.ListenAndServe(os.Args[1], "udp", all))
+	log.Fatal(dns.ListenAndServe(os.Args[1], "udp", records))
 }
 
-func (all records) load(path string) error {
+func (records recordMap) loadZoneFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -50,24 +50,24 @@ func (all records) load(path string) error {
 			h.Ttl = min(h.Ttl, soa.Minttl) // It appears only in negative answers.
 		}
 		q := dns.Question{Name: h.Name, Qtype: h.Rrtype, Qclass: h.Class}
-		all[q] = append(all[q], rr)
+		records[q] = append(records[q], rr)
 	}
 	return parser.Err()
 }
 
 // ServeDNS answers with the RRset that was asked for, or else with NXDOMAIN.
-func (all records) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+func (records recordMap) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	q := query.Question[0] // The server has rejected messages without exactly one question.
 	q.Name = strings.ToLower(q.Name)
 	reply := new(dns.Msg).SetReply(query)
 	reply.Authoritative = true
 	reply.Compress = true
-	reply.Answer = all[q]
+	reply.Answer = records[q]
 	if reply.Answer == nil {
 		reply.Rcode = dns.RcodeNameError
 		q.Qtype = dns.TypeSOA
 		for ; reply.Ns == nil && q.Name != ""; _, q.Name, _ = strings.Cut(q.Name, ".") {
-			reply.Ns = all[q]
+			reply.Ns = records[q]
 		}
 	}
 	if query.IsEdns0() != nil {
