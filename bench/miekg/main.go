@@ -17,7 +17,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// records holds RRsets by owner name, in lower case, and type.
+// A recordMap holds RRsets, keyed by lower-case owner name and type.
 type recordMap map[dns.Question][]dns.RR
 
 func main() {
@@ -47,7 +47,7 @@ func (records recordMap) loadZoneFile(path string) error {
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
 		h := rr.Header()
 		if soa, ok := rr.(*dns.SOA); ok {
-			h.Ttl = min(h.Ttl, soa.Minttl) // It appears only in negative answers.
+			h.Ttl = min(h.Ttl, soa.Minttl) // the SOA is only used in negative answers
 		}
 		q := dns.Question{Name: h.Name, Qtype: h.Rrtype, Qclass: h.Class}
 		records[q] = append(records[q], rr)
@@ -55,7 +55,7 @@ func (records recordMap) loadZoneFile(path string) error {
 	return parser.Err()
 }
 
-// ServeDNS answers with the RRset that was asked for, or else with NXDOMAIN.
+// ServeDNS replies with the requested RRset, or with NXDOMAIN if there is none.
 func (records recordMap) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	q := query.Question[0] // The server has rejected messages without exactly one question.
 	q.Name = strings.ToLower(q.Name)
