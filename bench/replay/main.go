@@ -38,12 +38,12 @@ func main() {
 	}
 }
 
-func run(snapshot, questions, profile string, rounds int) error {
-	tree, err := load(snapshot)
+func run(snapshot, queryFile, profile string, rounds int) error {
+	index, err := loadIndex(snapshot)
 	if err != nil {
 		return err
 	}
-	messages, err := read(questions)
+	messages, err := readQueries(queryFile)
 	if err != nil {
 		return err
 	}
@@ -60,19 +60,19 @@ func run(snapshot, questions, profile string, rounds int) error {
 		defer pprof.StopCPUProfile()
 	}
 	runtime.LockOSThread()
-	responder := zone.NewResponder(tree, "node-1")
+	responder := zone.NewResponder(index, "node-1")
 	for range rounds {
 		size := 0
-		before := cpu()
-		size += answer(responder, messages)
-		spent := cpu() - before
-		fmt.Printf("%d ns a query, %d bytes\n", int(spent)/len(messages), size/len(messages))
+		before := threadCPUTime()
+		size += answerAll(responder, messages)
+		elapsed := threadCPUTime() - before
+		fmt.Printf("%d ns a query, %d bytes\n", int(elapsed)/len(messages), size/len(messages))
 	}
 	return nil
 }
 
 // answer answers all messages in batches, as a worker does.
-func answer(r *zone.Responder, messages [][]byte) (size int) {
+func answerAll(r *zone.Responder, messages [][]byte) (size int) {
 	var buffers [64][zone.MaxUDPSize]byte
 	for len(messages) > 0 {
 		batch := messages[:min(64, len(messages))]
@@ -86,35 +86,35 @@ func answer(r *zone.Responder, messages [][]byte) (size int) {
 	return size
 }
 
-func cpu() time.Duration {
+func threadCPUTime() time.Duration {
 	var r syscall.Rusage
-	const thread = 1 // RUSAGE_THREAD
-	if err := syscall.Getrusage(thread, &r); err != nil {
+	const rusageThread = 1 // RUSAGE_THREAD
+	if err := syscall.Getrusage(rusageThread, &r); err != nil {
 		return 0
 	}
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-func load(snapshot string) (*zone.Index, error) {
+func loadIndex(snapshot string) (*zone.Index, error) {
 	f, err := os.Open(snapshot)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	m, err := state.LoadSnapshot(bufio.NewReaderSize(f, 1<<20), state.State{})
+	st, err := state.LoadSnapshot(bufio.NewReaderSize(f, 1<<20), state.State{})
 	if err != nil {
 		return nil, err
 	}
-	fmt.Printf("%d domains\n", m.DomainCount())
-	tree := zone.NewIndex()
-	e := tree.Edit()
-	m.PublishAll(e)
+	fmt.Printf("%d domains\n", st.DomainCount())
+	index := zone.NewIndex()
+	e := index.Edit()
+	st.PublishAll(e)
 	e.Commit()
-	return tree, nil
+	return index, nil
 }
 
 // read packs every question as a receiver's resolver asks it.
-func read(file string) ([][]byte, error) {
+func readQueries(file string) ([][]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -123,9 +123,9 @@ func read(file string) ([][]byte, error) {
 	var messages [][]byte
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
-		name, kind, _ := strings.Cut(lines.Text(), " ")
+		name, qtype, _ := strings.Cut(lines.Text(), " ")
 		m := new(dns.Msg)
-		m.SetQuestion(name+".", dns.StringToType[kind])
+		m.SetQuestion(name+".", dns.StringToType[qtype])
 		m.RecursionDesired = false
 		m.SetEdns0(1232, false)
 		wire, err := m.Pack()
