@@ -1,7 +1,7 @@
-// Command replay answers the questions of a file from a snapshot in one thread,
-// without sockets: what a query costs before and after the kernel's share, and
-// with -profile where. The memory behaves as in a server; the data of a whole
-// cluster lie in it, and questions come in the order of the file.
+// Command replay measures the CPU cost of a query without the kernel's share. It loads a snapshot
+// and answers the queries of a file in order, on one thread and without sockets. Because it holds
+// the data of a whole cluster, its memory access pattern is that of a real server. With -profile,
+// it writes a CPU profile.
 //
 //	replay [-profile FILE] [-rounds N] SNAPSHOT QUESTIONS
 package main
@@ -71,7 +71,8 @@ func run(snapshot, queryFile, profile string, rounds int) error {
 	return nil
 }
 
-// answer answers all messages in batches, as a worker does.
+// answerAll answers the messages in batches, as a UDP worker does, and returns the total size of
+// the replies.
 func answerAll(r *zone.Responder, messages [][]byte) (size int) {
 	var buffers [64][zone.MaxUDPSize]byte
 	for len(messages) > 0 {
@@ -88,7 +89,7 @@ func answerAll(r *zone.Responder, messages [][]byte) (size int) {
 
 func threadCPUTime() time.Duration {
 	var r syscall.Rusage
-	const rusageThread = 1 // RUSAGE_THREAD
+	const rusageThread = 1
 	if err := syscall.Getrusage(rusageThread, &r); err != nil {
 		return 0
 	}
@@ -113,7 +114,8 @@ func loadIndex(snapshot string) (*zone.Index, error) {
 	return index, nil
 }
 
-// read packs every question as a receiver's resolver asks it.
+// readQueries returns the queries of a file in wire format, as a mail receiver's resolver would
+// send them.
 func readQueries(file string) ([][]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
