@@ -25,8 +25,8 @@ import (
 )
 
 func main() {
-	profile := flag.String("profile", "", "file for a CPU profile")
-	rounds := flag.Int("rounds", 4, "how often the file is gone through; the first warms up")
+	profile := flag.String("profile", "", "write a CPU profile to this file")
+	rounds := flag.Int("rounds", 4, "number of passes over the file; the first is a warm-up")
 	flag.Parse()
 	if flag.NArg() != 2 {
 		fmt.Fprintln(os.Stderr, "usage: replay [-profile FILE] [-rounds N] SNAPSHOT QUESTIONS")
@@ -66,7 +66,7 @@ func run(snapshot, queryFile, profile string, rounds int) error {
 		before := threadCPUTime()
 		size += answerAll(responder, messages)
 		elapsed := threadCPUTime() - before
-		fmt.Printf("%d ns a query, %d bytes\n", int(elapsed)/len(messages), size/len(messages))
+		fmt.Printf("%d ns per query, %d bytes\n", int(elapsed)/len(messages), size/len(messages))
 	}
 	return nil
 }
