@@ -20,27 +20,27 @@ import (
 )
 
 const (
-	authdDNS = 5520 // node i listens on authdDNS + i
-	authdAPI = 8520
+	authdDNSBasePort = 5520 // node i listens on authdDNS + i
+	authdAPIBasePort = 8520
 )
 
 // client asks an HTTP API over connections that are kept, one for each request under
 // way. It has no more parts than that: it shares the processors with what it measures.
-type client struct {
+type httpClient struct {
 	host   string
 	header string // of every request
-	free   chan *connection
+	idle   chan *httpConn
 }
 
 // connection is one that is kept.
-type connection struct {
+type httpConn struct {
 	net.Conn
-	read *bufio.Reader
-	send []byte
+	reader  *bufio.Reader
+	sendBuf []byte
 }
 
-func newClient(base string, clients int, header http.Header) *client {
-	c := &client{host: strings.TrimPrefix(base, "http://"), free: make(chan *connection, clients)}
+func newHTTPClient(base string, clients int, header http.Header) *httpClient {
+	c := &httpClient{host: strings.TrimPrefix(base, "http://"), idle: make(chan *httpConn, clients)}
 	lines := []string{"Host: " + c.host, "Content-Type: application/json"}
 	for name := range header {
 		lines = append(lines, name+": "+header.Get(name))
@@ -49,47 +49,47 @@ func newClient(base string, clients int, header http.Header) *client {
 	return c
 }
 
-func (c *client) connection() (*connection, error) {
+func (c *httpClient) getConn() (*httpConn, error) {
 	select {
-	case kept := <-c.free:
-		return kept, nil
+	case conn := <-c.idle:
+		return conn, nil
 	default:
 	}
 	conn, err := net.Dial("tcp", c.host)
 	if err != nil {
 		return nil, err
 	}
-	return &connection{Conn: conn, read: bufio.NewReader(conn)}, nil
+	return &httpConn{Conn: conn, reader: bufio.NewReader(conn)}, nil
 }
 
 // keep takes a connection back, where there is room for it.
-func (c *client) keep(conn *connection) bool {
+func (c *httpClient) putIdleConn(conn *httpConn) bool {
 	select {
-	case c.free <- conn:
+	case c.idle <- conn:
 		return true
 	default:
 		return false
 	}
 }
 
-func (c *client) call(method, path string, body any, reply any) error {
-	var send []byte
+func (c *httpClient) call(method, path string, body any, reply any) error {
+	var payload []byte
 	if body != nil {
 		var err error
-		if send, err = json.Marshal(body); err != nil {
+		if payload, err = json.Marshal(body); err != nil {
 			return err
 		}
 	}
-	conn, err := c.connection()
+	conn, err := c.getConn()
 	if err != nil {
 		return err
 	}
-	r, data, err := conn.ask(method, path, c.header, send)
+	r, data, err := conn.roundTrip(method, path, c.header, payload)
 	if err != nil {
 		conn.Close()
 		return fmt.Errorf("%s %s: %w", method, path, err)
 	}
-	if r.Close || !c.keep(conn) {
+	if r.Close || !c.putIdleConn(conn) {
 		conn.Close()
 	}
 	if r.StatusCode >= 300 {
@@ -102,16 +102,16 @@ func (c *client) call(method, path string, body any, reply any) error {
 }
 
 // ask is one request and its reply.
-func (c *connection) ask(method, path, header string, body []byte) (r *http.Response, data []byte, err error) {
-	c.send = fmt.Appendf(c.send[:0], "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n", method, path, header, len(body))
-	c.send = append(c.send, body...)
+func (c *httpConn) roundTrip(method, path, header string, body []byte) (r *http.Response, data []byte, err error) {
+	c.sendBuf = fmt.Appendf(c.sendBuf[:0], "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n", method, path, header, len(body))
+	c.sendBuf = append(c.sendBuf, body...)
 	if err := c.SetDeadline(time.Now().Add(30 * time.Second)); err != nil {
 		return nil, nil, err
 	}
-	if _, err := c.Write(c.send); err != nil {
+	if _, err := c.Write(c.sendBuf); err != nil {
 		return nil, nil, err
 	}
-	if r, err = http.ReadResponse(c.read, nil); err != nil {
+	if r, err = http.ReadResponse(c.reader, nil); err != nil {
 		return nil, nil, err
 	}
 	defer r.Body.Close()
@@ -120,13 +120,13 @@ func (c *connection) ask(method, path, header string, body []byte) (r *http.Resp
 }
 
 // authd measures a cluster of three nodes.
-func (b *bench) authd() error {
+func (b *benchmark) measureAuthd() error {
 	dir := filepath.Join(b.dir, "authd")
-	p, err := b.dev(dir)
-	if err == nil && b.domains > 0 {
+	p, err := b.startDevCluster(dir)
+	if err == nil && b.numDomains > 0 {
 		p.stop()
-		if err = b.populate(dir); err == nil {
-			p, err = b.dev(dir)
+		if err = b.preloadDomains(dir); err == nil {
+			p, err = b.startDevCluster(dir)
 		}
 	}
 	if err != nil {
@@ -138,44 +138,44 @@ func (b *bench) authd() error {
 		return err
 	}
 	header := http.Header{"Authorization": {"Bearer " + strings.TrimSpace(string(token))}}
-	node := newClient(fmt.Sprintf("http://127.0.0.1:%d", authdAPI+1), 1, header)
+	node := newHTTPClient(fmt.Sprintf("http://127.0.0.1:%d", authdAPIBasePort+1), 1, header)
 	var cluster struct {
 		Leader string `json:"leader"`
 	}
 	if err := node.call("GET", "/v1/cluster", nil, &cluster); err != nil {
 		return err
 	}
-	leader := fmt.Sprintf("http://127.0.0.1:%d", authdAPI+int(cluster.Leader[len(cluster.Leader)-1]-'0'))
-	c := newClient(leader, 64, header)
-	if err := prepare(c); err != nil {
+	leader := fmt.Sprintf("http://127.0.0.1:%d", authdAPIBasePort+int(cluster.Leader[len(cluster.Leader)-1]-'0'))
+	c := newHTTPClient(leader, 64, header)
+	if err := createPoolAndTenant(c); err != nil {
 		return err
 	}
-	if err := b.imported(leader, strings.TrimSpace(string(token))); err != nil {
+	if err := b.measureImport(leader, strings.TrimSpace(string(token))); err != nil {
 		return err
 	}
 	for _, clients := range []int{1, 8, 64} {
-		if err := b.drive("authd record", clients, func(_ int, n uint64) error { return putRecord(c, b.imports, n, fmt.Sprint(n)) }); err != nil {
+		if err := b.measureChanges("authd record", clients, func(_ int, n uint64) error { return putRecord(c, b.numImports, n, fmt.Sprint(n)) }); err != nil {
 			return err
 		}
 	}
-	if err := b.drive("authd domain", 64, func(_ int, n uint64) error {
+	if err := b.measureChanges("authd domain", 64, func(_ int, n uint64) error {
 		return c.call("POST", "/v1/domains", map[string]any{"tenant": "acme",
 			"domain": fmt.Sprintf("send.added%d.example", n), "mode": "delegated", "pool": "default"}, nil)
 	}); err != nil {
 		return err
 	}
-	return b.visible(c)
+	return b.measureVisibility(c)
 }
 
 // dev starts three nodes and waits until they are ready.
-func (b *bench) dev(dir string) (*process, error) {
-	log := filepath.Join(b.dir, "authd.log")
-	p, err := start(log, b.binary, "dev", "--empty", "--data", dir, "--dns-port", fmt.Sprint(authdDNS+1), "--api-port", fmt.Sprint(authdAPI+1))
+func (b *benchmark) startDevCluster(dir string) (*process, error) {
+	logPath := filepath.Join(b.dir, "authd.log")
+	p, err := startProcess(logPath, b.authdBinary, "dev", "--empty", "--data", dir, "--dns-port", fmt.Sprint(authdDNSBasePort+1), "--api-port", fmt.Sprint(authdAPIBasePort+1))
 	if err != nil {
 		return nil, err
 	}
-	err = until("authd dev says ready", 5*time.Minute, func() error {
-		text, _ := os.ReadFile(log)
+	err = waitFor("authd dev says ready", 5*time.Minute, func() error {
+		text, _ := os.ReadFile(logPath)
 		if !strings.Contains(string(text), "\nready\n") {
 			return fmt.Errorf("%s", text)
 		}
@@ -189,20 +189,20 @@ func (b *bench) dev(dir string) (*process, error) {
 }
 
 // populate gives the nodes that were stopped the domains that are there from the start.
-func (b *bench) populate(dir string) error {
-	fleet, err := b.folder("fleet")
+func (b *benchmark) preloadDomains(dir string) error {
+	outDir, err := b.makeSubdir("fleet")
 	if err != nil {
 		return err
 	}
-	out, err := exec.Command(b.data, "-bare", "-dir", fleet, "-cluster", dir,
-		"-n", fmt.Sprint(b.domains*7/10), "-m", fmt.Sprint(b.domains-b.domains*7/10)).CombinedOutput()
+	out, err := exec.Command(b.dataBinary, "-bare", "-dir", outDir, "-cluster", dir,
+		"-n", fmt.Sprint(b.numDomains*7/10), "-m", fmt.Sprint(b.numDomains-b.numDomains*7/10)).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("making %d domains: %w: %s", b.domains, err, out)
+		return fmt.Errorf("making %d domains: %w: %s", b.numDomains, err, out)
 	}
 	return nil
 }
 
-func prepare(c *client) error {
+func createPoolAndTenant(c *httpClient) error {
 	for _, step := range []struct {
 		method, path, body string
 	}{
@@ -218,79 +218,79 @@ func prepare(c *client) error {
 }
 
 // imported imports customers with the command line, as an operator would.
-func (b *bench) imported(addr, token string) error {
+func (b *benchmark) measureImport(addr, token string) error {
 	file := filepath.Join(b.dir, "customers.csv")
 	var text strings.Builder
 	text.WriteString("tenant,domain,mode,pool\n")
-	for i := range b.imports {
+	for i := range b.numImports {
 		fmt.Fprintf(&text, "acme,send.customer%d.example,delegated,default\n", i)
 	}
 	if err := os.WriteFile(file, []byte(text.String()), 0o600); err != nil {
 		return err
 	}
-	spent, began := processors(), time.Now()
-	command := exec.Command(b.binary, "domain", "import", file, "--addr", addr)
+	cpuBefore, startTime := descendantCPUTime(), time.Now()
+	command := exec.Command(b.authdBinary, "domain", "import", file, "--addr", addr)
 	command.Env = append(os.Environ(), "AUTHD_TOKEN="+token)
 	out, err := command.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("import: %w: %s", err, out)
 	}
-	elapsed := time.Since(began)
-	rate := float64(b.imports) / elapsed.Seconds()
+	elapsed := time.Since(startTime)
+	rate := float64(b.numImports) / elapsed.Seconds()
 	b.rates["authd import"] = rate
-	fmt.Printf("| authd import of %d, checked first | 1 | %.0f | | | %.0f | 0 |\n", b.imports, rate, each(processors()-spent, b.imports))
+	fmt.Printf("| authd import of %d, checked first | 1 | %.0f | | | %.0f | 0 |\n", b.numImports, rate, microsecondsPerChange(descendantCPUTime()-cpuBefore, b.numImports))
 	return nil
 }
 
 // putRecord sets a TXT record as long as a DKIM key.
-func putRecord(c *client, domains int, n uint64, mark string) error {
+func putRecord(c *httpClient, domains int, n uint64, marker string) error {
 	domain := fmt.Sprintf("send.customer%d.example", n*7919%uint64(domains))
-	value := fmt.Sprintf("%q %q", strings.Repeat("k", 255), strings.Repeat("k", 139)+"."+mark)
+	value := fmt.Sprintf("%q %q", strings.Repeat("k", 255), strings.Repeat("k", 139)+"."+marker)
 	return c.call("PUT", "/v1/domains/"+domain+"/records/note/TXT", map[string]any{"ttl": 300, "values": []string{value}}, nil)
 }
 
 // visible changes records at a tenth of the rate that 64 clients reached, and asks
 // all three nodes until each has the new one.
-func (b *bench) visible(c *client) error {
+func (b *benchmark) measureVisibility(c *httpClient) error {
 	rate := b.rates["authd record, 64"] / 10
 	var (
-		mu     sync.Mutex
-		took   []time.Duration
-		failed []error
-		wg     sync.WaitGroup
+		mu        sync.Mutex
+		latencies []time.Duration
+		failures  []error
+		wg        sync.WaitGroup
 	)
-	spent, began := processors(), time.Now()
-	pace := time.NewTicker(time.Duration(float64(time.Second) / rate))
-	defer pace.Stop()
+	cpuBefore, startTime := descendantCPUTime(), time.Now()
+	ticker := time.NewTicker(time.Duration(float64(time.Second) / rate))
+	defer ticker.Stop()
 	count := uint64(0)
-	for ; time.Since(began) < b.seconds; count++ {
-		<-pace.C
-		n, mark := count, fmt.Sprintf("%x", rand.Uint64())
+	for ; time.Since(startTime) < b.duration; count++ {
+		<-ticker.C
+		n, marker := count, fmt.Sprintf("%x", rand.Uint64())
 		wg.Go(func() {
-			at := time.Now()
-			err := putRecord(c, b.imports, n, mark)
+			sentAt := time.Now()
+			err := putRecord(c, b.numImports, n, marker)
 			for node := 1; err == nil && node <= 3; node++ {
-				err = shows(authdDNS+node, fmt.Sprintf("note.send.customer%d.example.", n*7919%uint64(b.imports)), mark)
+				err = waitForTXT(authdDNSBasePort+node, fmt.Sprintf("note.send.customer%d.example.", n*7919%uint64(b.numImports)), marker)
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				failed = append(failed, err)
+				failures = append(failures, err)
 				return
 			}
-			took = append(took, time.Since(at))
+			latencies = append(latencies, time.Since(sentAt))
 		})
 	}
 	wg.Wait()
-	if len(took) == 0 {
-		return fmt.Errorf("nothing was visible: %v", failed)
+	if len(latencies) == 0 {
+		return fmt.Errorf("nothing was visible: %v", failures)
 	}
-	b.row("authd record, visible on all three nodes", 0, float64(count)/time.Since(began).Seconds(), processors()-spent, took, failed)
+	b.printRow("authd record, visible on all three nodes", 0, float64(count)/time.Since(startTime).Seconds(), descendantCPUTime()-cpuBefore, latencies, failures)
 	return nil
 }
 
 // shows asks a node until its TXT answer has the value.
-func shows(port int, name, mark string) error {
+func waitForTXT(port int, name, marker string) error {
 	q := new(dns.Msg)
 	q.SetQuestion(name, dns.TypeTXT)
 	q.SetEdns0(1232, false)
@@ -311,11 +311,11 @@ func shows(port int, name, mark string) error {
 			continue
 		}
 		for _, rr := range r.Answer {
-			if strings.Contains(rr.String(), mark) {
+			if strings.Contains(rr.String(), marker) {
 				return nil
 			}
 		}
 		time.Sleep(200 * time.Microsecond)
 	}
-	return fmt.Errorf("%s: %s is not visible", name, mark)
+	return fmt.Errorf("%s: %s is not visible", name, marker)
 }

@@ -28,35 +28,35 @@ import (
 )
 
 // bench is one run.
-type bench struct {
-	dir     string
-	binary  string
-	seconds time.Duration
-	imports int
-	data    string // makes domains
-	domains int
-	rates   map[string]float64 // changes a second by row
+type benchmark struct {
+	dir         string
+	authdBinary string
+	duration    time.Duration
+	numImports  int
+	dataBinary  string // makes domains
+	numDomains  int
+	rates       map[string]float64 // changes a second by row
 }
 
 func main() {
 	if len(os.Args) == 4 && os.Args[1] == "raft-node" {
-		if err := raftNode(os.Args[2], os.Args[3]); err != nil {
+		if err := runRaftNode(os.Args[2], os.Args[3]); err != nil {
 			fmt.Fprintln(os.Stderr, "raft-node:", err)
 			os.Exit(1)
 		}
 		return
 	}
-	b := &bench{rates: map[string]float64{}}
+	b := &benchmark{rates: map[string]float64{}}
 	seconds := flag.Int("seconds", 6, "how long each row is measured")
 	only := flag.String("only", "authd,bind,pdns,knot,raft", "what to measure")
-	flag.IntVar(&b.imports, "import", 10_000, "how many domains the bulk import has")
-	flag.IntVar(&b.domains, "domains", 0, "how many domains authd has before the import")
-	flag.StringVar(&b.data, "data", "", "bench/data, built with the tag lab; for -domains")
-	flag.StringVar(&b.binary, "authd", "", "authd, built with the tag lab")
+	flag.IntVar(&b.numImports, "import", 10_000, "how many domains the bulk import has")
+	flag.IntVar(&b.numDomains, "domains", 0, "how many domains authd has before the import")
+	flag.StringVar(&b.dataBinary, "data", "", "bench/data, built with the tag lab; for -domains")
+	flag.StringVar(&b.authdBinary, "authd", "", "authd, built with the tag lab")
 	flag.StringVar(&b.dir, "dir", "", "a folder for the data; emptied")
 	flag.Parse()
-	b.seconds = time.Duration(*seconds) * time.Second
-	if b.dir == "" || b.binary == "" || b.domains > 0 && b.data == "" {
+	b.duration = time.Duration(*seconds) * time.Second
+	if b.dir == "" || b.authdBinary == "" || b.numDomains > 0 && b.dataBinary == "" {
 		fmt.Fprintln(os.Stderr, "writes: -authd and -dir are needed, and -data for -domains; see bench/README.md")
 		os.Exit(2)
 	}
@@ -66,14 +66,14 @@ func main() {
 	}
 }
 
-func (b *bench) run(names []string) error {
+func (b *benchmark) run(names []string) error {
 	if err := errors.Join(os.RemoveAll(b.dir), os.MkdirAll(b.dir, 0o755)); err != nil {
 		return err
 	}
 	parts := []struct {
 		name    string
 		measure func() error
-	}{{"authd", b.authd}, {"bind", b.bind}, {"pdns", b.pdns}, {"knot", b.knot}, {"raft", b.raft}}
+	}{{"authd", b.measureAuthd}, {"bind", b.measureBIND}, {"pdns", b.measurePowerDNS}, {"knot", b.measureKnot}, {"raft", b.measureRaft}}
 	fmt.Print("| what | at once | changes/s | p50 ms | p99 ms | servers' processor time a change, µs | errors |\n|---|---|---|---|---|---|---|\n")
 	for _, p := range parts {
 		if slices.Contains(names, p.name) {
@@ -82,12 +82,12 @@ func (b *bench) run(names []string) error {
 			}
 		}
 	}
-	b.ratios()
+	b.printRatios()
 	return nil
 }
 
 // ratios prints the comparisons that were measured.
-func (b *bench) ratios() {
+func (b *benchmark) printRatios() {
 	fmt.Print("\n| authd | to | ratio |\n|---|---|---|\n")
 	for _, r := range [][2]string{
 		{"authd record, 64", "bind update, 64"}, {"authd record, 8", "bind update, 8"},
@@ -103,57 +103,57 @@ func (b *bench) ratios() {
 
 // drive repeats a change with a number of clients at once and prints a row.
 // change gets the client's number and a number that no other change of the row has.
-func (b *bench) drive(row string, clients int, change func(client int, n uint64) error) error {
+func (b *benchmark) measureChanges(label string, clients int, change func(client int, n uint64) error) error {
 	var (
-		next   atomic.Uint64
-		mu     sync.Mutex
-		took   []time.Duration
-		failed []error
-		wg     sync.WaitGroup
+		next      atomic.Uint64
+		mu        sync.Mutex
+		latencies []time.Duration
+		failures  []error
+		wg        sync.WaitGroup
 	)
-	spent := processors()
-	began := time.Now()
+	cpuTime := descendantCPUTime()
+	startTime := time.Now()
 	for client := range clients {
 		wg.Go(func() {
-			var mine []time.Duration
+			var local []time.Duration
 			var errs []error
-			for time.Since(began) < b.seconds && len(errs) < 5 {
-				at := time.Now()
+			for time.Since(startTime) < b.duration && len(errs) < 5 {
+				sentAt := time.Now()
 				if err := change(client, next.Add(1)); err != nil {
 					errs = append(errs, err)
 					continue
 				}
-				mine = append(mine, time.Since(at))
+				local = append(local, time.Since(sentAt))
 			}
 			mu.Lock()
-			took, failed = append(took, mine...), append(failed, errs...)
+			latencies, failures = append(latencies, local...), append(failures, errs...)
 			mu.Unlock()
 		})
 	}
 	wg.Wait()
-	elapsed := time.Since(began)
-	spent = processors() - spent
-	if len(took) == 0 {
-		return fmt.Errorf("%s: no change was made: %w", row, errors.Join(failed...))
+	elapsed := time.Since(startTime)
+	cpuTime = descendantCPUTime() - cpuTime
+	if len(latencies) == 0 {
+		return fmt.Errorf("%s: no change was made: %w", label, errors.Join(failures...))
 	}
-	b.row(row, clients, float64(len(took))/elapsed.Seconds(), spent, took, failed)
+	b.printRow(label, clients, float64(len(latencies))/elapsed.Seconds(), cpuTime, latencies, failures)
 	return nil
 }
 
-func (b *bench) row(row string, clients int, rate float64, spent time.Duration, took []time.Duration, failed []error) {
-	slices.Sort(took)
-	b.rates[fmt.Sprintf("%s, %d", row, clients)] = rate
-	first := ""
-	if len(failed) > 0 {
-		first = " " + strings.ReplaceAll(failed[0].Error(), "\n", " ")
+func (b *benchmark) printRow(printRow string, clients int, rate float64, cpuTime time.Duration, latencies []time.Duration, failures []error) {
+	slices.Sort(latencies)
+	b.rates[fmt.Sprintf("%s, %d", printRow, clients)] = rate
+	firstError := ""
+	if len(failures) > 0 {
+		firstError = " " + strings.ReplaceAll(failures[0].Error(), "\n", " ")
 	}
-	fmt.Printf("| %s | %d | %.0f | %.2f | %.2f | %.0f | %d%s |\n", row, clients, rate,
-		milliseconds(took[len(took)/2]), milliseconds(took[min(len(took)-1, len(took)*99/100)]), each(spent, len(took)), len(failed), first)
+	fmt.Printf("| %s | %d | %.0f | %.2f | %.2f | %.0f | %d%s |\n", printRow, clients, rate,
+		milliseconds(latencies[len(latencies)/2]), milliseconds(latencies[min(len(latencies)-1, len(latencies)*99/100)]), microsecondsPerChange(cpuTime, len(latencies)), len(failures), firstError)
 }
 
 // each is what one of so many took, in microseconds.
-func each(spent time.Duration, changes int) float64 {
-	return float64(spent) / float64(time.Microsecond) / float64(changes)
+func microsecondsPerChange(cpuTime time.Duration, changes int) float64 {
+	return float64(cpuTime) / float64(time.Microsecond) / float64(changes)
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
@@ -161,8 +161,8 @@ func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Mi
 // process is a program that was started, with its output in a file.
 type process struct{ cmd *exec.Cmd }
 
-func start(log string, name string, args ...string) (*process, error) {
-	f, err := os.Create(log)
+func startProcess(logPath string, name string, args ...string) (*process, error) {
+	f, err := os.Create(logPath)
 	if err != nil {
 		return nil, err
 	}
@@ -188,22 +188,22 @@ func (p *process) stop() {
 }
 
 // until asks again until there is no error.
-func until(what string, limit time.Duration, try func() error) error {
-	deadline := time.Now().Add(limit)
+func waitFor(condition string, timeout time.Duration, try func() error) error {
+	deadline := time.Now().Add(timeout)
 	for {
 		err := try()
 		if err == nil {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s: not after %s: %w", what, limit, err)
+			return fmt.Errorf("%s: not after %s: %w", condition, timeout, err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
 // folder makes an empty folder below the run's.
-func (b *bench) folder(name string) (string, error) {
+func (b *benchmark) makeSubdir(name string) (string, error) {
 	path := filepath.Join(b.dir, name)
 	return path, os.MkdirAll(path, 0o755)
 }

@@ -14,10 +14,10 @@ const clockTick = 10 * time.Millisecond
 
 // processors is the processor time that the servers under measurement, which are all
 // processes below this one, have taken so far. What ended takes its time with it.
-func processors() time.Duration {
+func descendantCPUTime() time.Duration {
 	type process struct {
-		parent int
-		taken  time.Duration
+		parent  int
+		cpuTime time.Duration
 	}
 	all := make(map[int]process)
 	files, _ := filepath.Glob("/proc/[0-9]*/stat")
@@ -27,20 +27,20 @@ func processors() time.Duration {
 			continue // it ended
 		}
 		// The name in brackets may hold anything: proc(5).
-		at := bytes.LastIndexByte(text, ')')
-		fields := strings.Fields(string(text[at+1:]))
-		number := func(i int) int { n, _ := strconv.Atoi(fields[i]); return n }
+		nameEnd := bytes.LastIndexByte(text, ')')
+		fields := strings.Fields(string(text[nameEnd+1:]))
+		intField := func(i int) int { n, _ := strconv.Atoi(fields[i]); return n }
 		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
-		all[pid] = process{parent: number(1), taken: time.Duration(number(11)+number(12)) * clockTick}
+		all[pid] = process{parent: intField(1), cpuTime: time.Duration(intField(11)+intField(12)) * clockTick}
 	}
-	var sum time.Duration
+	var total time.Duration
 	for pid, p := range all {
 		for parent := p.parent; pid != os.Getpid() && parent != 0; parent = all[parent].parent {
 			if parent == os.Getpid() {
-				sum += p.taken
+				total += p.cpuTime
 				break
 			}
 		}
 	}
-	return sum
+	return total
 }

@@ -17,14 +17,14 @@ import (
 )
 
 // empty is a state machine that does nothing.
-type empty struct{}
+type noopFSM struct{}
 
-func (empty) Apply(*raft.Log) any                  { return nil }
-func (empty) Restore(io.ReadCloser) error          { return nil }
-func (empty) Snapshot() (raft.FSMSnapshot, error)  { return empty{}, nil }
-func (empty) Persist(sink raft.SnapshotSink) error { return sink.Close() }
-func (empty) Release()                             {}
-func (empty) ApplyBatch(logs []*raft.Log) []any    { return make([]any, len(logs)) }
+func (noopFSM) Apply(*raft.Log) any                  { return nil }
+func (noopFSM) Restore(io.ReadCloser) error          { return nil }
+func (noopFSM) Snapshot() (raft.FSMSnapshot, error)  { return noopFSM{}, nil }
+func (noopFSM) Persist(sink raft.SnapshotSink) error { return sink.Close() }
+func (noopFSM) Release()                             {}
+func (noopFSM) ApplyBatch(logs []*raft.Log) []any    { return make([]any, len(logs)) }
 
 // raftAddress is where a node listens: 7540 and its number.
 func raftAddress(id string) raft.ServerAddress { return raft.ServerAddress("127.0.0.1:754" + id) }
@@ -34,8 +34,8 @@ func raftMember(id string) raft.Server {
 
 // raft measures the library alone: three processes, plain TCP, synced BoltDB, an
 // empty machine; the clients are goroutines of the leader.
-func (b *bench) raft() error {
-	dir, err := b.folder("raft")
+func (b *benchmark) measureRaft() error {
+	dir, err := b.makeSubdir("raft")
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (b *bench) raft() error {
 	}
 	var followers []*process
 	for _, id := range []string{"2", "3"} {
-		p, err := start(filepath.Join(b.dir, "raft-"+id+".log"), self, "raft-node", id, dir)
+		p, err := startProcess(filepath.Join(b.dir, "raft-"+id+".log"), self, "raft-node", id, dir)
 		if err != nil {
 			return err
 		}
@@ -53,7 +53,7 @@ func (b *bench) raft() error {
 		followers = append(followers, p)
 	}
 	cmd := exec.Command(self, "raft-node", "1", dir)
-	cmd.Env = append(os.Environ(), "RAFT_SECONDS="+b.seconds.String())
+	cmd.Env = append(os.Environ(), "RAFT_SECONDS="+b.duration.String())
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -71,7 +71,7 @@ func (b *bench) raft() error {
 	return nil
 }
 
-func raftNode(id, dir string) error {
+func runRaftNode(id, dir string) error {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(id)
 	c.LogLevel = "ERROR"
@@ -93,14 +93,14 @@ func raftNode(id, dir string) error {
 	if err := raft.BootstrapCluster(c, store, store, snapshots, transport, members); err != nil {
 		return err
 	}
-	r, err := raft.NewRaft(c, empty{}, store, store, snapshots, transport)
+	r, err := raft.NewRaft(c, noopFSM{}, store, store, snapshots, transport)
 	if err != nil {
 		return err
 	}
 	if id != "1" {
 		select {} // until the parent ends us
 	}
-	if err := until("the first node leads", time.Minute, func() error {
+	if err := waitFor("the first node leads", time.Minute, func() error {
 		if r.State() != raft.Leader {
 			return fmt.Errorf("it is %s", r.State())
 		}
@@ -108,35 +108,35 @@ func raftNode(id, dir string) error {
 	}); err != nil {
 		return err
 	}
-	seconds, err := time.ParseDuration(os.Getenv("RAFT_SECONDS"))
+	duration, err := time.ParseDuration(os.Getenv("RAFT_SECONDS"))
 	if err != nil {
 		return err
 	}
 	for _, clients := range []int{1, 8, 64} {
-		fmt.Printf("%d %.1f\n", clients, applyRate(r, clients, seconds))
+		fmt.Printf("%d %.1f\n", clients, measureApplyRate(r, clients, duration))
 	}
 	return r.Shutdown().Error()
 }
 
 // applyRate is how many entries, as long as a record's change, are applied a second.
-func applyRate(r *raft.Raft, clients int, seconds time.Duration) float64 {
+func measureApplyRate(r *raft.Raft, clients int, duration time.Duration) float64 {
 	entry := []byte(strings.Repeat("r", 600))
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	total, began := 0, time.Now()
+	total, startTime := 0, time.Now()
 	for range clients {
 		wg.Go(func() {
-			mine := 0
-			for time.Since(began) < seconds {
+			applied := 0
+			for time.Since(startTime) < duration {
 				if r.Apply(entry, 10*time.Second).Error() == nil {
-					mine++
+					applied++
 				}
 			}
 			mu.Lock()
-			total += mine
+			total += applied
 			mu.Unlock()
 		})
 	}
 	wg.Wait()
-	return float64(total) / time.Since(began).Seconds()
+	return float64(total) / time.Since(startTime).Seconds()
 }
