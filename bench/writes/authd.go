@@ -20,19 +20,19 @@ import (
 )
 
 const (
-	authdDNSBasePort = 5520 // node i listens on authdDNS + i
+	authdDNSBasePort = 5520 // node i listens on this port plus i
 	authdAPIBasePort = 8520
 )
 
-// client asks an HTTP API over connections that are kept, one for each request under
-// way. It has no more parts than that: it shares the processors with what it measures.
+// An httpClient is a minimal HTTP/1.1 client that uses one persistent connection per concurrent
+// request. It is kept cheap because it shares the CPUs with the servers being measured.
 type httpClient struct {
 	host   string
-	header string // of every request
+	header string // header lines sent with every request
 	idle   chan *httpConn
 }
 
-// connection is one that is kept.
+// An httpConn is a persistent connection of an httpClient.
 type httpConn struct {
 	net.Conn
 	reader  *bufio.Reader
@@ -62,7 +62,7 @@ func (c *httpClient) getConn() (*httpConn, error) {
 	return &httpConn{Conn: conn, reader: bufio.NewReader(conn)}, nil
 }
 
-// keep takes a connection back, where there is room for it.
+// putIdleConn adds conn to the idle pool. It reports false if the pool is full.
 func (c *httpClient) putIdleConn(conn *httpConn) bool {
 	select {
 	case c.idle <- conn:
@@ -101,7 +101,7 @@ func (c *httpClient) call(method, path string, body any, reply any) error {
 	return nil
 }
 
-// ask is one request and its reply.
+// roundTrip sends one request and returns the response and its body.
 func (c *httpConn) roundTrip(method, path, header string, body []byte) (r *http.Response, data []byte, err error) {
 	c.sendBuf = fmt.Appendf(c.sendBuf[:0], "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n", method, path, header, len(body))
 	c.sendBuf = append(c.sendBuf, body...)
@@ -119,7 +119,7 @@ func (c *httpConn) roundTrip(method, path, header string, body []byte) (r *http.
 	return r, data, err
 }
 
-// authd measures a cluster of three nodes.
+// measureAuthd measures the write path of a three-node authd cluster.
 func (b *benchmark) measureAuthd() error {
 	dir := filepath.Join(b.dir, "authd")
 	p, err := b.startDevCluster(dir)
@@ -167,7 +167,7 @@ func (b *benchmark) measureAuthd() error {
 	return b.measureVisibility(c)
 }
 
-// dev starts three nodes and waits until they are ready.
+// startDevCluster starts three nodes with "authd dev" and waits until they are ready.
 func (b *benchmark) startDevCluster(dir string) (*process, error) {
 	logPath := filepath.Join(b.dir, "authd.log")
 	p, err := startProcess(logPath, b.authdBinary, "dev", "--empty", "--data", dir, "--dns-port", fmt.Sprint(authdDNSBasePort+1), "--api-port", fmt.Sprint(authdAPIBasePort+1))
@@ -188,7 +188,7 @@ func (b *benchmark) startDevCluster(dir string) (*process, error) {
 	return p, nil
 }
 
-// populate gives the nodes that were stopped the domains that are there from the start.
+// preloadDomains gives the stopped nodes a snapshot with b.numDomains domains.
 func (b *benchmark) preloadDomains(dir string) error {
 	outDir, err := b.makeSubdir("fleet")
 	if err != nil {
@@ -217,7 +217,7 @@ func createPoolAndTenant(c *httpClient) error {
 	return nil
 }
 
-// imported imports customers with the command line, as an operator would.
+// measureImport measures a bulk import with "authd domain import", as an operator would run it.
 func (b *benchmark) measureImport(addr, token string) error {
 	file := filepath.Join(b.dir, "customers.csv")
 	var text strings.Builder
@@ -242,15 +242,15 @@ func (b *benchmark) measureImport(addr, token string) error {
 	return nil
 }
 
-// putRecord sets a TXT record as long as a DKIM key.
+// putRecord sets a TXT record that is as long as a DKIM key and ends with marker.
 func putRecord(c *httpClient, domains int, n uint64, marker string) error {
 	domain := fmt.Sprintf("send.customer%d.example", n*7919%uint64(domains))
 	value := fmt.Sprintf("%q %q", strings.Repeat("k", 255), strings.Repeat("k", 139)+"."+marker)
 	return c.call("PUT", "/v1/domains/"+domain+"/records/note/TXT", map[string]any{"ttl": 300, "values": []string{value}}, nil)
 }
 
-// visible changes records at a tenth of the rate that 64 clients reached, and asks
-// all three nodes until each has the new one.
+// measureVisibility measures the time until all three nodes serve a changed record. It makes
+// changes at a tenth of the rate that 64 clients reached.
 func (b *benchmark) measureVisibility(c *httpClient) error {
 	rate := b.rates["authd record, 64"] / 10
 	var (
@@ -289,7 +289,7 @@ func (b *benchmark) measureVisibility(c *httpClient) error {
 	return nil
 }
 
-// shows asks a node until its TXT answer has the value.
+// waitForTXT polls a node until its TXT answer for name contains marker.
 func waitForTXT(port int, name, marker string) error {
 	q := new(dns.Msg)
 	q.SetQuestion(name, dns.TypeTXT)

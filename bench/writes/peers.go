@@ -22,13 +22,13 @@ const (
 	knotPort    = 5533
 )
 
-// zoneHead is a zone as small as it may be.
+// minimalZone holds the SOA and NS records that every zone file needs.
 const minimalZone = `$TTL 3600
 @ SOA ns1.platform.test. hostmaster.platform.test. 1 7200 1800 1209600 300
 @ NS ns1.platform.test.
 `
 
-// longText is TXT data as long as a DKIM key, with a mark at its end.
+// dkimSizedTXT returns TXT data that is as long as a DKIM key and ends with marker.
 func dkimSizedTXT(marker string) string {
 	return fmt.Sprintf("%q %q", strings.Repeat("k", 255), strings.Repeat("k", 139)+"."+marker)
 }
@@ -47,8 +47,7 @@ func checkZoneServed(port int, name string) error {
 	return nil
 }
 
-// bind measures dynamic updates (RFC 2136) of a zone with as many names as the
-// import has customers.
+// measureBIND measures dynamic updates (RFC 2136) of a zone that has one name per imported domain.
 func (b *benchmark) measureBIND() error {
 	dir, err := b.makeSubdir("bind")
 	if err != nil {
@@ -93,7 +92,7 @@ zone "platform.test" { type primary; file "%[1]s/zone"; allow-update { 127.0.0.1
 	return nil
 }
 
-// update replaces a TXT RRset, as nsupdate does.
+// sendDynamicUpdate replaces a TXT RRset, as nsupdate does.
 func sendDynamicUpdate(conn *dns.Conn, name, marker string) error {
 	rr, err := dns.NewRR(name + " 3600 IN TXT " + dkimSizedTXT(marker))
 	if err != nil {
@@ -117,7 +116,8 @@ func sendDynamicUpdate(conn *dns.Conn, name, marker string) error {
 	return nil
 }
 
-// pdns measures zones added over PowerDNS's API, kept in LMDB, without rectifying.
+// measurePowerDNS measures zone creation through the PowerDNS API, with the LMDB backend and
+// without rectification.
 func (b *benchmark) measurePowerDNS() error {
 	dir, err := b.makeSubdir("pdns")
 	if err != nil {
@@ -151,7 +151,7 @@ default-api-rectify=no
 	return b.measureChanges("pdns domain", 64, func(_ int, n uint64) error { return add(fmt.Sprintf("send.added%d.example.", n)) })
 }
 
-// pdnsZone is what a delegated customer of authd has, as a zone for the API.
+// pdnsZone returns the API request for a zone with the same records as a delegated domain in authd.
 func pdnsZone(zone string) map[string]any {
 	set := func(name, typ string, values ...string) map[string]any {
 		records := []map[string]any{}
@@ -171,8 +171,8 @@ func pdnsZone(zone string) map[string]any {
 	}}
 }
 
-// knot measures zones added in transactions of its configuration, until the last
-// of all answers. Files of zones are written before the clock starts.
+// measureKnot measures zone creation through Knot's configuration transactions, until the last zone
+// answers. Writing the zone files is not timed.
 func (b *benchmark) measureKnot() error {
 	for _, batch := range []int{100, 1000} {
 		if err := b.measureKnotBatches(batch); err != nil {
@@ -244,10 +244,11 @@ template:
 	return nil
 }
 
-// knotControl speaks the protocol of knotc over one connection a command.
+// A knotControlClient speaks Knot's control protocol, like knotc. It uses one connection per
+// command.
 type knotControlClient struct{ path string }
 
-// Units of the protocol, and which data a unit of data has.
+// These are the unit types of Knot's control protocol, and the indexes of the items in a data unit.
 const (
 	knotUnitEnd, knotUnitData, knotUnitBlock             = 0, 1, 3
 	knotIndexOffset                                      = 16
@@ -267,7 +268,7 @@ func (k *knotControlClient) addZones(zones []string) error {
 	return k.runCommand("conf-commit")
 }
 
-// do sends a command with its data and waits for the end of the reply.
+// runCommand sends a command with its data items and waits for the end of the reply.
 func (k *knotControlClient) runCommand(command string, data ...[2]string) error {
 	conn, err := net.Dial("unix", k.path)
 	if err != nil {

@@ -9,11 +9,12 @@ import (
 	"time"
 )
 
-// clockTick is the unit of the times in /proc (USER_HZ on every architecture that Go has).
+// clockTick is the unit of the times in /proc. USER_HZ is 100 on every architecture that Go
+// supports.
 const clockTick = 10 * time.Millisecond
 
-// processors is the processor time that the servers under measurement, which are all
-// processes below this one, have taken so far. What ended takes its time with it.
+// descendantCPUTime returns the CPU time used so far by all descendants of this process, which are
+// the servers being measured. Processes that have exited are not counted.
 func descendantCPUTime() time.Duration {
 	type process struct {
 		parent  int
@@ -24,9 +25,9 @@ func descendantCPUTime() time.Duration {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
-			continue // it ended
+			continue // the process has exited
 		}
-		// The name in brackets may hold anything: proc(5).
+		// The command name in parentheses may contain any character; see proc(5).
 		nameEnd := bytes.LastIndexByte(text, ')')
 		fields := strings.Fields(string(text[nameEnd+1:]))
 		intField := func(i int) int { n, _ := strconv.Atoi(fields[i]); return n }

@@ -16,7 +16,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// empty is a state machine that does nothing.
+// noopFSM is a Raft state machine that does nothing.
 type noopFSM struct{}
 
 func (noopFSM) Apply(*raft.Log) any                  { return nil }
@@ -26,14 +26,14 @@ func (noopFSM) Persist(sink raft.SnapshotSink) error { return sink.Close() }
 func (noopFSM) Release()                             {}
 func (noopFSM) ApplyBatch(logs []*raft.Log) []any    { return make([]any, len(logs)) }
 
-// raftAddress is where a node listens: 7540 and its number.
+// raftAddress returns the listen address of a node. Its port is 7540 plus the node's ID.
 func raftAddress(id string) raft.ServerAddress { return raft.ServerAddress("127.0.0.1:754" + id) }
 func raftMember(id string) raft.Server {
 	return raft.Server{ID: raft.ServerID(id), Address: raftAddress(id)}
 }
 
-// raft measures the library alone: three processes, plain TCP, synced BoltDB, an
-// empty machine; the clients are goroutines of the leader.
+// measureRaft measures hashicorp/raft alone: three processes with plain TCP, synced BoltDB and an
+// empty state machine. The clients are goroutines in the leader's process.
 func (b *benchmark) measureRaft() error {
 	dir, err := b.makeSubdir("raft")
 	if err != nil {
@@ -77,7 +77,7 @@ func runRaftNode(id, dir string) error {
 	c.LogLevel = "ERROR"
 	c.BatchApplyCh = true
 	c.MaxAppendEntries = 512
-	if id != "1" { // the first is to lead
+	if id != "1" { // let node 1 win the election
 		c.HeartbeatTimeout, c.ElectionTimeout = 10*time.Second, 10*time.Second
 	}
 	store, err := raftboltdb.NewBoltStore(filepath.Join(dir, id+".db"))
@@ -98,7 +98,7 @@ func runRaftNode(id, dir string) error {
 		return err
 	}
 	if id != "1" {
-		select {} // until the parent ends us
+		select {} // run until the parent stops this process
 	}
 	if err := waitFor("the first node leads", time.Minute, func() error {
 		if r.State() != raft.Leader {
@@ -118,7 +118,8 @@ func runRaftNode(id, dir string) error {
 	return r.Shutdown().Error()
 }
 
-// applyRate is how many entries, as long as a record's change, are applied a second.
+// measureApplyRate returns the number of log entries applied per second. Each entry is about the
+// size of a record change.
 func measureApplyRate(r *raft.Raft, clients int, duration time.Duration) float64 {
 	entry := []byte(strings.Repeat("r", 600))
 	var mu sync.Mutex
