@@ -174,7 +174,7 @@ func (b *benchmark) startDevCluster(dir string) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = waitFor("authd dev says ready", 5*time.Minute, func() error {
+	err = waitFor("authd dev to be ready", 5*time.Minute, func() error {
 		text, _ := os.ReadFile(logPath)
 		if !strings.Contains(string(text), "\nready\n") {
 			return fmt.Errorf("%s", text)
@@ -197,7 +197,7 @@ func (b *benchmark) preloadDomains(dir string) error {
 	out, err := exec.Command(b.dataBinary, "-bare", "-dir", outDir, "-cluster", dir,
 		"-n", fmt.Sprint(b.numDomains*7/10), "-m", fmt.Sprint(b.numDomains-b.numDomains*7/10)).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("making %d domains: %w: %s", b.numDomains, err, out)
+		return fmt.Errorf("generate %d domains: %w: %s", b.numDomains, err, out)
 	}
 	return nil
 }
@@ -283,7 +283,7 @@ func (b *benchmark) measureVisibility(c *httpClient) error {
 	}
 	wg.Wait()
 	if len(latencies) == 0 {
-		return fmt.Errorf("nothing was visible: %v", failures)
+		return fmt.Errorf("no change became visible: %v", failures)
 	}
 	b.printRow("authd record, visible on all three nodes", 0, float64(count)/time.Since(startTime).Seconds(), descendantCPUTime()-cpuBefore, latencies, failures)
 	return nil

@@ -48,17 +48,17 @@ func main() {
 		return
 	}
 	b := &benchmark{rates: map[string]float64{}}
-	seconds := flag.Int("seconds", 6, "how long each row is measured")
-	only := flag.String("only", "authd,bind,pdns,knot,raft", "what to measure")
-	flag.IntVar(&b.numImports, "import", 10_000, "how many domains the bulk import has")
-	flag.IntVar(&b.numDomains, "domains", 0, "how many domains authd has before the import")
+	seconds := flag.Int("seconds", 6, "duration of each measurement")
+	only := flag.String("only", "authd,bind,pdns,knot,raft", "comma-separated list of servers to measure")
+	flag.IntVar(&b.numImports, "import", 10_000, "number of domains in the bulk import")
+	flag.IntVar(&b.numDomains, "domains", 0, "number of domains that authd has before the import")
 	flag.StringVar(&b.dataBinary, "data", "", "bench/data, built with the tag lab; for -domains")
 	flag.StringVar(&b.authdBinary, "authd", "", "authd, built with the tag lab")
-	flag.StringVar(&b.dir, "dir", "", "a folder for the data; emptied")
+	flag.StringVar(&b.dir, "dir", "", "working directory; its contents are deleted")
 	flag.Parse()
 	b.duration = time.Duration(*seconds) * time.Second
 	if b.dir == "" || b.authdBinary == "" || b.numDomains > 0 && b.dataBinary == "" {
-		fmt.Fprintln(os.Stderr, "writes: -authd and -dir are needed, and -data for -domains; see bench/README.md")
+		fmt.Fprintln(os.Stderr, "writes: -authd and -dir are required, and -domains requires -data; see bench/README.md")
 		os.Exit(2)
 	}
 	if err := b.run(strings.Split(*only, ",")); err != nil {
@@ -135,7 +135,7 @@ func (b *benchmark) measureChanges(label string, clients int, change func(client
 	elapsed := time.Since(startTime)
 	cpuTime = descendantCPUTime() - cpuTime
 	if len(latencies) == 0 {
-		return fmt.Errorf("%s: no change was made: %w", label, errors.Join(failures...))
+		return fmt.Errorf("%s: no change succeeded: %w", label, errors.Join(failures...))
 	}
 	b.printRow(label, clients, float64(len(latencies))/elapsed.Seconds(), cpuTime, latencies, failures)
 	return nil
@@ -197,7 +197,7 @@ func waitFor(condition string, timeout time.Duration, try func() error) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s: not after %s: %w", condition, timeout, err)
+			return fmt.Errorf("wait for %s: timed out after %s: %w", condition, timeout, err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}

@@ -72,7 +72,7 @@ zone "platform.test" { type primary; file "%[1]s/zone"; allow-update { 127.0.0.1
 		return err
 	}
 	defer p.stop()
-	if err := waitFor("named answers", time.Minute, func() error { return checkZoneServed(bindPort, "platform.test.") }); err != nil {
+	if err := waitFor("named to answer", time.Minute, func() error { return checkZoneServed(bindPort, "platform.test.") }); err != nil {
 		return err
 	}
 	for _, clients := range []int{1, 8, 64} {
@@ -145,7 +145,7 @@ default-api-rectify=no
 	defer p.stop()
 	c := newHTTPClient(fmt.Sprintf("http://127.0.0.1:%d", pdnsAPIPort), 64, http.Header{"X-Api-Key": {"k"}})
 	add := func(zone string) error { return c.call("POST", "/api/v1/servers/localhost/zones", pdnsZone(zone), nil) }
-	if err := waitFor("pdns takes a zone", time.Minute, func() error { return add("first.example.") }); err != nil {
+	if err := waitFor("pdns to accept a zone", time.Minute, func() error { return add("first.example.") }); err != nil {
 		return err
 	}
 	return b.measureChanges("pdns domain", 64, func(_ int, n uint64) error { return add(fmt.Sprintf("send.added%d.example.", n)) })
@@ -224,7 +224,7 @@ template:
 	}
 	defer p.stop()
 	control := &knotControlClient{path: filepath.Join(dir, "knot.sock")}
-	if err := waitFor("knotd takes commands", time.Minute, func() error { return control.runCommand("status") }); err != nil {
+	if err := waitFor("knotd to accept commands", time.Minute, func() error { return control.runCommand("status") }); err != nil {
 		return err
 	}
 	cpuBefore, startTime := descendantCPUTime(), time.Now()
@@ -234,7 +234,7 @@ template:
 		}
 	}
 	last := names[len(names)-1] + "."
-	if err := waitFor("knot answers "+last, 2*time.Minute, func() error { return checkZoneServed(knotPort, last) }); err != nil {
+	if err := waitFor("knotd to serve "+last, 2*time.Minute, func() error { return checkZoneServed(knotPort, last) }); err != nil {
 		return err
 	}
 	rate := float64(len(names)) / time.Since(startTime).Seconds()

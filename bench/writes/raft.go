@@ -100,9 +100,9 @@ func runRaftNode(id, dir string) error {
 	if id != "1" {
 		select {} // run until the parent stops this process
 	}
-	if err := waitFor("the first node leads", time.Minute, func() error {
+	if err := waitFor("node 1 to become leader", time.Minute, func() error {
 		if r.State() != raft.Leader {
-			return fmt.Errorf("it is %s", r.State())
+			return fmt.Errorf("state is %s", r.State())
 		}
 		return nil
 	}); err != nil {
