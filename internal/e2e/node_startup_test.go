@@ -34,7 +34,7 @@ type startupFault struct {
 
 // startupFaults breaks, one at a time, everything that a node needs at startup besides its data. In
 // each case the node must answer DNS queries and report an issue. For missing peers, see
-// cluster/virtual_test.go.
+// cluster/sim_test.go.
 var startupFaults = []startupFault{
 	{name: "no fault", wantCode: ""},
 	{name: "unknown configuration key", shell: `echo 'nonsense = 1' >>node/authd.toml`, wantCode: "configuration", wantMessage: "nonsense"},
