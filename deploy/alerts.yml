@@ -1,10 +1,11 @@
-# Rules for Prometheus. Scrape /metrics of every node, with job="authd" and a token of scope
-# metrics (see docs/cluster.md). Each rule names the section of docs/runbook.md that says what to do.
+# Prometheus alerting rules. Scrape /metrics on every node, with job="authd" and a token with the
+# scope metrics (see docs/cluster.md). Each rule links to its section in docs/runbook.md.
 groups:
   - name: authd
     rules:
-      # These two alerts use the list that "authd status" shows. The window covers a leader change, when the checks restart. It is shorter
-      # than "for", so that one bad moment alerts nobody.
+      # These two alerts use the issues that "authd status" lists. The range covers a leader change,
+      # during which the checks restart. It is shorter than "for", so that a single bad sample does
+      # not fire.
       - alert: AuthdMailFails
         expr: max by (code, of, do) (max_over_time(authd_wrong{urgency="now"}[3m])) > 0
         for: 5m
@@ -50,7 +51,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will have too little free disk space within a day"
           runbook: "A disk is full"
-      # These three come from "authd check --outside", with job="authd-probe". It sees what receivers see, and does not trust the list above.
+      # These three alerts use "authd check --outside", with job="authd-probe". It queries DNS as
+      # receivers do, independently of the issues above.
       - alert: AuthdNobodyFinds
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="all"}) > 0
         for: 5m
@@ -72,8 +74,9 @@ groups:
         annotations:
           summary: "authd check --outside cannot ask all name servers: its machine may have no Internet connection"
           runbook: "Receivers do not find a domain"
-      # These metrics come from "authd agent", on the mail servers. An agent hears from a node every ten seconds. After
-      # an emergency, authd waits ten minutes for it. So the first alert comes sooner.
+      # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
+      # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires
+      # before that.
       - alert: AuthdAgentAlone
         expr: >-
           time() - authd_agent_last_reply_timestamp_seconds > 180

@@ -1,10 +1,11 @@
-# Three nodes of authd in containers, each on a machine of its own. docs/containers.md explains this file.
-# On the machine of node-1, beside the directory mail-dns/node-1:
+# Three authd nodes in containers, one per machine; see docs/containers.md. On the machine of
+# node-1, in the directory that contains mail-dns/node-1, run:
 #   AUTHD_VERSION=1.0.0 docker compose up -d node-1
 
 x-node: &node
   image: authd:${AUTHD_VERSION:?set it to the version that "docker load" printed}
-  # Resolvers reach the node at the machine's own addresses, and the node sees theirs.
+  # Host networking lets resolvers use the machine's addresses, and preserves their source
+  # addresses.
   network_mode: host
   # The node writes only its data, and has no privileges on the machine.
   read_only: true

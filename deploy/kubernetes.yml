@@ -7,7 +7,7 @@ metadata:
   name: authd
 spec:
   clusterIP: None
-  # A node is ready when it has found another one.
+  # A node becomes ready only after it has connected to another one.
   publishNotReadyAddresses: true
   selector: {app: authd}
   ports:
@@ -40,7 +40,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-        # So that an unprivileged user may open port 53.
+        # Allow an unprivileged user to bind port 53.
         sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "53"}]
       affinity:
         podAntiAffinity:
@@ -62,7 +62,8 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: api, scheme: HTTPS}
             periodSeconds: 5
-          # There is no liveness probe: a node that can't write still answers DNS, and a restart would end that.
+          # There is no liveness probe, because a node that cannot write still answers DNS, and a
+          # restart would interrupt that.
           resources:
             requests: {cpu: 500m, memory: 512Mi}
           securityContext:
@@ -84,7 +85,7 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 10Gi}}
 ---
-# Kubernetes moves one node at a time, so the others can still change data.
+# Evict one node at a time, so that the others keep a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -94,14 +95,14 @@ spec:
   selector:
     matchLabels: {app: authd}
 ---
-# Secondaries copy the zones from these addresses. Each node needs a fixed one.
+# Secondaries transfer zones from these addresses, so each node needs a fixed one.
 apiVersion: v1
 kind: Service
 metadata: {name: authd-0}
 spec:
   type: LoadBalancer
   externalTrafficPolicy: Local
-  # A node that is not ready still answers with what it has.
+  # A node that is not ready still answers from its own data.
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: authd-0}
   ports:

@@ -1,5 +1,6 @@
 # The package authd-dns, for Debian and Red Hat. "make release" builds it. https://nfpm.goreleaser.com explains the keys.
-# Ubuntu has another package authd, a login daemon. No file of it has the same path as one of ours, so both can be installed.
+# Ubuntu has an unrelated package named authd, a login daemon. No file paths overlap, so both can be
+# installed.
 name: authd-dns
 arch: ${ARCH}
 version: ${VERSION}
@@ -35,7 +36,7 @@ contents:
   - {src: deploy/authd-dns-backup.timer, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-probe.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/package/needrestart.conf, dst: /etc/needrestart/conf.d/authd-dns.conf, type: config, packager: deb, file_info: {mode: 0644}}
-  # As in the source, so that the documents' links lead somewhere.
+  # The layout matches the source tree, so that relative links in the documents work.
   - {src: "docs/*.md", dst: /usr/share/doc/authd-dns/docs/, file_info: {mode: 0644}}
   - {src: deploy/Caddyfile, dst: /usr/share/doc/authd-dns/deploy/, file_info: {mode: 0644}}
   - {src: "deploy/*.*", dst: /usr/share/doc/authd-dns/deploy/, file_info: {mode: 0644}}
