@@ -7,25 +7,28 @@
 #                 simulations, and large random samples.
 # make lint       Runs gofmt, go vet and staticcheck.
 # make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
-# make fuzz    every fuzz target for FUZZTIME
-# make bench   authd beside knot, nsd, bind and pdns on the same data
-#              (bench/README.md); it installs what it needs with apt
-# make chaos   breaks a real cluster for an hour, as root: CHAOS=fault,fault RUNS=n
-#              SEED=s make chaos for less, QUERIES=1000000 RATE=6000 to repeat each
-#              fault until so many queries were sent to the nodes it leaves alone;
-#              what was found is added to bench/CHAOS.md.
-#              LIFE=10000 make chaos runs time fast instead, until there were so many
-#              rotations, and verifies mail through the worst caches: 15 minutes
-# make gobench the benchmarks of the packages
-# make screenshots  the pictures in docs/pictures, of a cluster that is half a year old
-# make build   ./authd and ./authd-connector
-# make release dist/: packages for Debian and Red Hat, archives (also to try authd on a Mac), container images, checksums, the
-#              list of contents (SBOM) and the release notes. It needs no network once the modules are there.
-#              SIGNING_KEY=FILE signs the checksums with an SSH key
-# make release-twice  makes the release in two clones, and compares all files
-# make module-path PATH=example.com/authd   another import path, in one step
-# make licence NAME=Apache-2.0 TEXT=FILE   puts the licence that was chosen into all places that name one
-# make notices THIRD_PARTY_NOTICES: the licences of all that the two programs contain
+# make fuzz       Runs every fuzz target for FUZZTIME.
+# make bench      Compares authd with Knot, NSD, BIND and PowerDNS on the same data (see
+#                 bench/README.md). It installs them with apt.
+# make chaos      Injects faults into a real cluster for an hour, as root, and adds the results to
+#                 bench/CHAOS.md. CHAOS=fault,fault, RUNS=n and SEED=s select a shorter run.
+#                 QUERIES=1000000 RATE=6000 repeats each fault until that many queries have been
+#                 sent to the unaffected nodes. LIFE=10000 instead runs that many rotations in
+#                 accelerated time, and verifies mail through worst-case caches (15 minutes).
+# make gobench    Runs the Go benchmarks.
+# make screenshots
+#                 Regenerates docs/pictures from a cluster with half a year of simulated history.
+# make build      Builds ./authd and ./authd-connector.
+# make release    Writes Debian and Red Hat packages, archives (including one for macOS), container
+#                 images, checksums, an SBOM and release notes to dist/. It needs no network once
+#                 the modules are downloaded. SIGNING_KEY=FILE signs the checksums with an SSH key.
+# make release-twice
+#                 Builds the release in two clones and checks that the files are identical.
+# make module-path PATH=example.com/authd
+#                 Changes the module path everywhere.
+# make licence NAME=Apache-2.0 TEXT=FILE
+#                 Records the project's licence in every file that names it.
+# make notices    Regenerates THIRD_PARTY_NOTICES, the licences of all code in the two programs.
 
 SHELL       := bash
 GO          ?= go
@@ -33,18 +36,18 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 TOOLS       := $(CURDIR)/.tools
 FUZZTIME    ?= 10s
 
-# Judges whether people with disabilities can use the pages (MPL 2.0; only tests use it).
+# An accessibility checker for the pages (MPL 2.0). Only tests use it.
 AXE     := axe-core@4.14.1
 AXE_SUM := 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
 BENCHTIME   ?= 1s
 
-# A CA for tests (MPL 2.0), with which web servers get certificates.
+# An ACME server for tests (MPL 2.0).
 PEBBLE := github.com/letsencrypt/pebble/v2/cmd/pebble@v2.10.1
 
-# Makes Go clients of api/openapi.json (Apache 2.0).
+# Generates a Go client from api/openapi.json (Apache 2.0).
 OAPI := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0
 
-# A store that speaks S3 (Apache 2.0), for the backups.
+# An S3 server for the backup tests (Apache 2.0).
 S3 := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 
 # Programs that tests run, each with its Debian package.
@@ -56,19 +59,19 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             rpm:rpm skopeo:skopeo lintian:lintian debootstrap:debootstrap \
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd
 
-# Debian's mail servers. They are unpacked and not installed: this machine may have a mail server of its own, and
-# Postfix and Exim exclude each other.
+# Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
+# mail server, and because the Postfix and Exim packages conflict.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
 .PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long programs packages screenshots fuzz fuzz-short bench chaos gobench clean
 
-# What "authd version" says. The day is the commit's, not that of the build: who builds a
-# commit again gets the same bytes. All three are empty where there is no git.
+# The values that "authd version" prints. The date is that of the commit, so that builds are
+# reproducible. All three are empty outside a git repository.
 RELEASE = $(shell .ci/version)
 COMMIT  = $(shell git describe --always --abbrev=40 --exclude '*' --dirty=+changes 2>/dev/null)
 DAY     = $(shell TZ=UTC git log -1 --date=format-local:%F --format=%cd 2>/dev/null)
 
-# timetzdata: the program has the time zones in it, for the console's times. A container has no files with them.
+# The tag timetzdata embeds the time zone database, which the console needs and containers lack.
 BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
 
@@ -77,7 +80,7 @@ COMMANDS := ./cmd/authd ./cmd/authd-connector
 build:
 	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o ./ $(COMMANDS)
 
-# What makes the files from the programs is a module of its own, with dependencies that authd has not.
+# The packaging tool is a separate module, to keep its dependencies out of authd.
 release: STRIP := -s -w
 release:
 	info=$$($(GO) list ./internal/buildinfo); for architecture in amd64 arm64; do \
@@ -88,13 +91,13 @@ release:
 	$(TOOLS)/release/make -version '$(RELEASE)' -time $$(git log -1 --format=%ct) -programs $(TOOLS)/release -out dist -key '$(SIGNING_KEY)'
 
 release-twice:
-	@there=$$(mktemp -d); trap 'rm -rf $$there' EXIT; \
-	for clone in one another; do \
-	  git clone -q . $$there/$$clone && $(MAKE) -C $$there/$$clone release || exit; \
+	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
+	for clone in first second; do \
+	  git clone -q . $$tmp/$$clone && $(MAKE) -C $$tmp/$$clone release || exit; \
 	done; \
-	diff $$there/{one,another}/dist/SHA256SUMS && echo "both releases have the same bytes"
+	diff $$tmp/{first,second}/dist/SHA256SUMS && echo "the two releases are identical"
 
-# PATH on make's command line takes the place of the shell's, which /proc still has.
+# PATH on make's command line overrides the shell's, so the recipe reads the original from /proc.
 module-path: SHELL := /bin/sh
 module-path:
 	@export PATH="$$(/usr/bin/tr '\0' '\n' </proc/$$PPID/environ | /usr/bin/sed -n 's/^PATH=//p')"; .ci/module-path '$(PATH)'
@@ -105,7 +108,7 @@ licence:
 notices:
 	$(GO) test -count=1 -run ThirdPartyNotices ./internal/archtest -update
 
-# The packages that have other files with the tag lab.
+# The packages whose files depend on the build tag lab.
 LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
 
 lint: $(TOOLS)/staticcheck-v0.8.2
@@ -164,13 +167,13 @@ test-all test-rest: programs
 	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./internal/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
 
-# Fails, rather than skips, where a program cannot be had. With -j2, Go compiles while apt installs.
+# This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
 programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
 	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
-	@$(GO) -C deploy/release mod download # tests build a release where there is no network
+	@$(GO) -C deploy/release mod download # tests build a release without network access
 	@$(GO) -C testdata/clients/with-oapi-codegen mod download
 
-# The name servers among them do not start as services: Debian asks the policy file first.
+# The temporary policy-rc.d keeps Debian from starting the installed servers.
 packages:
 	@missing=; for pair in $(PROGRAMS); do \
 	  program=$${pair%%:*}; \
@@ -193,7 +196,7 @@ $(TOOLS)/pebble-v2.10.1:
 	GOBIN=$(TOOLS) $(GO) install $(PEBBLE)
 	mv $(TOOLS)/pebble $@
 
-# It is large, and has little to do. Without optimization, it compiles faster.
+# versitygw is large and does little work in tests, so it is built without optimization.
 $(TOOLS)/versitygw-v1.8.0:
 	@mkdir -p $(TOOLS)
 	GOBIN=$(TOOLS) $(GO) install -gcflags='github.com/...=-N -l -dwarf=false' $(S3)
@@ -213,7 +216,7 @@ $(TOOLS)/mailservers:
 	for package in $@.packages/*.deb; do dpkg --extract $$package $@.new || exit; done
 	rm -rf $@.packages && mv $@.new $@
 
-# A machine on which nothing was installed yet, but what nodes have anyway. Tests install the packages there.
+# A minimal Debian root file system, into which tests install the packages.
 $(TOOLS)/debian:
 	@mkdir -p $(TOOLS)
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
@@ -224,7 +227,8 @@ screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/
 screenshots: programs
 	$(GO) test -count=1 -v -run TestScreenshots ./internal/e2e -screenshots
 
-# Generators of clients, and a linter, for api/openapi.json. Only tests use them. They must run with Debian's Node.js, version 18.
+# Client generators and a linter for api/openapi.json. Only tests use them. They must run on
+# Debian's Node.js 18.
 $(TOOLS)/clients/installed: testdata/clients/package.json
 	@mkdir -p $(TOOLS)/clients
 	cp $< $(TOOLS)/clients
