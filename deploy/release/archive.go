@@ -11,23 +11,24 @@ import (
 	"time"
 )
 
-// documents are the files and directories that come with the program.
+// documents lists the files and directories that are shipped with the programs.
 var documents = []string{"README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md", "THIRD_PARTY_NOTICES", "docs", "deploy/Caddyfile", "deploy/*.*"}
 
-// entry is one file in an archive, or a directory, whose name ends with a slash.
+// An entry is a file in an archive, or a directory if its name ends with a slash.
 type entry struct {
 	name    string
 	mode    int64
-	owner   int    // 0: root
-	from    string // the file's path here; empty: content
+	owner   int    // user and group ID
+	from    string // path of the source file, or "" to use content
 	content []byte
 }
 
-// systems are those with an archive, each with the directory of its program. On a Mac, authd runs to be tried.
+// systems lists the platforms that get an archive, with the directory of their programs. The macOS
+// build is only for evaluation.
 var systems = []struct{ name, program string }{{"linux_amd64", "amd64"}, {"linux_arm64", "arm64"}, {"darwin_arm64", "darwin-arm64"}}
 
-// archives writes a tar.gz for each system, with the programs, their documents and examples.
-func (r release) archives() error {
+// writeArchives writes a tar.gz file for each system, with the programs, documents and examples.
+func (r release) writeArchives() error {
 	for _, system := range systems {
 		top := "authd_" + r.version + "_" + system.name
 		var entries []entry
@@ -54,11 +55,11 @@ func (r release) archives() error {
 		if err != nil {
 			return err
 		}
-		packed := gzip.NewWriter(f)
-		if err := writeTar(packed, entries, r.time); err != nil {
+		compressed := gzip.NewWriter(f)
+		if err := writeTar(compressed, entries, r.time); err != nil {
 			return err
 		}
-		if err := packed.Close(); err != nil {
+		if err := compressed.Close(); err != nil {
 			return err
 		}
 		if err := f.Close(); err != nil {
@@ -68,12 +69,12 @@ func (r release) archives() error {
 	return nil
 }
 
-// writeTar writes an archive whose bytes depend on the entries and the time alone.
+// writeTar writes a tar archive that depends only on entries and the modification time at.
 func writeTar(w io.Writer, entries []entry, at time.Time) error {
 	t := tar.NewWriter(w)
 	for _, e := range entries {
 		if err := writeEntry(t, e, at); err != nil {
-			return fmt.Errorf("packing %s: %w", e.name, err)
+			return fmt.Errorf("archive %s: %w", e.name, err)
 		}
 	}
 	return t.Close()

@@ -14,10 +14,10 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// imageUser is the user of the container. It has no name and no rights.
+// imageUser is the unprivileged user ID under which the container runs.
 const imageUser = 65532
 
-// blob is a part of an image, which others name by its content.
+// A blob is a content-addressed part of an OCI image.
 type blob struct {
 	MediaType   string            `json:"mediaType"`
 	Digest      string            `json:"digest"`
@@ -35,8 +35,8 @@ func (b blob) path() string { return "blobs/" + strings.Replace(b.Digest, ":", "
 
 func digest(content []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(content)) }
 
-// toJSON is for values that have a text in JSON.
-func toJSON(value any) []byte {
+// mustJSON returns the JSON encoding of value. It panics if there is none.
+func mustJSON(value any) []byte {
 	text, err := json.Marshal(value)
 	if err != nil {
 		panic(err)
@@ -44,33 +44,33 @@ func toJSON(value any) []byte {
 	return text
 }
 
-// images writes a container image for each architecture. The file is an OCI layout, as podman and skopeo read it.
-// Docker finds the same parts in manifest.json.
-func (r release) images() error {
+// writeImages writes a container image for each architecture. Each file is an OCI layout for podman
+// and skopeo, and also has a manifest.json for Docker.
+func (r release) writeImages() error {
 	for _, architecture := range architectures {
 		root, err := r.imageRoot(architecture)
 		if err != nil {
 			return err
 		}
-		var packed bytes.Buffer
-		z := gzip.NewWriter(&packed)
+		var compressed bytes.Buffer
+		z := gzip.NewWriter(&compressed)
 		if _, err := z.Write(root); err != nil {
 			return err
 		}
 		if err := z.Close(); err != nil {
 			return err
 		}
-		layer := newBlob("layer.v1.tar+gzip", packed.Bytes())
-		config := newBlob("config.v1+json", toJSON(r.imageConfig(architecture, digest(root))))
-		manifest := newBlob("manifest.v1+json", toJSON(map[string]any{
+		layer := newBlob("layer.v1.tar+gzip", compressed.Bytes())
+		config := newBlob("config.v1+json", mustJSON(r.imageConfig(architecture, digest(root))))
+		manifest := newBlob("manifest.v1+json", mustJSON(map[string]any{
 			"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json", "config": config, "layers": []blob{layer},
 		}))
-		tag := strings.ReplaceAll(r.version, "+", "-") // tags have no plus
+		tag := strings.ReplaceAll(r.version, "+", "-") // tags cannot contain a plus sign
 		manifest.Annotations = map[string]string{"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": "docker.io/library/authd:" + tag}
 		entries := []entry{
-			{name: "oci-layout", mode: 0o644, content: toJSON(map[string]string{"imageLayoutVersion": "1.0.0"})},
-			{name: "index.json", mode: 0o644, content: toJSON(map[string]any{"schemaVersion": 2, "manifests": []blob{manifest}})},
-			{name: "manifest.json", mode: 0o644, content: toJSON([]map[string]any{{
+			{name: "oci-layout", mode: 0o644, content: mustJSON(map[string]string{"imageLayoutVersion": "1.0.0"})},
+			{name: "index.json", mode: 0o644, content: mustJSON(map[string]any{"schemaVersion": 2, "manifests": []blob{manifest}})},
+			{name: "manifest.json", mode: 0o644, content: mustJSON([]map[string]any{{
 				"Config": config.path(), "RepoTags": []string{"authd:" + tag}, "Layers": []string{layer.path()},
 			}})},
 		}
@@ -88,7 +88,7 @@ func (r release) images() error {
 	return nil
 }
 
-// imageConfig says how a container starts.
+// imageConfig returns the OCI image configuration for the layer with the digest root.
 func (r release) imageConfig(architecture, root string) map[string]any {
 	ports := map[string]any{}
 	for _, port := range []string{"53/udp", "53/tcp", "7301/tcp", "8301/tcp", "8311/tcp"} {
@@ -108,13 +108,13 @@ func (r release) imageConfig(architecture, root string) map[string]any {
 	}
 }
 
-// imageRoot is the file system of a container: the programs, places for their data, and the CAs of the web, by which
-// webhooks know their receivers.
+// imageRoot returns the file system of the image as a tar archive: the programs, their data
+// directories, and the root certificates for verifying webhook endpoints.
 func (r release) imageRoot(architecture string) ([]byte, error) {
-	var authorities bytes.Buffer
+	var certs bytes.Buffer
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // a file of certificates can't say what else a CA must not do
-			if err := pem.Encode(&authorities, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}); err != nil {
+		if root.Constraint == nil { // a PEM bundle cannot express extra constraints
+			if err := pem.Encode(&certs, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}); err != nil {
 				return nil, err
 			}
 		}
@@ -123,7 +123,7 @@ func (r release) imageRoot(architecture string) ([]byte, error) {
 	err := writeTar(&root, []entry{
 		{name: "etc/", mode: 0o755},
 		{name: "etc/authd-dns/", mode: 0o755},
-		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, content: authorities.Bytes()},
+		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, content: certs.Bytes()},
 		{name: "run/authd-dns-connector/", mode: 0o700, owner: imageUser},
 		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture, "authd")},
 		{name: "usr/bin/authd-connector", mode: 0o755, from: r.program(architecture, "authd-connector")},

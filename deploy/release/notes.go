@@ -6,22 +6,22 @@ import (
 	"strings"
 )
 
-// notes writes the release notes: what CHANGELOG.md says about this version.
-func (r release) notes() error {
+// writeNotes writes the release notes, which are the section of CHANGELOG.md for this version.
+func (r release) writeNotes() error {
 	changelog, err := os.ReadFile("CHANGELOG.md")
 	if err != nil {
 		return err
 	}
-	text, err := notesOf(string(changelog), r.version)
+	text, err := changelogSection(string(changelog), r.version)
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(r.file("notes.md"), []byte(text), 0o644)
 }
 
-// notesOf is the section of one version, without its heading. What was committed after a release is under
-// "Unreleased".
-func notesOf(changelog, version string) (string, error) {
+// changelogSection returns the section for version, without its heading. For a commit between
+// releases, it returns the section "Unreleased".
+func changelogSection(changelog, version string) (string, error) {
 	heading := "v" + version
 	if strings.Contains(version, "+") {
 		heading = "Unreleased"

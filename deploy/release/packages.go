@@ -13,14 +13,14 @@ import (
 	"github.com/goreleaser/nfpm/v2/rpm"
 )
 
-// packagers write the packages, by the names of their formats.
+// packagers maps each package format to its writer.
 var packagers = map[string]nfpm.Packager{"deb": deb.Default, "rpm": rpm.DefaultRPM}
 
-// packages writes the packages for Debian and Red Hat, as the files in deploy/package say.
-func (r release) packages() error {
+// writePackages writes the Debian and Red Hat packages that deploy/package describes.
+func (r release) writePackages() error {
 	for _, name := range []string{"authd-dns", "authd-dns-agent"} {
 		for _, architecture := range architectures {
-			if err := r.pack(name, architecture); err != nil {
+			if err := r.writePackage(name, architecture); err != nil {
 				return err
 			}
 		}
@@ -28,13 +28,13 @@ func (r release) packages() error {
 	return nil
 }
 
-func (r release) pack(name, architecture string) error {
-	changelog, err := r.debianChangelog(name)
+func (r release) writePackage(name, architecture string) error {
+	changelog, err := r.writeDebianChangelog(name)
 	if err != nil {
 		return err
 	}
 	for format, packager := range packagers {
-		info, err := r.describe(name, architecture, format, changelog)
+		info, err := r.packageInfo(name, architecture, format, changelog)
 		if err != nil {
 			return err
 		}
@@ -43,7 +43,7 @@ func (r release) pack(name, architecture string) error {
 			return err
 		}
 		if err := packager.Package(info, f); err != nil {
-			return fmt.Errorf("packing %s for %s: %w", name, format, err)
+			return fmt.Errorf("build %s package for %s: %w", name, format, err)
 		}
 		if err := f.Close(); err != nil {
 			return err
@@ -52,8 +52,8 @@ func (r release) pack(name, architecture string) error {
 	return nil
 }
 
-// describe reads what deploy/package says about a package in one format.
-func (r release) describe(name, architecture, format, changelog string) (*nfpm.Info, error) {
+// packageInfo reads the description of a package from deploy/package, for one format.
+func (r release) packageInfo(name, architecture, format, changelog string) (*nfpm.Info, error) {
 	values := map[string]string{"VERSION": r.version, "ARCH": architecture, "PROGRAMS": filepath.Join(r.programs, architecture), "CHANGELOG": changelog}
 	config, err := nfpm.ParseFileWithEnvMapping("deploy/package/"+name+".yaml", func(key string) string { return values[key] })
 	if err != nil {
@@ -64,12 +64,13 @@ func (r release) describe(name, architecture, format, changelog string) (*nfpm.I
 		return nil, err
 	}
 	info.MTime = r.time
-	info.RPM.BuildHost = "localhost" // else it is the machine's name
+	info.RPM.BuildHost = "localhost" // the default is the host name, which is not reproducible
 	return info, nil
 }
 
-// debianChangelog writes the changelog that Debian wants in a form of its own. It names ours.
-func (r release) debianChangelog(name string) (path string, err error) {
+// writeDebianChangelog writes the changelog that Debian packages require, which only refers to
+// CHANGELOG.md, and returns its path.
+func (r release) writeDebianChangelog(name string) (path string, err error) {
 	path = filepath.Join(r.programs, name+".changelog.gz")
 	f, err := os.Create(path)
 	if err != nil {

@@ -17,14 +17,15 @@ import (
 	"github.com/goreleaser/nfpm/v2/files"
 )
 
-// inRoot changes to the root of the repository, where "make release" types.
-func inRoot(t *testing.T) {
+// chdirRoot changes to the root of the repository, where "make release" runs.
+func chdirRoot(t *testing.T) {
 	t.Helper()
 	t.Chdir("../..")
 }
 
-// standIns are small programs in place of authd and authd-connector.
-func standIns(t *testing.T) string {
+// fakePrograms builds empty programs in place of authd and authd-connector, and returns their
+// directory.
+func fakePrograms(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	source := filepath.Join(dir, "main.go")
@@ -51,14 +52,14 @@ func run(t *testing.T, dir, program string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// The same commit gives the same files, at another time and place.
-func TestAReleaseIsMadeTwiceWithTheSameBytes(t *testing.T) {
-	inRoot(t)
+// Two builds of one commit, in different directories, must produce identical files.
+func TestReleaseIsReproducible(t *testing.T) {
+	chdirRoot(t)
 	commit := time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 	var sums []string
 	for range 2 {
-		r := release{version: "1.2.0+5.g4c88482f0a1b", time: commit, programs: standIns(t), out: filepath.Join(t.TempDir(), "dist")}
-		if err := r.make(); err != nil {
+		r := release{version: "1.2.0+5.g4c88482f0a1b", time: commit, programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
+		if err := r.build(); err != nil {
 			t.Fatal(err)
 		}
 		text, err := os.ReadFile(filepath.Join(r.out, "SHA256SUMS"))
@@ -76,8 +77,9 @@ func TestAReleaseIsMadeTwiceWithTheSameBytes(t *testing.T) {
 	}
 }
 
-// What docs/install.md says about signatures works with the programs that people have. A changed file is noticed.
-func TestAReleaseIsSigned(t *testing.T) {
+// The verification commands in docs/install.md must accept a signed release and reject a modified
+// one.
+func TestReleaseSignatureVerifies(t *testing.T) {
 	page := string(mustRead(t, "../../docs/install.md"))
 	dir := t.TempDir()
 	t.Chdir(dir)
@@ -94,12 +96,12 @@ func TestAReleaseIsSigned(t *testing.T) {
 	}
 	write("dist/authd.deb", "a package")
 	r := release{out: "dist", key: "key"}
-	if err := r.sums(); err != nil {
+	if err := r.writeChecksums(); err != nil {
 		t.Fatal(err)
 	}
 	err := r.sign()
 	if err == nil || !strings.Contains(err.Error(), "\nauthd ssh-ed25519 AAAA") {
-		t.Fatalf("nobody knows the key, and sign says: %v", err)
+		t.Fatalf("sign() with an unlisted key = %v, want an error that quotes the key", err)
 	}
 	_, line, _ := strings.Cut(err.Error(), "\n")
 	write("SECURITY.md", "    "+line+"\n")
@@ -124,33 +126,34 @@ func TestAReleaseIsSigned(t *testing.T) {
 	}
 }
 
-// People copy the names of these files from documents. A version in a name is right for one release alone.
-func TestDocumentsNameFilesOfTheRelease(t *testing.T) {
-	inRoot(t)
-	r := release{version: "1.2.0+5.g4c88482f0a1b", time: time.Unix(1766232000, 0), programs: standIns(t), out: filepath.Join(t.TempDir(), "dist")}
-	if err := r.make(); err != nil {
+// Users copy file names from the documents, so each must match a file of any release. A name with a
+// fixed version would not.
+func TestDocumentedFileNamesExist(t *testing.T) {
+	chdirRoot(t)
+	r := release{version: "1.2.0+5.g4c88482f0a1b", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
+	if err := r.build(); err != nil {
 		t.Fatal(err)
 	}
 	documents, err := filepath.Glob("docs/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := 0
+	numNames := 0
 	for _, path := range append(documents, "README.md", "CONTRIBUTING.md", "deploy/compose.yml", "deploy/kubernetes.yml") {
 		for _, name := range regexp.MustCompile(`authd[a-z-]*[-_][\d*][\w.*+-]*\.(deb|rpm|tar\.gz|tar)\b`).FindAllString(string(mustRead(t, path)), -1) {
-			named++
+			numNames++
 			if files, err := filepath.Glob(filepath.Join(r.out, name)); err != nil || len(files) != 1 {
 				t.Errorf("%s names %s, and the release has %q (%v)", path, name, files, err)
 			}
 		}
 	}
-	if named < 4 {
-		t.Errorf("only %d names found: the test looks for the wrong thing", named)
+	if numNames < 4 {
+		t.Errorf("found %d file names in the documents, want at least 4", numNames)
 	}
 }
 
-// The programs of others read what we write: dpkg, rpm and skopeo. Debian's rules for packages find no error.
-func TestOthersReadTheRelease(t *testing.T) {
+// dpkg, rpm and skopeo must be able to read the release, and lintian must find no errors.
+func TestPackagingToolsAcceptRelease(t *testing.T) {
 	for _, program := range []string{"dpkg-deb", "lintian", "rpm", "skopeo"} {
 		if _, err := exec.LookPath(program); err != nil {
 			if testing.Short() {
@@ -159,18 +162,18 @@ func TestOthersReadTheRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	inRoot(t)
-	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: standIns(t), out: filepath.Join(t.TempDir(), "dist")}
+	chdirRoot(t)
+	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, step := range []func() error{r.contents, r.archives, r.images, r.packages} {
+	for _, step := range []func() error{r.writeSBOM, r.writeArchives, r.writeImages, r.writePackages} {
 		if err := step(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got := run(t, r.out, "dpkg-deb", "--field", "authd-dns_1.2.0_arm64.deb", "Package", "Version", "Architecture"); got != "Package: authd-dns\nVersion: 1.2.0\nArchitecture: arm64" {
-		t.Errorf("dpkg reads %q", got)
+		t.Errorf("dpkg-deb --field = %q, want authd-dns 1.2.0 for arm64", got)
 	}
 	run(t, r.out, "lintian", "--allow-root", "--fail-on", "error", "authd-dns_1.2.0_amd64.deb", "authd-dns-agent_1.2.0_amd64.deb")
 	for _, list := range []string{
@@ -192,7 +195,7 @@ func TestOthersReadTheRelease(t *testing.T) {
 		}
 	}
 	if got := run(t, r.out, "rpm", "-qp", "--nosignature", "authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
-		t.Errorf("rpm reads %q", got)
+		t.Errorf("rpm -qp = %q, want authd-dns-1.2.0-1.aarch64", got)
 	}
 	for _, kind := range []string{"oci-archive", "docker-archive"} {
 		var image struct {
@@ -204,46 +207,46 @@ func TestOthersReadTheRelease(t *testing.T) {
 			t.Fatalf("%v: %s", err, text)
 		}
 		if image.Architecture != "arm64" || len(image.Config.Entrypoint) != 1 {
-			t.Errorf("%s: skopeo reads %+v", kind, image)
+			t.Errorf("%s: skopeo inspect = %+v, want arm64 and one entry point", kind, image)
 		}
 	}
 }
 
-// Ubuntu has a package authd, a daemon for log-ins. These are its files in version 0.5.7, and what it uses while it runs. Both
-// packages can be on one machine, and removing one must not harm the other.
-var ubuntusAuthd = []string{
+// ubuntuAuthdPaths lists the paths used by version 0.5.7 of Ubuntu's unrelated package authd, a
+// login daemon. Both packages may be installed, and removing one must not harm the other.
+var ubuntuAuthdPaths = []string{
 	"/etc/authd", "/etc/pam.d/gdm-authd", "/run/authd.sock", "/usr/bin/authctl", "/usr/libexec/authd", "/usr/libexec/authd-pam",
 	"/usr/lib/systemd/system/authd.service", "/usr/lib/systemd/system/authd.socket", "/usr/share/apport/package-hooks/authd.py",
 	"/usr/share/bash-completion/completions/authctl", "/usr/share/doc/authd", "/usr/share/fish/vendor_completions.d/authctl.fish",
 	"/usr/share/lintian/overrides/authd", "/usr/share/pam-configs/authd", "/usr/share/zsh/vendor-completions/_authctl", "/var/lib/authd",
 }
 
-func TestPackagesStayAwayFromUbuntusAuthd(t *testing.T) {
-	inRoot(t)
-	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: standIns(t)}
+func TestNoPathConflictsWithUbuntuAuthd(t *testing.T) {
+	chdirRoot(t)
+	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t)}
 	for _, name := range []string{"authd-dns", "authd-dns-agent"} {
-		changelog, err := r.debianChangelog(name)
+		changelog, err := r.writeDebianChangelog(name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for format := range packagers {
-			info, err := r.describe(name, "amd64", format, changelog)
+			info, err := r.packageInfo(name, "amd64", format, changelog)
 			if err != nil {
 				t.Fatal(err)
 			}
 			contents, err := files.PrepareForPackager(info.Contents, info.Umask, format, info.DisableGlobbing, info.MTime)
 			if err != nil || len(contents) < 5 {
-				t.Fatalf("%s has %d files: %v", name, len(contents), err)
+				t.Fatalf("%s has %d files, error %v; want at least 5 and no error", name, len(contents), err)
 			}
 			if info.Name != name {
-				t.Errorf("the package %s is called %s", name, info.Name)
+				t.Errorf("package name = %s, want %s", info.Name, name)
 			}
 			for _, c := range contents {
 				path := filepath.Clean(c.Destination)
-				if slices.Contains(ubuntusAuthd, path) {
+				if slices.Contains(ubuntuAuthdPaths, path) {
 					t.Errorf("%s.%s: %s belongs to Ubuntu's package authd", name, format, path)
 				}
-				// Ubuntu's package may have more files one day. All of ours but the command have a name of their own.
+				// Ubuntu's package may gain files, so only the command itself may be named authd.
 				if base, _, _ := strings.Cut(filepath.Base(path), "."); base == "authd" && path != "/usr/bin/authd" && !strings.HasPrefix(path, "/usr/share/doc/authd-dns/") {
 					t.Errorf("%s.%s: %s has the name of Ubuntu's package", name, format, path)
 				}
@@ -252,75 +255,77 @@ func TestPackagesStayAwayFromUbuntusAuthd(t *testing.T) {
 	}
 }
 
-// What the units and the packages' scripts make has a name of its own too: users, directories and services.
-func TestNoUserDirectoryOrUnitIsCalledAuthd(t *testing.T) {
-	inRoot(t)
-	plain := regexp.MustCompile(`(?m)^(?:User|Group|[A-Za-z]+Directory)=authd$|(?:etc|run|var/lib|share/doc)/authd(?:[^-a-z]|$)` +
+// The users, directories and services that the units and package scripts create must not collide
+// with Ubuntu's either.
+func TestNoUserDirectoryOrUnitNamedAuthd(t *testing.T) {
+	chdirRoot(t)
+	forbidden := regexp.MustCompile(`(?m)^(?:User|Group|[A-Za-z]+Directory)=authd$|(?:etc|run|var/lib|share/doc)/authd(?:[^-a-z]|$)` +
 		`|(?:useradd|getent|systemctl|chown|install)\b.* authd(?:[ :;]|$)|\bauthd\.(?:service|timer|socket)|user\s+\W?authd[^-\w]`)
-	for _, wrong := range []string{"User=authd", "StateDirectory=authd", "rm -rf /etc/authd /x", "useradd --system authd", "systemctl enable --now authd", "authd.service"} {
-		if !plain.MatchString(wrong) {
-			t.Fatalf("the test overlooks %q", wrong)
+	for _, bad := range []string{"User=authd", "StateDirectory=authd", "rm -rf /etc/authd /x", "useradd --system authd", "systemctl enable --now authd", "authd.service"} {
+		if !forbidden.MatchString(bad) {
+			t.Fatalf("the pattern does not match %q", bad)
 		}
 	}
-	seen := 0
+	numFiles := 0
 	for _, pattern := range []string{"deploy/*.*", "deploy/package/*", "docs/*.md"} {
 		paths, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, path := range paths {
-			seen++
-			for _, found := range plain.FindAllString(string(mustRead(t, path)), -1) {
+			numFiles++
+			for _, found := range forbidden.FindAllString(string(mustRead(t, path)), -1) {
 				t.Errorf("%s: %q is a name of Ubuntu's package authd. Ours is authd-dns", path, found)
 			}
 		}
 	}
-	if seen < 40 {
-		t.Errorf("only %d files were read", seen)
+	if numFiles < 40 {
+		t.Errorf("read %d files, want at least 40", numFiles)
 	}
 }
 
-// A commit after a release is newer than it, and older than the next one. Debian's rules decide it, and rpm's are the same for these.
-func TestVersionsSortAsTheirCommits(t *testing.T) {
+// The version of a commit must sort after the previous release and before the next one. The test
+// uses dpkg; rpm orders these versions in the same way.
+func TestVersionsSortInCommitOrder(t *testing.T) {
 	script, err := filepath.Abs("../../.ci/version")
 	if err != nil {
 		t.Fatal(err)
 	}
-	there, changelog := t.TempDir(), "# Changelog\n"
-	run(t, there, "git", "init", "-q")
-	run(t, there, "install", "-D", script, ".ci/version")
+	repo, changelog := t.TempDir(), "# Changelog\n"
+	run(t, repo, "git", "init", "-q")
+	run(t, repo, "install", "-D", script, ".ci/version")
 	step := func(release string) string {
 		if release != "" {
 			changelog = strings.Replace(changelog, "\n", "\n\n## "+release+" (1 February 2027)\n", 1)
 		}
-		if err := os.WriteFile(filepath.Join(there, "CHANGELOG.md"), []byte(changelog), 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(repo, "CHANGELOG.md"), []byte(changelog), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		run(t, there, "git", "add", ".")
-		run(t, there, "git", "-c", "user.name=x", "-c", "user.email=x@x.test", "commit", "-q", "--allow-empty", "-m", "x")
-		return run(t, there, ".ci/version")
+		run(t, repo, "git", "add", ".")
+		run(t, repo, "git", "-c", "user.name=x", "-c", "user.email=x@x.test", "commit", "-q", "--allow-empty", "-m", "x")
+		return run(t, repo, ".ci/version")
 	}
 	var versions []string
 	for _, release := range []string{"", "", "v1.0.0-rc.1", "", "v1.0.0", "", "", "v1.0.1", "v1.1.0"} {
 		version := step(release)
 		if release != "" && version != release {
-			t.Errorf("%s has the version %s", release, version)
+			t.Errorf(".ci/version = %s, want %s", version, release)
 		}
 		versions = append(versions, version)
 	}
-	if err := os.WriteFile(filepath.Join(there, ".ci/version"), append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
+	if err := os.WriteFile(filepath.Join(repo, ".ci/version"), append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	versions = append(versions, run(t, there, ".ci/version"))
+	versions = append(versions, run(t, repo, ".ci/version"))
 	t.Log(versions)
 	for i := range versions[1:] {
-		older, newer := debian(versions[i]), debian(versions[i+1])
-		run(t, there, "dpkg", "--compare-versions", older, "lt", newer)
+		older, newer := debianVersion(versions[i]), debianVersion(versions[i+1])
+		run(t, repo, "dpkg", "--compare-versions", older, "lt", newer)
 	}
 }
 
-// debian writes a version as its package has it.
-func debian(version string) string {
+// debianVersion returns version as it appears in a Debian package.
+func debianVersion(version string) string {
 	return strings.Replace(strings.TrimPrefix(version, "v"), "-", "~", 1)
 }
 
@@ -333,33 +338,33 @@ func mustRead(t *testing.T, path string) []byte {
 	return text
 }
 
-func TestNotesAreThoseOfTheVersion(t *testing.T) {
+func TestChangelogSection(t *testing.T) {
 	const changelog = "# Changelog\n\n## Unreleased\n\n- New.\n\n## v1.2.0 (1 February 2027)\n\n### DNS\n\n- Old.\n"
 	for version, want := range map[string]string{"1.2.0": "### DNS\n\n- Old.\n", "1.2.0+5.g4c88482f0a1b": "- New.\n"} {
-		if got, err := notesOf(changelog, version); err != nil || got != want {
-			t.Errorf("%s: %q, %v", version, got, err)
+		if got, err := changelogSection(changelog, version); err != nil || got != want {
+			t.Errorf("changelogSection(%q) = %q, %v, want %q", version, got, err, want)
 		}
 	}
-	if _, err := notesOf(changelog, "1.3.0"); err == nil {
-		t.Error("a release without notes")
+	if _, err := changelogSection(changelog, "1.3.0"); err == nil {
+		t.Error("changelogSection of a missing version succeeded, want an error")
 	}
 }
 
-// Go records the modules in each program, also in this test.
-func TestTheListOfContentsNamesEachModule(t *testing.T) {
+// The test binary stands in for a program, because Go records its modules too.
+func TestSBOMListsEachModuleOnce(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 	// Either program may be the only one that links a module, or both may link it.
 	for _, linkers := range [][]string{{"authd"}, {"authd-connector"}, commands} {
-		r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: standIns(t), out: t.TempDir()}
+		r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: t.TempDir()}
 		for _, name := range linkers {
 			if err := errors.Join(os.Remove(r.program("amd64", name)), os.Symlink(self, r.program("amd64", name))); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if err := r.contents(); err != nil {
+		if err := r.writeSBOM(); err != nil {
 			t.Fatal(err)
 		}
 		text := mustRead(t, r.file("sbom.cdx.json"))

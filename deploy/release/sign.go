@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// sign signs SHA256SUMS with ssh-keygen, which users have to check it: docs/install.md says how. They find the public key in
-// SECURITY.md, which does not come from where the files come from.
+// sign signs SHA256SUMS with ssh-keygen, so that users can verify it as docs/install.md describes.
+// It requires the public key to be in SECURITY.md, which users obtain separately from the release.
 func (r release) sign() error {
 	if r.key == "" {
 		fmt.Println("These files are not signed. To sign them: make release SIGNING_KEY=FILE, with an SSH key.")
@@ -17,7 +17,7 @@ func (r release) sign() error {
 	}
 	public, err := os.ReadFile(r.key + ".pub")
 	if err != nil {
-		return fmt.Errorf("reading the public key of the signature: %w", err)
+		return fmt.Errorf("read public signing key: %w", err)
 	}
 	fields := bytes.Fields(public)
 	if len(fields) < 2 {
@@ -29,12 +29,12 @@ func (r release) sign() error {
 		return err
 	}
 	if !bytes.Contains(policy, []byte(line)) {
-		return fmt.Errorf("nobody could check the signature: SECURITY.md lacks the key. Add this line to it, and commit that:\n%s", line)
+		return fmt.Errorf("SECURITY.md does not list the signing key, so users could not verify the signature; add and commit this line:\n%s", line)
 	}
 	c := exec.Command("ssh-keygen", "-Y", "sign", "-n", "file", "-f", r.key, filepath.Join(r.out, "SHA256SUMS"))
 	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr // it may ask for the key's password
 	if err := c.Run(); err != nil {
-		return fmt.Errorf("signing SHA256SUMS with %s: %w", r.key, err)
+		return fmt.Errorf("sign SHA256SUMS with %s: %w", r.key, err)
 	}
 	return nil
 }

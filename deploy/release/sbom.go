@@ -14,12 +14,12 @@ import (
 	"time"
 )
 
-// component is a module in the program, as CycloneDX 1.6 has it.
+// A component describes a module in a CycloneDX 1.6 document.
 type component struct {
 	Type    string `json:"type"`
 	Name    string `json:"name"`
 	Version string `json:"version"`
-	PURL    string `json:"purl,omitempty"` // by which scanners know the module
+	PURL    string `json:"purl,omitempty"` // package URL, which scanners use
 	Hashes  []hash `json:"hashes,omitempty"`
 }
 
@@ -28,9 +28,9 @@ type hash struct {
 	Content   string `json:"content"`
 }
 
-// contents writes the SBOM: the modules that Go recorded in any of the programs, each once.
-// Scanners read it to find known vulnerabilities. All architectures have the same modules.
-func (r release) contents() error {
+// writeSBOM writes the software bill of materials, which vulnerability scanners read. It lists each
+// module of any program once. All architectures use the same modules.
+func (r release) writeSBOM() error {
 	var goVersion string
 	deps := map[string]*debug.Module{}
 	for _, name := range commands {
