@@ -1,8 +1,10 @@
-// Long prints the arguments for "go test" that choose the long tests among those in the given files: "go run .ci/long.go -- FILE...".
-// All others do the same with and without -short, so it is enough that "make test" has run them.
+// Long prints the arguments for "go test" that select the long tests in the given files. All other
+// tests behave the same with and without -short, so "make test" has already covered them.
 //
-// A test is long if it asks testing.Short, or uses a package that does: directly, or through functions in its directory. Only
-// names are compared, so a few quick tests count as long.
+//	go run .ci/long.go -- FILE...
+//
+// A test is long if it calls testing.Short or uses a package that does, either directly or through
+// other functions in its directory. Only names are compared, so a few quick tests count as long.
 package main
 
 import (
@@ -19,15 +21,16 @@ import (
 	"strings"
 )
 
-// asking are testing.Short, and what calls it for a test.
-var asking = []string{"testing.Short", "zonetest", "rapid.Check", "rapid.MakeCheck"}
+// shortCallers lists testing.Short and the functions and packages that call it for a test.
+var shortCallers = []string{"testing.Short", "zonetest", "rapid.Check", "rapid.MakeCheck"}
 
-type name struct{ dir, name string }
+// A symbol is an identifier or selector expression used in one directory.
+type symbol struct{ dir, name string }
 
 func main() {
 	flag.Parse()
-	users := map[name][]string{} // the functions and variables in which a name occurs
-	var long []name
+	users := map[symbol][]string{} // the functions and variables that use each symbol
+	var long []symbol
 	for _, path := range flag.Args() {
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)
 		if err != nil {
@@ -38,13 +41,13 @@ func main() {
 			for node := range ast.Preorder(declared) {
 				switch node.(type) {
 				case *ast.Ident, *ast.SelectorExpr:
-					used := name{dir, types.ExprString(node.(ast.Expr))}
+					used := symbol{dir, types.ExprString(node.(ast.Expr))}
 					users[used] = append(users[used], user.Name)
 				}
 			}
 		}
-		for _, a := range asking {
-			long = append(long, name{dir, a})
+		for _, a := range shortCallers {
+			long = append(long, symbol{dir, a})
 		}
 	}
 	tests, dirs := map[string]bool{}, map[string]bool{}
@@ -54,17 +57,17 @@ func main() {
 			tests[n.name], dirs[n.dir] = true, true
 		}
 		for _, user := range users[n] {
-			long = append(long, name{n.dir, user})
+			long = append(long, symbol{n.dir, user})
 		}
 		delete(users, n)
 	}
 	if len(tests) == 0 {
-		log.Fatal("these files have no long test")
+		log.Fatal("no long tests in the given files")
 	}
 	fmt.Printf("%s -run ^(%s)$\n", strings.Join(slices.Sorted(maps.Keys(dirs)), " "), strings.Join(slices.Sorted(maps.Keys(tests)), "|"))
 }
 
-// declarations are the functions, methods and variables of a file.
+// declarations returns the functions, methods and variables declared in file.
 func declarations(file *ast.File) map[*ast.Ident]ast.Node {
 	all := map[*ast.Ident]ast.Node{}
 	ast.Inspect(file, func(node ast.Node) bool {

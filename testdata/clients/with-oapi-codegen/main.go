@@ -1,4 +1,4 @@
-// What a developer writes with the client that oapi-codegen makes.
+// This program uses the client that oapi-codegen generates, as an application would.
 package main
 
 import (
