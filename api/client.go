@@ -336,7 +336,9 @@ func (c *Client) send(ctx context.Context, n *endpoint, req *request) (*http.Res
 	if err != nil {
 		return nil, fmt.Errorf("build request for %s: %w", req.path, err)
 	}
-	u.Path, u.RawPath, u.RawQuery = path, target, req.query.Encode()
+	u.Path = path
+	u.RawPath = target
+	u.RawQuery = req.query.Encode()
 	body := req.stream
 	if body == nil && req.body != nil {
 		body = bytes.NewReader(req.body)

@@ -79,7 +79,8 @@ func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolS
 	}
 	// Send only the changed fields, because a newer node may have fields that this client does not
 	// know.
-	oldSpec, newSpec := reflect.ValueOf(before), reflect.ValueOf(p.PoolSpec)
+	oldSpec := reflect.ValueOf(before)
+	newSpec := reflect.ValueOf(p.PoolSpec)
 	fields := changedFields(oldSpec, newSpec)
 	fields["was"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
 	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
@@ -90,7 +91,8 @@ func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolS
 func changedFields(before, after reflect.Value) map[string]any {
 	out := map[string]any{}
 	for i := range after.NumField() {
-		oldField, newField := before.Field(i), after.Field(i)
+		oldField := before.Field(i)
+		newField := after.Field(i)
 		if reflect.DeepEqual(oldField.Interface(), newField.Interface()) {
 			continue
 		}
@@ -226,7 +228,8 @@ func listAll[T any](ctx context.Context, c *Client, path string, query url.Value
 					return
 				}
 			}
-			if cursor = page.Next; cursor == "" {
+			cursor = page.Next
+			if cursor == "" {
 				return
 			}
 		}

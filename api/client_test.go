@@ -336,7 +336,8 @@ func TestEventsResumeAfterReconnect(t *testing.T) {
 	var seqs []uint64
 	var lastErr error
 	for e, err := range newTestClient(t, node).Events(t.Context(), -1) {
-		if lastErr = err; err == nil {
+		lastErr = err
+		if err == nil {
 			seqs = append(seqs, e.Seq)
 		}
 	}
@@ -375,7 +376,8 @@ func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A snapshot can be gigabytes long, so the usual request timeout must not apply to it.
 func TestSnapshotsBypassRequestTimeout(t *testing.T) {
-	c, recorder := newTestClient(t, "127.0.0.1"), &deadlineRecorder{}
+	c := newTestClient(t, "127.0.0.1")
+	recorder := &deadlineRecorder{}
 	c.nodes[0].http.Transport = recorder
 	if _, err := c.Cluster(t.Context()); err != nil {
 		t.Error(err)

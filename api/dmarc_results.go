@@ -65,7 +65,8 @@ func (k *Key) DMARCSummary() string {
 	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // the first report covers the day of the key switch
 		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
 	}
-	passed, failed := formatCount(int(r.Passed), "message"), formatNumber(int(r.Failed))
+	passed := formatCount(int(r.Passed), "message")
+	failed := formatNumber(int(r.Failed))
 	if r.Passed == 0 {
 		passed = "no messages"
 	}

@@ -179,7 +179,8 @@ func expandTemplate(template string, data map[string]any) (parts []MessagePart, 
 		}
 		template = strings.TrimLeft(rest, "abcdefghijklmnopqrstuvwxyz_")
 		value, ok := data[rest[:len(rest)-len(template)]]
-		if complete = complete && ok; value != true {
+		complete = complete && ok
+		if value != true {
 			parts = append(parts, MessagePart{formatEventValue(value), true})
 		}
 	}

@@ -10,7 +10,8 @@ import (
 // An event's message template may refer only to fields of the event's data, and to each at most
 // once.
 func TestEventMessagesUseDataFields(t *testing.T) {
-	fieldPattern, fieldlessGroup := regexp.MustCompile(`\$[a-z_]+`), regexp.MustCompile(`\[[^]$]*\]`)
+	fieldPattern := regexp.MustCompile(`\$[a-z_]+`)
+	fieldlessGroup := regexp.MustCompile(`\[[^]$]*\]`)
 	for _, typ := range EventTypes() {
 		if typ.Message == "" {
 			t.Errorf("%s has no message template", typ.Name)

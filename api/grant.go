@@ -66,7 +66,8 @@ func listTokens(ids []string, more int) string {
 	}
 	shown := ids[:min(len(ids), maxShown)]
 	text := "tokens " + strings.Join(shown, ", ")
-	if more += len(ids) - len(shown); more > 0 {
+	more += len(ids) - len(shown)
+	if more > 0 {
 		text += " and " + formatCount(more, "other")
 	}
 	return text

@@ -146,7 +146,8 @@ func checkSVGElement(e xml.StartElement) error {
 		return fmt.Errorf("the SVG has an element %s: export it without links and animations", e.Name.Local)
 	}
 	for _, a := range e.Attr {
-		name, value := strings.ToLower(a.Name.Local), strings.TrimSpace(a.Value)
+		name := strings.ToLower(a.Name.Local)
+		value := strings.TrimSpace(a.Value)
 		if strings.HasPrefix(name, "on") {
 			return fmt.Errorf("the SVG has a script in %s of %s: export it without scripts", a.Name.Local, e.Name.Local)
 		}

@@ -82,9 +82,11 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 	switch {
 	// Test the strictest role first: each list is a subset of the next.
 	case c.SignsZones:
-		supported, qualifier = []string{"knot", "bind"}, " that signs the zones"
+		supported = []string{"knot", "bind"}
+		qualifier = " that signs the zones"
 	case c.Catalog != "":
-		supported, qualifier = []string{"knot", "bind", "powerdns"}, " with delegated domains"
+		supported = []string{"knot", "bind", "powerdns"}
+		qualifier = " with delegated domains"
 	}
 	if !slices.Contains(supported, software) {
 		return fmt.Errorf("authd has no configuration for %s%s: choose one of %s", software, qualifier, strings.Join(supported, ", "))
@@ -156,7 +158,8 @@ func (c SecondaryConfig) renderBIND() string {
 		line("};")
 	}
 	primaries("authd", c.Key, c.Primaries)
-	primariesName, keys := "authd", fmt.Sprintf("key %q;", c.Key)
+	primariesName := "authd"
+	keys := fmt.Sprintf("key %q;", c.Key)
 	if c.Signer != nil {
 		primariesName = "signer"
 		primaries(primariesName, c.Signer.Key, c.Signer.Addresses)

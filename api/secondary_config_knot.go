@@ -34,7 +34,8 @@ func (c SecondaryConfig) renderKnot() string {
 		b.line("    secret: %s", string(k.Secret))
 	}
 	b.line("remote:")
-	nodes, followers := b.writeRemotes("authd", c.Key, c.Primaries), b.writeRemotes("follower", c.Key, c.Followers)
+	nodes := b.writeRemotes("authd", c.Key, c.Primaries)
+	followers := b.writeRemotes("follower", c.Key, c.Followers)
 	signer := ""
 	if c.Signer != nil {
 		signer = b.writeRemotes("signer", c.Signer.Key, c.Signer.Addresses)

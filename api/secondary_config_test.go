@@ -24,7 +24,8 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 	delegated := testSecondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
 	signing, follower := delegated, delegated
-	signing.SignsZones, signing.Followers = true, []string{"198.51.100.53", "2001:db8:1::53"}
+	signing.SignsZones = true
+	signing.Followers = []string{"198.51.100.53", "2001:db8:1::53"}
 	follower.Signer = &api.SigningSecondary{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
 	followerWithoutCatalog := follower
 	followerWithoutCatalog.Catalog = ""

@@ -37,7 +37,8 @@ func TestIsSetupComplete(t *testing.T) {
 		if got := d.IsSetupComplete(); got != c.want {
 			t.Errorf("%s: IsSetupComplete() = %t, want %t", name, got, c.want)
 		}
-		if d.State = "degraded"; d.IsSetupComplete() {
+		d.State = "degraded"
+		if d.IsSetupComplete() {
 			t.Errorf("%s: IsSetupComplete() = true for a degraded domain, want false", name)
 		}
 	}

@@ -20,7 +20,8 @@ func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
 	if len(got.RequestID) != len(want.RequestID) || got.RequestID == want.RequestID {
 		t.Errorf("request IDs = %q and %q, want different IDs of the same length", got.RequestID, want.RequestID)
 	}
-	if got.RequestID = want.RequestID; !reflect.DeepEqual(got, want) {
+	got.RequestID = want.RequestID
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("WriteVaultReply wrote %+v, want %+v", got, want)
 	}
 }
@@ -28,7 +29,8 @@ func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
 func TestVaultErrorsAreNeverNull(t *testing.T) {
 	for want, errs := range map[string][]string{"{\"errors\":[]}\n": nil, "{\"errors\":[\"no\"]}\n": {"no"}} {
 		w := httptest.NewRecorder()
-		if WriteVaultErrors(w, http.StatusNotFound, errs...); w.Code != http.StatusNotFound || w.Body.String() != want {
+		WriteVaultErrors(w, http.StatusNotFound, errs...)
+		if w.Code != http.StatusNotFound || w.Body.String() != want {
 			t.Errorf("WriteVaultErrors wrote %d %s, want 404 %s", w.Code, w.Body, want)
 		}
 	}

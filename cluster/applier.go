@@ -29,8 +29,11 @@ type applier struct {
 
 // beginBatch starts applying a batch of entries to st.
 func (a *applier) beginBatch(st state.State) {
-	a.batch, a.changes = st.NewApplier(), state.Delta{}
-	a.didRestore, a.restoredState, a.zoneIndex = false, state.State{}, nil
+	a.batch = st.NewApplier()
+	a.changes = state.Delta{}
+	a.didRestore = false
+	a.restoredState = state.State{}
+	a.zoneIndex = nil
 }
 
 // endBatch ends the batch and returns the resulting state.

@@ -71,14 +71,19 @@ func (b *stateBuilder) build() (bootState, error) {
 	if err := b.discardIfDiverged(); err != nil {
 		return s, err
 	}
-	position, start := b.disk.Applied.Get(), time.Now()
+	position := b.disk.Applied.Get()
+	start := time.Now()
 	st, meta, hasSnapshot, err := b.disk.LoadNewestSnapshot(position.Index)
 	if err != nil {
 		return s, err
 	}
-	s.state, s.snapshotReadDuration = state.Empty(), time.Since(start)
+	s.state = state.Empty()
+	s.snapshotReadDuration = time.Since(start)
 	if hasSnapshot {
-		s.state, s.latestConfig, s.committedConfig, b.snapshotIndex = st, meta.Configuration, meta.Configuration, meta.Index
+		s.state = st
+		s.latestConfig = meta.Configuration
+		s.committedConfig = meta.Configuration
+		b.snapshotIndex = meta.Index
 	}
 	hasState, err := raft.HasExistingState(b.disk.Log, b.disk.Log, b.disk.Snapshots)
 	if err != nil {
@@ -180,14 +185,18 @@ const (
 // second goroutine reads and decodes the entries while this one applies them.
 func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous bool, err error) {
 	start := time.Now()
-	batches, done := make(chan []replayEntry, 4), make(chan struct{})
+	batches := make(chan []replayEntry, 4)
+	done := make(chan struct{})
 	var a applier
 	a.beginBatch(s.state)
 	defer func() {
 		if err != nil {
 			a.abortRestore()
 		}
-		s.state, s.pendingRestore, s.didRestore, s.auditBeforeRestore = a.endBatch(), a.pending, a.didRestore, a.auditBeforeRestore
+		s.state = a.endBatch()
+		s.pendingRestore = a.pending
+		s.didRestore = a.didRestore
+		s.auditBeforeRestore = a.auditBeforeRestore
 		close(done)
 		for range batches { // wait until the reader no longer uses the store
 		}
@@ -232,7 +241,8 @@ func (b *stateBuilder) replayLog(s *bootState, appliedIndex uint64) (contiguous 
 // readLog sends the entries after the snapshot to batches, and decodes those up to appliedIndex. It
 // stops after the first entry that it cannot read.
 func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{}, appliedIndex uint64) {
-	batch, size := make([]replayEntry, 0, maxReplayBatchEntries), 0
+	batch := make([]replayEntry, 0, maxReplayBatchEntries)
+	size := 0
 	for index := b.snapshotIndex + 1; index <= b.lastIndex; index++ {
 		var e replayEntry
 		e.Index = index
@@ -255,7 +265,8 @@ func (b *stateBuilder) readLog(batches chan<- []replayEntry, done <-chan struct{
 		if e.err != nil {
 			return
 		}
-		batch, size = make([]replayEntry, 0, maxReplayBatchEntries), 0
+		batch = make([]replayEntry, 0, maxReplayBatchEntries)
+		size = 0
 	}
 }
 

@@ -23,7 +23,9 @@ func TestRotationSignersMergedAcrossNodes(t *testing.T) {
 	leader := c.leader()
 	ids := c.addConfirmedDomains(leader, 6)
 	c.waitAllApplied(leader.State().Index())
-	node1, node2, node3 := c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]
+	node1 := c.nodes["node-1"]
+	node2 := c.nodes["node-2"]
+	node3 := c.nodes["node-3"]
 	for i, id := range ids {
 		node1.KeyUsage.RecordDelivery(id, 1, signerWithToken("moves-on"))
 		node3.KeyUsage.RecordDelivery(id, 1, signerWithToken(fmt.Sprintf("stays-%d", i%2)))

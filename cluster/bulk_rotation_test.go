@@ -93,7 +93,8 @@ func TestEmergencyBulkRotationIgnoresClockSkew(t *testing.T) {
 	eventually(t, "the clock to be distrusted", func() bool { return !n.clock.canSchedule(n.State().Time()) })
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
 	planned := startRotation(t, n, spec)
-	spec.Emergency, spec.OldKeyAction = true, keys.ActionRevoke
+	spec.Emergency = true
+	spec.OldKeyAction = keys.ActionRevoke
 	emergency := startRotation(t, n, spec)
 	eventually(t, "the emergency rotation to finish", func() bool { return rotationByID(n, emergency).State == state.RotationDone })
 	if r := rotationByID(n, emergency); r.Switched != 2 {

@@ -130,7 +130,8 @@ func (c *leaderClock) run(onChange func()) {
 		if c.node.isLeader() {
 			agrees, changed := c.updateTrust()
 			if !agrees {
-				delay, backoff = backoff, min(2*backoff, maxClockBackoff)
+				delay = backoff
+				backoff = min(2*backoff, maxClockBackoff)
 			} else {
 				backoff = minClockBackoff
 			}
@@ -171,7 +172,8 @@ func (c *leaderClock) updateTrust() (agrees, changed bool) {
 	agrees = c.majorityAgrees()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.readClock(); c.numJumps != numJumps {
+	c.readClock()
+	if c.numJumps != numJumps {
 		return false, true
 	}
 	changed = c.trusted != agrees || !c.compared
@@ -189,7 +191,8 @@ func (c *leaderClock) updateTrust() (agrees, changed bool) {
 func (c *leaderClock) majorityAgrees() bool {
 	var req statusRequest
 	c.mu.Lock()
-	if now := c.readClock(); c.trusted {
+	now := c.readClock()
+	if c.trusted {
 		req.Now = now.Unix()
 	}
 	c.mu.Unlock()

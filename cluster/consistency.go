@@ -133,7 +133,8 @@ func (c *consistencyChecker) runProposer() {
 			return
 		}
 		c.mu.Lock()
-		elapsed, interval := time.Since(c.lastCheckAt), c.node.tuning.consistencyInterval
+		elapsed := time.Since(c.lastCheckAt)
+		interval := c.node.tuning.consistencyInterval
 		if c.splitProblem != "" {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
@@ -336,7 +337,8 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 		c.splitProblem, c.divergedProblem = "", ""
 	case VerdictDiverged:
 		c.counts.Diverged++
-		c.splitProblem, c.divergedProblem = "", fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
+		c.splitProblem = ""
+		c.divergedProblem = fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "sums", r.String())
 	case VerdictSplit:
 		c.counts.Split++

@@ -207,7 +207,9 @@ func (c *testCluster) waitAppliedOn(index uint64, ids ...string) {
 func TestCompareChecksums(t *testing.T) {
 	sum := func(s apply.Checksum) *apply.Checksum { return &s }
 	v := func(id string, voter bool, s *apply.Checksum) checksumVote { return checksumVote{id, voter, s} }
-	a, b, d := sum(1), sum(2), sum(3)
+	a := sum(1)
+	b := sum(2)
+	d := sum(3)
 	for name, tc := range map[string]struct {
 		votes    []checksumVote
 		verdict  ConsistencyVerdict

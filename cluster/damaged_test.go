@@ -107,7 +107,8 @@ func (c *testCluster) editLogEntry(id string, index uint64, edit func(raw []byte
 	db, err := bbolt.Open(filepath.Join(c.dataDir(id), "raft.db"), 0o600, nil)
 	must(c.t, err)
 	must(c.t, db.Update(func(tx *bbolt.Tx) error {
-		logs, key := tx.Bucket([]byte("logs")), binary.BigEndian.AppendUint64(nil, index)
+		logs := tx.Bucket([]byte("logs"))
+		key := binary.BigEndian.AppendUint64(nil, index)
 		raw := bytes.Clone(logs.Get(key))
 		edit(raw)
 		return logs.Put(key, raw)

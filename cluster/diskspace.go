@@ -230,13 +230,15 @@ func (n *Node) DiskSpace() DiskSpace {
 // formatBytes formats a size for display, as in "1.5 GiB".
 func formatBytes(n uint64) string {
 	const unit = 1 << 10
-	value, names := float64(n), []string{"KiB", "MiB", "GiB", "TiB"}
+	value := float64(n)
+	names := []string{"KiB", "MiB", "GiB", "TiB"}
 	if n < unit {
 		return strconv.FormatUint(n, 10) + " bytes"
 	}
 	name := ""
 	for _, name = range names {
-		if value /= unit; value < unit {
+		value /= unit
+		if value < unit {
 			break
 		}
 	}

@@ -84,7 +84,8 @@ func TestDNSCheckFailureConfirmedBySecondNode(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		v, dns := newSimCluster(t, 3, hourScaleTuning()), &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, queries: map[string]int{}}
+		v := newSimCluster(t, 3, hourScaleTuning())
+		dns := &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, queries: map[string]int{}}
 		prevEdit := v.editLeaderConfig
 		v.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)

@@ -48,7 +48,8 @@ func TestOldEpochCannotReformCluster(t *testing.T) {
 	index := addTenant(t, survivor, "after")
 	// Use long timeouts, so that they contact the recovered node before they elect a leader, even
 	// on a busy machine. With a leader, they would only report two clusters and keep running.
-	c.tuning.heartbeatTimeout, c.tuning.electionTimeout = 30*time.Second, 30*time.Second
+	c.tuning.heartbeatTimeout = 30 * time.Second
+	c.tuning.electionTimeout = 30 * time.Second
 	c.start("node-1", "node-2")
 	for _, id := range []string{"node-1", "node-2"} {
 		n := c.nodes[id]
@@ -144,7 +145,8 @@ func TestPeerConflictExpires(t *testing.T) {
 	if problem := r.problem(); problem != "" {
 		t.Errorf("problem() of the zero value = %q, want none", problem)
 	}
-	if r.record(errors.New("two clusters")); r.problem() != "two clusters" {
+	r.record(errors.New("two clusters"))
+	if r.problem() != "two clusters" {
 		t.Errorf("problem() after record = %q, want the recorded error", r.problem())
 	}
 	r.at = r.at.Add(-peerConflictTTL - time.Second)

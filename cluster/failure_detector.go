@@ -117,7 +117,8 @@ func (d *failureDetector) triggerElectionTimeout() {
 	if time.Since(d.lastTriggerAt) < t.heartbeatTimeout/detectorRetriggerDivisor {
 		return
 	}
-	d.lastTriggerAt, d.timeoutLowered = time.Now(), true
+	d.lastTriggerAt = time.Now()
+	d.timeoutLowered = true
 	d.jitter = time.Duration(d.lastTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // random enough
 	d.setHeartbeatTimeout(t.heartbeatTimeout)
 	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
@@ -127,7 +128,8 @@ func (d *failureDetector) triggerElectionTimeout() {
 // must hold d.mu.
 func (d *failureDetector) restoreTimeout() {
 	if d.timeoutLowered {
-		d.timeoutLowered, d.lastTriggerAt = false, time.Time{}
+		d.timeoutLowered = false
+		d.lastTriggerAt = time.Time{}
 		d.setHeartbeatTimeout(d.node.tuning.heartbeatTimeout)
 	}
 }

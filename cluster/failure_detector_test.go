@@ -11,7 +11,9 @@ import (
 
 func slowElectionTuning() nodeTuning {
 	t := fastTuning()
-	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 40*time.Second, 40*time.Second, time.Second
+	t.heartbeatTimeout = 40 * time.Second
+	t.electionTimeout = 40 * time.Second
+	t.leaderLeaseTimeout = time.Second
 	return t
 }
 
@@ -22,7 +24,8 @@ func newSlowElectionCluster(t *testing.T) *testCluster {
 	c := newTestCluster(t, 3)
 	c.tuning = slowElectionTuning()
 	c.startAll()
-	first, second := c.nodes["node-1"], c.nodes["node-2"]
+	first := c.nodes["node-1"]
+	second := c.nodes["node-2"]
 	must(t, sendTimeoutNow(second, first))
 	c.leader()
 	return c

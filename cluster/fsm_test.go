@@ -41,7 +41,8 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 			default:
 			}
 			st := n.State()
-			applied, answer := n.disk.Applied.Get().Index, lookupTXT(dns, owner)
+			applied := n.disk.Applied.Get().Index
+			answer := lookupTXT(dns, owner)
 			if applied < st.Index() {
 				t.Errorf("state is at index %d, but the applied index is only %d", st.Index(), applied)
 				return

@@ -98,13 +98,18 @@ func timeoutContext(t testing.TB, d time.Duration) context.Context {
 // fastTuning returns the production settings with short timers.
 func fastTuning() nodeTuning {
 	t := defaultTuning()
-	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 600*time.Millisecond, 600*time.Millisecond, 500*time.Millisecond
+	t.heartbeatTimeout = 600 * time.Millisecond
+	t.electionTimeout = 600 * time.Millisecond
+	t.leaderLeaseTimeout = 500 * time.Millisecond
 	t.leaderWaitTimeout = 10 * time.Second
 	t.diskStallTimeout = 2 * t.heartbeatTimeout
 	t.diskCheckInterval = 20 * time.Millisecond
 	t.dialBackInterval = 200 * time.Millisecond
-	t.certificateCheckInterval, t.promotionInterval, t.promotionDelay = 50*time.Millisecond, 50*time.Millisecond, 200*time.Millisecond
-	t.consistencyRetryInterval, t.checksumTimeout = 200*time.Millisecond, time.Second
+	t.certificateCheckInterval = 50 * time.Millisecond
+	t.promotionInterval = 50 * time.Millisecond
+	t.promotionDelay = 200 * time.Millisecond
+	t.consistencyRetryInterval = 200 * time.Millisecond
+	t.checksumTimeout = time.Second
 	t.restoreChunkSize = 1 << 10 // test snapshots are small
 	return t
 }
@@ -399,7 +404,8 @@ func wantTenants(t testing.TB, n *Node, tenants ...string) {
 func wantZoneIndexConsistent(t testing.TB, n *Node) {
 	t.Helper()
 	for {
-		st, applied := n.State(), n.disk.Applied.Get().Index
+		st := n.State()
+		applied := n.disk.Applied.Get().Index
 		diff := n.ZoneIndex().Diff(st.BuildIndex())
 		if diff == nil {
 			return

@@ -608,7 +608,8 @@ func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	meta, snapshot := newestSnapshot(t, leader)
 	after, index := addTenants(t, leader, "b", 3)
 	c.waitAllApplied(index)
-	id, sender := c.follower().config.ID, newDelayedLeader(leader)
+	id := c.follower().config.ID
+	sender := newDelayedLeader(leader)
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}

@@ -59,7 +59,8 @@ func (n *Node) Issues() (list []Issue) {
 	}
 	add("disk", strings.Join(n.diskMonitor.problems(), "; "))
 	n.checker.mu.Lock()
-	consistency, memory := cmp.Or(n.checker.splitProblem, n.checker.divergedProblem), n.checker.memoryProblem
+	consistency := cmp.Or(n.checker.splitProblem, n.checker.divergedProblem)
+	memory := n.checker.memoryProblem
 	n.checker.mu.Unlock()
 	add("state_check", consistency)
 	add("memory", memory)

@@ -81,7 +81,8 @@ func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
 	if s.failingSince["node-2"].IsZero() {
 		t.Fatal("failed heartbeat was not recorded")
 	}
-	if s.markAdded("node-2"); !s.failingSince["node-2"].IsZero() {
+	s.markAdded("node-2")
+	if !s.failingSince["node-2"].IsZero() {
 		t.Error("markAdded kept the failure of the previous node with that name")
 	}
 }

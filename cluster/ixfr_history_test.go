@@ -48,7 +48,8 @@ func TestStateAtSerial(t *testing.T) {
 	}
 	removed, added, ok := n.State().ZoneChanges(st, apex)
 	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
-	removed, added = slices.DeleteFunc(removed, isSerialRecord), slices.DeleteFunc(added, isSerialRecord)
+	removed = slices.DeleteFunc(removed, isSerialRecord)
+	added = slices.DeleteFunc(added, isSerialRecord)
 	if !ok || len(removed) != 1 || removed[0].Data[0][3] != 2 || len(added) != 1 || added[0].Data[0][3] != 3 {
 		t.Errorf("ZoneChanges from serial %d to %d = %v, %v, %t, want 192.0.2.2 removed and 192.0.2.3 added", oldSerial, newSerial, removed, added, ok)
 	}

@@ -427,7 +427,8 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 	identity, _ := c.newIdentity(t, nil, time.Now())
 	now := time.Now()
 	c.editConfig = func(config *Config) {
-		config.Identity, config.Now = identity, func() time.Time { return now }
+		config.Identity = identity
+		config.Now = func() time.Time { return now }
 	}
 	n := c.open("node-1")
 	for _, tc := range []struct {

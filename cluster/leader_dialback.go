@@ -80,7 +80,8 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if r.hasLeader = r.hasLeader || resp.HasLeader; resp.Address != "" {
+			r.hasLeader = r.hasLeader || resp.HasLeader
+			if resp.Address != "" {
 				r.reachedBy++
 				addressCounts[resp.Address]++
 			}
@@ -132,7 +133,9 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 	defer r.mu.Unlock()
 	switch {
 	case result.hasMajority():
-		r.failedRounds, r.leaderlessRounds, r.abstaining = 0, 0, false
+		r.failedRounds = 0
+		r.leaderlessRounds = 0
+		r.abstaining = false
 	case isLeader:
 		r.failedRounds++
 		return r.failedRounds >= maxDialBackRounds
@@ -140,7 +143,8 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 		r.leaderlessRounds = 0
 	default:
 		// A leader that few nodes can reach is better than none.
-		if r.leaderlessRounds++; r.leaderlessRounds >= maxDialBackRounds {
+		r.leaderlessRounds++
+		if r.leaderlessRounds >= maxDialBackRounds {
 			r.leaderlessRounds, r.abstaining = 0, false
 		}
 	}
@@ -156,7 +160,9 @@ func (r *leaderReachability) isAbstaining() bool {
 func (r *leaderReachability) startAbstaining() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.abstaining, r.failedRounds, r.leaderlessRounds = true, 0, 0
+	r.abstaining = true
+	r.failedRounds = 0
+	r.leaderlessRounds = 0
 }
 
 // problem returns a message if too few voters can connect to this leader at address, and ""
@@ -250,7 +256,9 @@ func (n *Node) guessMovedAddresses() {
 // shares with oldSelf. For example, if 10.1.0.11 became 10.2.0.11, then 10.1.0.12 becomes
 // 10.2.0.12.
 func renumberAddr(a, oldSelf, newSelf netip.Addr) netip.Addr {
-	octets, from, to := a.AsSlice(), oldSelf.AsSlice(), newSelf.AsSlice()
+	octets := a.AsSlice()
+	from := oldSelf.AsSlice()
+	to := newSelf.AsSlice()
 	if len(octets) != len(from) || len(octets) != len(to) {
 		return a
 	}

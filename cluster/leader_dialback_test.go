@@ -35,7 +35,8 @@ func (fw *firewallNetwork) Listen(_ context.Context, address string) (net.Listen
 // Dial implements peer.Network.
 func (fw *firewallNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
 	fw.mu.Lock()
-	blocked, dropAll := fw.blocked[address], fw.dropAll
+	blocked := fw.blocked[address]
+	dropAll := fw.dropAll
 	fw.mu.Unlock()
 	if dropAll {
 		<-ctx.Done()

@@ -19,7 +19,8 @@ func TestMain(m *testing.M) {
 			deliver = func(_ context.Context, d leader.Delivery) leader.DeliveryResult {
 				delivery := cluster.WebhookDelivery{ID: d.ID, From: d.From, To: d.To}
 				if d.Event != nil {
-					delivery.Seq, delivery.Domain = d.Event.Seq, d.Event.Domain
+					delivery.Seq = d.Event.Seq
+					delivery.Domain = d.Event.Domain
 				}
 				return leader.DeliveryResult{Status: c.Deliver(delivery)}
 			}

@@ -175,7 +175,8 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			Healthy: ok && !r.Fenced, Serving: r.Serving, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 		}
 		if r.LastBackupAt > 0 {
-			statuses[i].LastBackupAt, statuses[i].BackupKEKVersion = time.Unix(r.LastBackupAt, 0), r.BackupKEKVersion
+			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)
+			statuses[i].BackupKEKVersion = r.BackupKEKVersion
 		}
 	}
 	return statuses

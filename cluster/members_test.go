@@ -247,7 +247,8 @@ func TestRestoreAdvancesSerials(t *testing.T) {
 		p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
 		return p.Serial
 	}
-	before, beforePlatform := serial(), platformSerial()
+	before := serial()
+	beforePlatform := platformSerial()
 	mustRestore(t, n, snapshot.Bytes())
 	if int32(serial()-before) <= 0 {
 		t.Errorf("zone serial went from %d to %d, want an increase", before, serial())

@@ -248,9 +248,11 @@ func (n *Node) initComponents() {
 
 // setFSMCallbacks connects the FSM to the node's other components.
 func (n *Node) setFSMCallbacks() {
-	n.fsm.onApplyDuration, n.fsm.onCheckpoint = n.logTail.addReplayDuration, n.checker.addCheckpoint
+	n.fsm.onApplyDuration = n.logTail.addReplayDuration
+	n.fsm.onCheckpoint = n.checker.addCheckpoint
 	n.fsm.markDiverged = func(reason string) error { return markDiverged(n.config.DataDir, reason) }
-	n.fsm.onSnapshotInstalled, n.fsm.saveStorageVersion = n.disk.MarkInstalled, n.disk.SetStorageVersion
+	n.fsm.onSnapshotInstalled = n.disk.MarkInstalled
+	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
 	n.fsm.onBackupRestored = n.logTail.forceSnapshot
 	n.fsm.onStateReplaced = n.auditLogs.audit.StateReplaced
 }

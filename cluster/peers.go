@@ -147,7 +147,8 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()
-		r.LastBackupAt, r.BackupKEKVersion = max(0, at.Unix()), kek
+		r.LastBackupAt = max(0, at.Unix())
+		r.BackupKEKVersion = kek
 	}
 	return r
 }

@@ -77,7 +77,8 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		if result.err != nil {
 			return nil, 0, result.err
 		}
-		results, index = append(results, result.results...), result.index
+		results = append(results, result.results...)
+		index = result.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
 		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not applied on this node yet: %w", index, err)}
@@ -106,7 +107,8 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
 			batches, b = append(batches, b), commandBatch{}
 		}
-		b.entries, b.size = append(b.entries, entries[i]), b.size+size
+		b.entries = append(b.entries, entries[i])
+		b.size = b.size + size
 	}
 	if len(b.entries) > 0 {
 		batches = append(batches, b)
@@ -380,7 +382,8 @@ func (g *proposalGroup) add(p *proposal) {
 		return
 	}
 	g.proposals = append(g.proposals, p)
-	g.numCommands, g.size = g.numCommands+len(p.entries), g.size+p.size
+	g.numCommands = g.numCommands + len(p.entries)
+	g.size = g.size + p.size
 }
 
 // drain claims and returns the proposals whose submitters are still waiting, and starts the next

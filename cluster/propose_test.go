@@ -208,7 +208,8 @@ func TestProposalGroupOverflow(t *testing.T) {
 			g.add(newProposal(size))
 		}
 		last := newProposal(size)
-		if g.add(last); !g.isFull() {
+		g.add(last)
+		if !g.isFull() {
 			t.Errorf("isFull() = false with %d proposals of %d bytes, want true", fit+1, size)
 		}
 		if list := g.drain(); len(list) != fit || g.isFull() || len(g.proposals) != 1 || g.proposals[0] != last || g.size != size {

@@ -45,7 +45,8 @@ func (t *transport) address() raft.ServerAddress { return t.LocalAddr() }
 // A heartbeat on Raft's fast path changes the term and state concurrently with an append
 // (hashicorp/raft issue 695).
 func TestHeartbeatFastPathDisabled(t *testing.T) {
-	from, to := newTestTransport(t), newTestTransport(t)
+	from := newTestTransport(t)
+	to := newTestTransport(t)
 	var _ raft.Transport = to // the interface through which Raft sets the handler
 	to.SetHeartbeatHandler(func(rpc raft.RPC) {
 		t.Error("a heartbeat took the fast path")
@@ -71,7 +72,8 @@ func TestHeartbeatFastPathDisabled(t *testing.T) {
 // A leader whose disk has stalled must stop its heartbeats, which Raft sends from separate
 // goroutines (hashicorp/raft issue 503).
 func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
-	from, to := newTestTransport(t), newTestTransport(t)
+	from := newTestTransport(t)
+	to := newTestTransport(t)
 	stalled := true
 	from.isDiskStalled = func() bool { return stalled }
 	header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}

@@ -105,7 +105,8 @@ func (r *Recovery) applyLogTail() error {
 	var snapshotIndex uint64 // entries up to here are not needed, so they may be damaged
 	if len(snapshots) > 0 {
 		snapshotIndex = snapshots[0].Index
-		r.LastIndex, r.term = max(r.LastIndex, snapshots[0].Index), snapshots[0].Term
+		r.LastIndex = max(r.LastIndex, snapshots[0].Index)
+		r.term = snapshots[0].Term
 	}
 	last, err := n.disk.Log.LastIndex()
 	if err != nil {
@@ -124,7 +125,8 @@ func (r *Recovery) applyLogTail() error {
 		} else if err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
-		r.LastIndex, r.term = max(r.LastIndex, l.Index), max(r.term, l.Term)
+		r.LastIndex = max(r.LastIndex, l.Index)
+		r.term = max(r.term, l.Term)
 		if index <= a.batch.Index() || l.Type != raft.LogCommand && l.Type != raft.LogConfiguration {
 			continue
 		}

@@ -38,10 +38,12 @@ func TestFindLiveMembers(t *testing.T) {
 	listenAsPeer := func(ca *testCA) string {
 		// Listen as a node of that CA would.
 		config := ca.tlsConfig("node-2")
-		config.NextProtos, config.ClientAuth = []string{"authd-node/1"}, tls.RequireAndVerifyClientCert
+		config.NextProtos = []string{"authd-node/1"}
+		config.ClientAuth = tls.RequireAndVerifyClientCert
 		return listen(func(c net.Conn) { tls.Server(c, config).Handshake(); c.Close() })
 	}
-	node, foreignNode := listenAsPeer(ca), listenAsPeer(foreign)
+	node := listenAsPeer(ca)
+	foreignNode := listenAsPeer(foreign)
 	for name, tc := range map[string]struct{ address, want string }{
 		"no listener":           {unused, ""},
 		"cluster node":          {node, "node node-2 lives at " + node},

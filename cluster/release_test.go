@@ -173,7 +173,8 @@ func TestFollowerRejectsNewerSnapshotByHeader(t *testing.T) {
 	if !maps.Equal(before, fileHashes(t, snapshots)) {
 		t.Error("follower's own snapshots changed, want them untouched")
 	}
-	if n = c.open(id); !hasTenant(n, "one") {
+	n = c.open(id)
+	if !hasTenant(n, "one") {
 		t.Error("follower lost its data")
 	}
 }

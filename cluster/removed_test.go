@@ -111,7 +111,8 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.waitLeader()
 		others := v.idsExcept(leader.config.ID)
-		readded, stalePeer := v.nodes[others[0]], v.nodes[others[1]]
+		readded := v.nodes[others[0]]
+		stalePeer := v.nodes[others[1]]
 		readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) // opens the connection that is used below
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))

@@ -120,7 +120,9 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	if err != nil {
 		return nil, err
 	}
-	if current, required := b.replica.State().StorageVersion(), st.StorageVersion(); required.Number > current.Number {
+	current := b.replica.State().StorageVersion()
+	required := st.StorageVersion()
+	if required.Number > current.Number {
 		return nil, fmt.Errorf("the backup has storage version %d, and the cluster has storage version %d: upgrade all nodes, and raise the storage version with authd node storage-version --raise", required.Number, current.Number)
 	}
 	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {

@@ -88,7 +88,8 @@ var errUnknownRestoreStep = fmt.Errorf("%w: unknown restore step", state.ErrOthe
 func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	bad := false
 	readUint64 := func() uint64 {
-		if bad = bad || len(data) < 8; bad {
+		bad = bad || len(data) < 8
+		if bad {
 			return 0
 		}
 		n := binary.BigEndian.Uint64(data)
@@ -106,7 +107,8 @@ func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	case stepChunk:
 		s.id, s.offset, s.chunk = readUint64(), int64(readUint64()), data
 	case stepEnd:
-		if s.id = readUint64(); !bad {
+		s.id = readUint64()
+		if !bad {
 			s.commands, err = state.DecodeBatch(data)
 		}
 	case stepAbort:
@@ -171,7 +173,8 @@ func (p *pendingRestore) addChunk(chunk []byte) {
 		return
 	}
 	p.chunks <- chunk
-	if p.received += int64(len(chunk)); p.received == p.size {
+	p.received += int64(len(chunk))
+	if p.received == p.size {
 		close(p.chunks)
 	}
 }
@@ -191,7 +194,8 @@ type chunkReader struct {
 
 func (r *chunkReader) Read(b []byte) (int, error) {
 	for more := true; len(r.unread) == 0; {
-		if r.unread, more = <-r.chunks; !more {
+		r.unread, more = <-r.chunks
+		if !more {
 			return 0, io.EOF
 		}
 	}
@@ -259,7 +263,10 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	st, zoneIndex := p.result.Finish(old)
 	st = st.WithIndex(l.Index)
 	a.beginBatch(st)
-	a.didRestore, a.restoredState, a.zoneIndex, a.auditBeforeRestore = true, st, zoneIndex, *old.AuditLog()
+	a.didRestore = true
+	a.restoredState = st
+	a.zoneIndex = zoneIndex
+	a.auditBeforeRestore = *old.AuditLog()
 	a.batch.Apply(l.Index, commands)
 	return "", nil
 }

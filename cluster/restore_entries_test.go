@@ -33,7 +33,8 @@ func runManualRestore(t *testing.T, writes int, test func(t *testing.T, mr *manu
 	t.Helper()
 	mr := manualRestore{tenants: []string{"acme"}}
 	tuning := hourScaleTuning()
-	tuning.restoreChunkSize, tuning.minTrailingLogs = 1<<10, 1
+	tuning.restoreChunkSize = 1 << 10
+	tuning.minTrailingLogs = 1
 	runSimOfSize(t, 1, tuning, func(t *testing.T, v *simCluster) {
 		kept, _ := addTenants(t, v.waitLeader(), "kept", writes)
 		mr.tenants = append(mr.tenants, kept...)
@@ -58,7 +59,8 @@ func stripSeal(t testing.TB, snapshot []byte) []byte {
 func (mr *manualRestore) sendBegin() {
 	mr.t.Helper()
 	s := mr.proposeStep(encodeBeginStep(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
-	if mr.id = s.index; s.rejection != "" {
+	mr.id = s.index
+	if s.rejection != "" {
 		mr.t.Fatalf("first entry of the restore was rejected: %s", s.rejection)
 	}
 }
@@ -313,7 +315,8 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 					t.Fatalf("applyEntry(entry %d) = %v, want an error only from the last entry of an unreadable snapshot", i+1, err)
 				}
 			}
-			st, rejection := a.endBatch(), last.(restoreStepResult).rejection
+			st := a.endBatch()
+			rejection := last.(restoreStepResult).rejection
 			switch {
 			case tc.want == "error":
 			case tc.want == "" && (rejection != "" || !a.didRestore || st.DomainCount() == 0):

@@ -117,7 +117,8 @@ func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 	n := c.leader()
 	seedPlatform(t, n)
 	snapshot := saveBackup(t, n)
-	stop, done := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for i := byte(0); ; i++ {
@@ -200,7 +201,9 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 		leader := mr.leader()
 		_, before := addTenants(t, leader, "gone", 10)
 		mr.waitAllApplied(before)
-		reached, release, errc := make(chan struct{}), make(chan struct{}), make(chan error)
+		reached := make(chan struct{})
+		release := make(chan struct{})
+		errc := make(chan error)
 		var blocked atomic.Bool
 		block := func() error {
 			if blocked.CompareAndSwap(false, true) {
@@ -273,7 +276,8 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 				runSim(t, tuning, func(t *testing.T, v *simCluster) {
 					err := v.partitionDuringRestore(appendNum, where == "leader", appendNum%2 == 1)
 					if err == nil {
-						if appendNum, tries = 0, tries+1; unknown > 0 {
+						appendNum, tries = 0, tries+1
+						if unknown > 0 {
 							appendNum = maxAppends
 						}
 						return

@@ -43,7 +43,8 @@ func (s *SealReader) Read(b []byte) (n int, err error) {
 	peeked, err := s.r.Peek(sealLength + 1)
 	limit := s.r.Buffered() - sealLength
 	if err == io.EOF {
-		if limit = len(peeked); limit == sealLength && strings.HasPrefix(string(peeked), sealPrefix) {
+		limit = len(peeked)
+		if limit == sealLength && strings.HasPrefix(string(peeked), sealPrefix) {
 			s.seal = string(peeked)
 			_, _ = s.r.Discard(limit) // cannot fail, because the bytes are buffered
 			limit = 0

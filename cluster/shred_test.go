@@ -104,7 +104,8 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	must(t, err)
 	for i := first; i <= last; i++ {
 		var l raft.Log
-		if must(t, n.disk.Log.GetLog(i, &l)); bytes.Contains(l.Data, ciphertext) {
+		must(t, n.disk.Log.GetLog(i, &l))
+		if bytes.Contains(l.Data, ciphertext) {
 			t.Errorf("log entry %d contains the ciphertext of a deleted key", i)
 		}
 	}

@@ -20,7 +20,8 @@ func TestSignersGatheredFromAllNodes(t *testing.T) {
 	c.startAll()
 	leader, follower := c.leader(), c.follower()
 	start := clock.now().Unix()
-	mx1, mx2 := keyusage.Signer{Token: "t", Name: "mx1"}, signerWithToken("t")
+	mx1 := keyusage.Signer{Token: "t", Name: "mx1"}
+	mx2 := signerWithToken("t")
 	leader.KeyUsage.RecordSignerRequest(mx1, start-30)
 	leader.KeyUsage.RecordDelivery(state.ID{1}, 1, mx2)
 	clock.add(time.Minute)
@@ -101,7 +102,8 @@ func TestSignersSharingAddressStayDistinct(t *testing.T) {
 			n := c.leader()
 			id := c.addConfirmedDomains(n, 1)[0]
 			nat := netip.MustParseAddr("192.0.2.1")
-			old, other := keyusage.SignerFromAddr("revoked", nat), keyusage.SignerFromAddr("other", nat)
+			old := keyusage.SignerFromAddr("revoked", nat)
+			other := keyusage.SignerFromAddr("other", nat)
 			n.KeyUsage.RecordDelivery(id, 1, old)
 			clock.add(time.Minute)
 			n.KeyUsage.RecordDelivery(id, 1, other)

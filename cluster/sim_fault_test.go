@@ -25,7 +25,11 @@ func hourScaleTuning() nodeTuning {
 func (sim *simCluster) addRotatingDomains() {
 	sim.t.Helper()
 	unique := keys.DefaultPolicy()
-	unique.Period, unique.MinRetireInterval, unique.RetireInterval, unique.MaxRetireInterval, unique.RevokedPeriod = 5*day, 7*day, 7*day, 7*day, day
+	unique.Period = 5 * day
+	unique.MinRetireInterval = 7 * day
+	unique.RetireInterval = 7 * day
+	unique.MaxRetireInterval = 7 * day
+	unique.RevokedPeriod = day
 	slots := unique
 	slots.Period = 8 * day
 	leader := sim.waitLeader()
@@ -139,7 +143,8 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 		// round trip takes 300 ms, and a leader steps down after a second without a response.
 		sim.network.setLatency(150 * time.Millisecond)
 		sim.healAndVerify()
-		leader, elections := sim.waitLeader(), sim.totals().elections
+		leader := sim.waitLeader()
+		elections := sim.totals().elections
 		for i := range 120 {
 			time.Sleep(time.Minute)
 			must(t, sim.trackedWrite(leader, fmt.Sprintf("slow-%d", i), time.Minute))
@@ -223,7 +228,8 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(12 * day) // some keys are now retired, and new ones are waiting
-		before, indexes := sim.totals(), make(map[string]uint64)
+		before := sim.totals()
+		indexes := make(map[string]uint64)
 		for id, n := range sim.nodes {
 			indexes[id] = n.State().Index()
 			sim.isolate(id)
@@ -260,7 +266,8 @@ func TestLongPartitionBlocksRevocation(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		time.Sleep(2 * day)
-		isolated, before := sim.idsExcept(sim.waitLeader().config.ID)[0], sim.totals()
+		isolated := sim.idsExcept(sim.waitLeader().config.ID)[0]
+		before := sim.totals()
 		sim.counts.faults++
 		sim.isolate(isolated)
 		time.Sleep(16 * day)

@@ -162,7 +162,8 @@ func (sim *simCluster) wantBoundedRetirement(id string, n *Node) {
 // wantKeysServed checks that n answers the TXT query for every unrevoked key in its state.
 func (sim *simCluster) wantKeysServed(id string, n *Node) {
 	sim.t.Helper()
-	st, dns := n.State(), zone.NewResponder(n.ZoneIndex(), id)
+	st := n.State()
+	dns := zone.NewResponder(n.ZoneIndex(), id)
 	for d := range st.Domains(state.ID{}) {
 		if d.State == state.DomainPending {
 			continue

@@ -229,7 +229,8 @@ func (sim *simCluster) waitAllVoters() {
 
 // replaceDeadNode kills a node permanently, and replaces it with another host a day later.
 func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
-	dead, newID := sim.randomFollower(r), sim.spareHost()
+	dead := sim.randomFollower(r)
+	newID := sim.spareHost()
 	sim.kill(dead)
 	sim.counts.faults++
 	time.Sleep(day)
@@ -244,7 +245,8 @@ func (sim *simCluster) replaceDeadNode(r *rand.Rand) {
 // joinBeforeRemovingDeadNode kills a node permanently and adds another host. The new node must
 // become a voter, although the dead one is removed only hours later.
 func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
-	dead, newID := sim.randomFollower(r), sim.spareHost()
+	dead := sim.randomFollower(r)
+	newID := sim.spareHost()
 	sim.kill(dead)
 	sim.setParticipant(dead, false)
 	sim.counts.faults++
@@ -252,7 +254,8 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	sim.joinVia(leader, leader.config.ID, newID, true)
 	sim.waitAllVoters()
 	time.Sleep(3 * time.Hour)
-	if leader = sim.waitLeader(); leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
+	leader = sim.waitLeader()
+	if leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_silent"), dead) {
 		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)

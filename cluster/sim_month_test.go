@@ -69,7 +69,8 @@ func randomFaults(duration time.Duration, seed uint64, size int) (list []simFaul
 }
 
 func TestFaultScheduleIsDeterministic(t *testing.T) {
-	a, b := randomFaults(60*day, 1, 3), randomFaults(60*day, 1, 3)
+	a := randomFaults(60*day, 1, 3)
+	b := randomFaults(60*day, 1, 3)
 	if !slices.Equal(a, b) || slices.Equal(a, randomFaults(60*day, 2, 3)) {
 		t.Error("randomFaults does not yield equal schedules for equal seeds and different ones for different seeds")
 	}
@@ -137,7 +138,8 @@ func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 				tenant := fmt.Sprintf("t-%s-%d", hour.Format("0102-15"), writes)
 				sim.writes.Go(func() { sim.writeAndCheckServed(n, tenant, time.Hour) })
 			}
-			if writes++; writes%24 == 0 {
+			writes++
+			if writes%24 == 0 {
 				sim.checkAnswers()
 			}
 		}
@@ -353,7 +355,8 @@ func (sim *simCluster) checkClusterTime(leader *Node, wantFrozen bool, name stri
 	sim.t.Helper()
 	time.Sleep(5 * time.Minute)
 	must(sim.t, sim.trackedWrite(leader, "first-"+name, time.Minute))
-	from, before := leader.State().Time(), sim.totals()
+	from := leader.State().Time()
+	before := sim.totals()
 	const hours = 2 // kept short, because a leader with an untrusted clock polls often
 	for i := range hours {
 		time.Sleep(time.Hour)

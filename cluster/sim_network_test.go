@@ -232,7 +232,8 @@ func (c *simConn) Read(b []byte) (int, error) {
 		case open && len(c.inbound) > 0 && !time.Now().Before(c.inbound[0].arrivesAt):
 			first := &c.inbound[0]
 			n := copy(b, first.data)
-			if first.data = first.data[n:]; len(first.data) == 0 {
+			first.data = first.data[n:]
+			if len(first.data) == 0 {
 				c.inbound = c.inbound[1:]
 			}
 			return n, nil

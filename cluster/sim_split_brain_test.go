@@ -41,7 +41,8 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		sim.splitBrain = true // the states diverge from here on
 		sim.mu.Unlock()
 		sim.start(id)
-		recovered, old := sim.waitLeader(id), sim.waitLeader(sim.idsExcept(id)...)
+		recovered := sim.waitLeader(id)
+		old := sim.waitLeader(sim.idsExcept(id)...)
 		atSplit := old.State()
 		time.Sleep(20 * day)
 

@@ -126,13 +126,23 @@ func (c *skewedClock) jumpBetween(_, _ time.Time) time.Duration {
 // simulated time are cheap.
 func monthScaleTuning() nodeTuning {
 	t := defaultTuning()
-	t.heartbeatTimeout, t.electionTimeout, t.leaderLeaseTimeout = 10*time.Minute, 10*time.Minute, 5*time.Minute
+	t.heartbeatTimeout = 10 * time.Minute
+	t.electionTimeout = 10 * time.Minute
+	t.leaderLeaseTimeout = 5 * time.Minute
 	t.commitTimeout = 10 * time.Minute
 	t.leaderWaitTimeout = time.Minute
-	t.consistencyInterval, t.consistencyRetryInterval = 6*time.Hour, 10*time.Minute
-	t.diskCheckInterval, t.snapshotCheckInterval, t.keyUsageInterval = 10*time.Minute, 10*time.Minute, 10*time.Minute
-	t.accessLogHeadInterval, t.certificateCheckInterval, t.promotionInterval, t.dialBackInterval = 10*time.Minute, time.Hour, time.Hour, time.Hour
-	t.clockCheckInterval, t.storageVersionInterval, t.scrubInterval = 10*time.Minute, time.Hour, 6*time.Hour
+	t.consistencyInterval = 6 * time.Hour
+	t.consistencyRetryInterval = 10 * time.Minute
+	t.diskCheckInterval = 10 * time.Minute
+	t.snapshotCheckInterval = 10 * time.Minute
+	t.keyUsageInterval = 10 * time.Minute
+	t.accessLogHeadInterval = 10 * time.Minute
+	t.certificateCheckInterval = time.Hour
+	t.promotionInterval = time.Hour
+	t.dialBackInterval = time.Hour
+	t.clockCheckInterval = 10 * time.Minute
+	t.storageVersionInterval = time.Hour
+	t.scrubInterval = 6 * time.Hour
 	t.minTrailingLogs = 16
 	t.restoreChunkSize = 1 << 10
 	t.noSync = true
@@ -261,7 +271,8 @@ func simDNSAddress(i int) netip.AddrPort {
 func (sim *simCluster) open(id string) *Node {
 	sim.t.Helper()
 	tuning := sim.tuning
-	tuning.network, tuning.now = sim.network.forHost(id), sim.clocks[id].now
+	tuning.network = sim.network.forHost(id)
+	tuning.now = sim.clocks[id].now
 	n, err := openWithTuning(sim.nodeConfig(id), tuning)
 	must(sim.t, err)
 	sim.attachLeaderJobs(n)
@@ -340,7 +351,8 @@ func (sim *simCluster) totals() simCounts {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	c := sim.counts
-	c.elections, c.installs = sim.log.countOf("this node leads"), sim.log.countOf("state replaced by a snapshot")
+	c.elections = sim.log.countOf("this node leads")
+	c.installs = sim.log.countOf("state replaced by a snapshot")
 	return c
 }
 

@@ -25,7 +25,8 @@ func (r *webhookReceiver) receive(d WebhookDelivery) int {
 	time.Sleep(20 * time.Millisecond)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.attempts++; !r.available {
+	r.attempts++
+	if !r.available {
 		return 503
 	}
 	r.received = append(r.received, d)
@@ -48,7 +49,8 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 	}
 	const domains, rounds = 12, 8
 	synctest.Test(t, func(t *testing.T) {
-		sim, hook := newSimCluster(t, 3, hourScaleTuning()), &webhookReceiver{available: true}
+		sim := newSimCluster(t, 3, hourScaleTuning())
+		hook := &webhookReceiver{available: true}
 		prevEdit := sim.editLeaderConfig
 		sim.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)
@@ -104,7 +106,8 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 
 func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sim, fast := newSimCluster(t, 3, hourScaleTuning()), &webhookReceiver{available: true}
+		sim := newSimCluster(t, 3, hourScaleTuning())
+		fast := &webhookReceiver{available: true}
 		prevEdit := sim.editLeaderConfig
 		sim.editLeaderConfig = func(c *LeaderConfig) {
 			prevEdit(c)
@@ -152,7 +155,8 @@ func (sim *simCluster) replaceLeader() {
 // and ignoring duplicates. It empties want.
 func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uint64]string) {
 	t.Helper()
-	ids, last := map[string]uint64{}, map[string]uint64{}
+	ids := map[string]uint64{}
+	last := map[string]uint64{}
 	for _, d := range received {
 		if seq, duplicate := ids[d.ID]; duplicate {
 			if seq != d.Seq {
@@ -160,7 +164,8 @@ func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uin
 			}
 			continue
 		}
-		if ids[d.ID] = d.Seq; want[d.Seq] != d.Domain {
+		ids[d.ID] = d.Seq
+		if want[d.Seq] != d.Domain {
 			t.Errorf("event %d has domain %q, want %q", d.Seq, d.Domain, want[d.Seq])
 		}
 		if d.Seq < last[d.Domain] {

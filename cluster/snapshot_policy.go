@@ -125,8 +125,11 @@ func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 func (t *logTail) recordSnapshot(covered tailSize, elapsed time.Duration, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.entries, t.bytes, t.replayDuration = t.entries-covered.entries, t.bytes-covered.bytes, t.replayDuration-covered.replayDuration
-	t.cooldownUntil, t.urgentCooldownUntil = now.Add(snapshotCooldownFactor*elapsed), now.Add(elapsed)
+	t.entries = t.entries - covered.entries
+	t.bytes = t.bytes - covered.bytes
+	t.replayDuration = t.replayDuration - covered.replayDuration
+	t.cooldownUntil = now.Add(snapshotCooldownFactor * elapsed)
+	t.urgentCooldownUntil = now.Add(elapsed)
 }
 
 // runSnapshotter takes a snapshot whenever the tail of the log has grown too long to replay
@@ -185,7 +188,8 @@ func (n *Node) takeSnapshot() error {
 		size, err = tailSize{}, nil
 	case err != nil:
 		n.logger.Warn("taking snapshot", "error", err)
-		size, elapsed = tailSize{}, max(elapsed, n.tuning.snapshotCheckInterval)
+		size = tailSize{}
+		elapsed = max(elapsed, n.tuning.snapshotCheckInterval)
 	default:
 		n.logger.Info("snapshot made", "index", n.fsm.current().Index(), "took", elapsed)
 	}

@@ -178,7 +178,8 @@ func TestQueryTXTWithManyNames(t *testing.T) {
 	var texts []string
 	for _, id := range ids {
 		k, _ := keyRing(t, n, id).StandbyKey(keys.RSA2048)
-		names, texts = append(names, keyName(t, n, id, k)), append(texts, k.Payload)
+		names = append(names, keyName(t, n, id, k))
+		texts = append(texts, k.Payload)
 	}
 	many := make([]zone.Name, 3000)
 	for i := range many {

@@ -69,7 +69,9 @@ func (n *Node) startRaft() error {
 	}
 	logger := newRaftLogger(n.logger)
 	n.transport = newTransport(newNetworkTransport(n.peers.RaftStreamLayer(), logger), n.fence)
-	n.transport.mustAbstain, n.transport.isLeader, n.transport.leaderID = n.mustAbstain, n.isLeader, n.Leader
+	n.transport.mustAbstain = n.mustAbstain
+	n.transport.isLeader = n.isLeader
+	n.transport.leaderID = n.Leader
 	n.transport.brokenConns = n.peers.ConnErrors
 	n.transport.isDiskStalled = n.isDiskStalled
 	n.transport.replicatesTo, n.transport.pollInterval, n.transport.nodeDone = n.replicatesTo, n.tuning.leaderLeaseTimeout, n.ctx.Done()

@@ -20,6 +20,7 @@ func (n *Node) Stats() Stats {
 	}
 	n.logTail.mu.Lock()
 	defer n.logTail.mu.Unlock()
-	stats.TailEntries, stats.TailBytes = n.logTail.entries, n.logTail.bytes
+	stats.TailEntries = n.logTail.entries
+	stats.TailBytes = n.logTail.bytes
 	return stats
 }

@@ -127,7 +127,8 @@ func (n *Node) runStorageVersionRaiser() {
 			n.storageVersions.reset()
 			continue
 		}
-		st, delay := n.State(), n.tuning.storageVersionDelay
+		st := n.State()
+		delay := n.tuning.storageVersionDelay
 		if st.DomainCount() == 0 {
 			delay = 0 // a new cluster has no reason to downgrade
 		}
@@ -212,7 +213,8 @@ func (t *storageVersionTracker) outdatedNodes(version uint16) (ids []string) {
 // one. The leader has applied the current version, and every new entry follows it in the log, so no
 // node receives an entry that it cannot read.
 func (n *Node) checkStorageVersion(entries []state.Entry) error {
-	required, current := state.RequiredStorageVersion(entries), n.State().StorageVersion().Number
+	required := state.RequiredStorageVersion(entries)
+	current := n.State().StorageVersion().Number
 	if required <= current {
 		return nil
 	}

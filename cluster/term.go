@@ -52,7 +52,8 @@ func (n *Node) syncLeaderJobs() {
 	t := &n.term
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	isLeader, raftTerm := n.isLeader() && n.ctx.Err() == nil, n.raft().CurrentTerm()
+	isLeader := n.isLeader() && n.ctx.Err() == nil
+	raftTerm := n.raft().CurrentTerm()
 	if t.cancel != nil && (!isLeader || t.raftTerm != raftTerm) {
 		t.cancel()
 		t.cancel = nil
@@ -62,7 +63,9 @@ func (n *Node) syncLeaderJobs() {
 	}
 	ctx, cancel := context.WithCancel(n.ctx)
 	prevDone, done := t.done, make(chan struct{})
-	t.cancel, t.done, t.raftTerm = cancel, done, raftTerm
+	t.cancel = cancel
+	t.done = done
+	t.raftTerm = raftTerm
 	n.wg.Go(func() {
 		defer close(done)
 		defer cancel()

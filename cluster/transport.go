@@ -159,9 +159,11 @@ func (t *transport) recordReplication(id raft.ServerID, target raft.ServerAddres
 	}
 	f.address, f.template = target, *args
 	f.template.Entries = nil
-	f.matchIndex, f.matchTerm = args.PrevLogEntry, args.PrevLogTerm
+	f.matchIndex = args.PrevLogEntry
+	f.matchTerm = args.PrevLogTerm
 	if n := len(args.Entries); n > 0 {
-		f.matchIndex, f.matchTerm = args.Entries[n-1].Index, args.Entries[n-1].Term
+		f.matchIndex = args.Entries[n-1].Index
+		f.matchTerm = args.Entries[n-1].Term
 	}
 	f.sentCommitIndex = max(f.sentCommitIndex, min(args.LeaderCommitIndex, f.matchIndex))
 	t.sendCommit(id, f)
@@ -198,7 +200,9 @@ func (t *transport) sendCommit(id raft.ServerID, f *followerProgress) {
 	}
 	f.notifyInFlight, f.sentCommitIndex = true, index
 	args := f.template // has the term and leader to which f's progress applies
-	args.PrevLogEntry, args.PrevLogTerm, args.LeaderCommitIndex = f.matchIndex, f.matchTerm, index
+	args.PrevLogEntry = f.matchIndex
+	args.PrevLogTerm = f.matchTerm
+	args.LeaderCommitIndex = index
 	target := f.address
 	go func() {
 		var resp raft.AppendEntriesResponse

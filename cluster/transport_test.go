@@ -141,7 +141,8 @@ func TestInstallSnapshotRejectsOlderState(t *testing.T) {
 		{390, 121, false, false}, {383, 382, false, false}, {390, 383, false, true}, {390, 384, false, true},
 		{200, 250, false, true}, {200, 121, false, false}, {390, 121, true, true},
 	} {
-		tr.lastIndex, tr.logEnd = func() uint64 { return tc.lastIndex }, func() (uint64, bool) { return 0, tc.stale }
+		tr.lastIndex = func() uint64 { return tc.lastIndex }
+		tr.logEnd = func() (uint64, bool) { return 0, tc.stale }
 		err := tr.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: tc.snapshotIndex}})
 		if (err == nil) != tc.accepted {
 			t.Errorf("checkRPC(InstallSnapshot) for %+v = %v, want accepted = %t", tc, err, tc.accepted)

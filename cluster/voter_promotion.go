@@ -55,7 +55,8 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 func (n *Node) runVoterPromotion() {
 	tick := time.NewTicker(n.tuning.promotionInterval)
 	defer tick.Stop()
-	caughtUpSince, unresponsiveSince := map[string]time.Time{}, map[string]time.Time{}
+	caughtUpSince := map[string]time.Time{}
+	unresponsiveSince := map[string]time.Time{}
 	for {
 		select {
 		case <-tick.C:

@@ -126,7 +126,8 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	for _, n := range c.nodes {
 		c.serveDNS(n)
 	}
-	apex, ctx := parseName(t, "p-dns.test."), timeoutContext(t, 5*testTimeout)
+	apex := parseName(t, "p-dns.test.")
+	ctx := timeoutContext(t, 5*testTimeout)
 	change := func(i int) (index uint64, q []zone.Question) {
 		before := leader.State()
 		set := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{4}, "%04d", i)}}
@@ -135,7 +136,8 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 		return index, state.ChangedQuestions(before, leader.State(), command, results[0])
 	}
 	index, questions := change(0)
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for i := 1; i < 10000; i++ {

@@ -8,7 +8,8 @@ func BenchmarkDecodeRing(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	encoded, payload := string(r.AppendEncoded(nil)), "v=DKIM1; k=rsa; p=key"
+	encoded := string(r.AppendEncoded(nil))
+	payload := "v=DKIM1; k=rsa; p=key"
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := DecodeRing(encoded, func(string) string { return payload }); err != nil {

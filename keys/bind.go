@@ -69,12 +69,14 @@ func parseDNSKEY(text string) (PublicKey, error) {
 	// The exponent's length takes one byte, or two bytes after a zero (RFC 3110, section 2).
 	length, rest := int(key[0]), key[1:]
 	if length == 0 && len(rest) >= 2 {
-		length, rest = int(rest[0])<<8|int(rest[1]), rest[2:]
+		length = int(rest[0])<<8 | int(rest[1])
+		rest = rest[2:]
 	}
 	if length == 0 || length >= len(rest) {
 		return PublicKey{}, errors.New("invalid DNSKEY record: missing modulus")
 	}
-	e, n := new(big.Int).SetBytes(rest[:length]), new(big.Int).SetBytes(rest[length:])
+	e := new(big.Int).SetBytes(rest[:length])
+	n := new(big.Int).SetBytes(rest[length:])
 	if err := checkRSAPublic(n, e); err != nil {
 		return PublicKey{}, err
 	}

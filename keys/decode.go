@@ -58,14 +58,16 @@ func (d *ringDecoder) readRing(old Ring, payload func(string) string) (Ring, err
 			return Ring{}, d.err
 		}
 		if key.Stage != Revoked {
-			if key.Payload = payload(key.Selector); key.Payload == "" {
+			key.Payload = payload(key.Selector)
+			if key.Payload == "" {
 				return Ring{}, fmt.Errorf("selector %q has no payload", key.Selector)
 			}
 		}
 		r.Keys = append(r.Keys, key)
 		prev = key
 	}
-	if names := readTimeMap(d, maxReservedSelectors, identityTime); r.Mode == FixedSlots {
+	names := readTimeMap(d, maxReservedSelectors, identityTime)
+	if r.Mode == FixedSlots {
 		r.SlotFreeAt = names
 	} else {
 		r.RemovedAt = names
@@ -91,7 +93,8 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 		Compromised: flags&flagCompromised != 0,
 	}
 	idDelta := d.readUint32()
-	if k.ID = prev.ID + idDelta; k.ID <= prev.ID {
+	k.ID = prev.ID + idDelta
+	if k.ID <= prev.ID {
 		d.setError(errors.New("key IDs are not increasing"))
 	}
 	k.CreatedAt = prev.CreatedAt + d.readVarint()
@@ -99,12 +102,14 @@ func (d *ringDecoder) readKey(mode SelectorMode, prev *Key) Key {
 		if flags&field.flag == 0 {
 			continue
 		}
-		if *field.value = field.base + d.readVarint(); *field.value == 0 {
+		*field.value = field.base + d.readVarint()
+		if *field.value == 0 {
 			d.setError(errors.New("optional field is 0"))
 		}
 	}
 	if mode == FixedSlots {
-		if k.Slot = d.readByte(); k.Slot < 1 || k.Slot > maxSlots {
+		k.Slot = d.readByte()
+		if k.Slot < 1 || k.Slot > maxSlots {
 			d.setError(fmt.Errorf("invalid slot %d", k.Slot))
 			return k
 		}
@@ -147,8 +152,10 @@ func readTimeMap[V any](d *ringDecoder, limit int, fromInt func(number int64) V)
 
 func (d *ringDecoder) readRollbackTargets(r *Ring, old map[Algorithm]uint32) {
 	count := d.readCount(2)
-	if clear(old); count > 0 {
-		if r.RollbackTarget = old; old == nil {
+	clear(old)
+	if count > 0 {
+		r.RollbackTarget = old
+		if old == nil {
 			r.RollbackTarget = make(map[Algorithm]uint32, count)
 		}
 	}
@@ -167,7 +174,8 @@ func (d *ringDecoder) readRollbackTargets(r *Ring, old map[Algorithm]uint32) {
 func (d *ringDecoder) readVersion2Fields(r *Ring) {
 	r.BulkRotation = d.readUint32()
 	r.DroppedCachedUntil = d.readVarint()
-	if r.LastDeliveries = readTimeMap(d, 2*maxSlots, decodeLastDelivery); len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
+	r.LastDeliveries = readTimeMap(d, 2*maxSlots, decodeLastDelivery)
+	if len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
 		d.setError(errors.New("slot deliveries in a ring without slots"))
 	}
 	count := d.readCount(2)
@@ -190,8 +198,11 @@ func (d *ringDecoder) readVersion2Fields(r *Ring) {
 		if flags&^(flagStoreLeaked|flagPlanned|flagDrill) != 0 {
 			d.setError(fmt.Errorf("invalid pending switch flags %#x", flags))
 		}
-		pending.StoreCompromised, pending.Planned, pending.Drill = flags&flagStoreLeaked != 0, flags&flagPlanned != 0, flags&flagDrill != 0
-		pending.KeyID, pending.CacheDeadline = d.readUint32(), d.readVarint()
+		pending.StoreCompromised = flags&flagStoreLeaked != 0
+		pending.Planned = flags&flagPlanned != 0
+		pending.Drill = flags&flagDrill != 0
+		pending.KeyID = d.readUint32()
+		pending.CacheDeadline = d.readVarint()
 		r.PendingSwitch[a] = pending
 		last = a
 	}

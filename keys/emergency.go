@@ -137,7 +137,8 @@ func (r Ring) applyEmergency(a Algorithm, from uint32, pending PendingSwitch, at
 	if pending.StoreCompromised && (!r.PendingSwitch[a].StoreCompromised || slices.ContainsFunc(r.Keys, compromisedStandby)) {
 		r = r.revokeLeakedKeys(a, pending.OldKeyAction, at, p)
 	}
-	pending.KeyID, pending.StoreCompromised = active.ID, pending.StoreCompromised || r.PendingSwitch[a].StoreCompromised
+	pending.KeyID = active.ID
+	pending.StoreCompromised = pending.StoreCompromised || r.PendingSwitch[a].StoreCompromised
 	if hasActive {
 		pending.CacheDeadline = r.cacheDeadline(a, pending, at)
 		r = r.withPendingSwitch(a, pending)
@@ -293,7 +294,8 @@ func (r Ring) applyEmergencyToInactiveKey(a Algorithm, from uint32, pending Pend
 func (r Ring) distrustRetiredKey(i int) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	if k.RoutinelyRetired = false; r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(k) {
+	k.RoutinelyRetired = false
+	if r.Mode == FixedSlots && r.Observed.Checked && !r.retiredByEmergency(k) {
 		next.LastDeliveries[k.Selector] = r.lastDeliveryOf(k)
 	}
 	return next

@@ -105,7 +105,8 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.SlotFreeAt, r.LastDeliveries = tt.freeAt, tt.deliveries
+		r.SlotFreeAt = tt.freeAt
+		r.LastDeliveries = tt.deliveries
 		predicted := r.EarliestSwitchAt(RSA2048, testTime, DefaultPolicy())
 		_, due, ok := r.NextStep(DefaultPolicy())
 		m := testMaterial(2, RSA2048, map[SelectorMode]string{UniqueSelectors: "s2"}[mode])
@@ -132,7 +133,8 @@ func TestEarliestSwitchAtPredictsReadyTime(t *testing.T) {
 	if full, err = full.Revoke(1, testTime+10_000); err != nil {
 		t.Fatal(err)
 	}
-	predicted, free := full.EarliestSwitchAt(RSA2048, testTime+10_000, DefaultPolicy()), full.SlotFreeAt["k1"]
+	predicted := full.EarliestSwitchAt(RSA2048, testTime+10_000, DefaultPolicy())
+	free := full.SlotFreeAt["k1"]
 	full = mustApplySteps(t, full, free, Step{Kind: StepRemove, KeyID: 1})
 	if again := full.EarliestSwitchAt(RSA2048, free, DefaultPolicy()); predicted != again || predicted <= free {
 		t.Errorf("EarliestSwitchAt() = %d s after the slot is free, and %d s once the key is removed; want equal and positive", predicted-free, again-free)

@@ -38,8 +38,10 @@ func TestEncodedRingIsSmall(t *testing.T) {
 }
 
 func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
-	a, b := testRing(t, UniqueSelectors), testRing(t, UniqueSelectors)
-	b.RemovedAt, b.RollbackTarget = map[string]int64{}, map[Algorithm]uint32{}
+	a := testRing(t, UniqueSelectors)
+	b := testRing(t, UniqueSelectors)
+	b.RemovedAt = map[string]int64{}
+	b.RollbackTarget = map[Algorithm]uint32{}
 	if !bytes.Equal(a.AppendEncoded(nil), b.AppendEncoded(nil)) {
 		t.Error("nil and empty maps encode differently, want equal bytes")
 	}
@@ -73,7 +75,8 @@ func TestDecodeRingRejectsImpossibleRings(t *testing.T) {
 		"active key with RoutinelyRetired": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "routinely retired"},
 		"a sealed public-only key":         {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
 		"pending switch during deletion": {func(r *Ring) {
-			r.PendingSwitch, r.DeletingSince = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}, testTime
+			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}
+			r.DeletingSince = testTime
 		}, "not active"},
 		"pending switch for an inactive key": {func(r *Ring) {
 			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 1, OldKeyAction: ActionRetire}}

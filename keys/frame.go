@@ -54,7 +54,8 @@ func readPair(r io.Reader) (*Pair, error) {
 		}
 		return nil, err
 	}
-	algorithm, size := Algorithm(frame[0]), int(binary.BigEndian.Uint16(frame[1:]))
+	algorithm := Algorithm(frame[0])
+	size := int(binary.BigEndian.Uint16(frame[1:]))
 	rest := frame[pairHeaderSize:]
 	if size > len(rest) {
 		return nil, fmt.Errorf("payload size %d exceeds frame size %d", size, length)

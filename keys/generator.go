@@ -247,7 +247,8 @@ func (g *Generator) generateFallback(ctx context.Context) {
 					return
 				}
 				g.mu.Lock()
-				g.numGenerated, g.lastPairAt = g.numGenerated+1, time.Now()
+				g.numGenerated = g.numGenerated + 1
+				g.lastPairAt = time.Now()
 				g.mu.Unlock()
 			}
 		}

@@ -37,7 +37,8 @@ func TestImportRejectsConflictsAndExcessKeys(t *testing.T) {
 		}
 		for i := range limit + 1 {
 			m := publicOnly("")
-			if m.Payload += string(rune('a' + i)); mode == UniqueSelectors {
+			m.Payload += string(rune('a' + i))
+			if mode == UniqueSelectors {
 				m.Selector = "p" + string(rune('a'+i))
 			}
 			next, err := full.Import(m, late)

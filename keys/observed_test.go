@@ -34,7 +34,9 @@ func TestImportDoesNotReplacePastedStandby(t *testing.T) {
 // After a restore, a new key may get the ID of one that the customer pasted after the backup.
 func TestRestoreOverClearsUnknownPastedKeyID(t *testing.T) {
 	backup, current := pastedRing(t), pastedRing(t)
-	backup.Keys, backup.NextID, backup.Observed = backup.Keys[:1], 2, Observed{}
+	backup.Keys = backup.Keys[:1]
+	backup.NextID = 2
+	backup.Observed = Observed{}
 	next := backup.RestoreOver(current, testTime+1)
 	if k, _ := next.ActiveKey(RSA2048); !next.IsResolvable(k) {
 		t.Error("IsResolvable(key pasted before the backup) = false, want true")

@@ -114,7 +114,8 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 		return nil, errors.New("rsa private and public keys do not match: the prime does not divide the modulus")
 	}
 	// Compute the private exponent modulo lcm(p-1, q-1), as in FIPS 186-5, appendix A.1.1.
-	p1, q1 := new(big.Int).Sub(prime, one), new(big.Int).Sub(other, one)
+	p1 := new(big.Int).Sub(prime, one)
+	q1 := new(big.Int).Sub(other, one)
 	lcm := new(big.Int).Mul(p1, q1)
 	lcm.Quo(lcm, new(big.Int).GCD(nil, nil, p1, q1))
 	d := new(big.Int).ModInverse(big.NewInt(int64(public.E)), lcm)

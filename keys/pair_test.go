@@ -209,7 +209,9 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 	valid := mustGenerate(t, RSA2048).private().rsa
 	other := mustGenerate(t, RSA2048).private().rsa
 	p, q := valid.Primes[0], valid.Primes[1]
-	n, e, d := valid.N, big.NewInt(65537), valid.D
+	n := valid.N
+	e := big.NewInt(65537)
+	d := valid.D
 	ec, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)

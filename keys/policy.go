@@ -133,9 +133,11 @@ func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(fal
 // durationsWithBounds returns the durations of p with their bounds for the given selector mode. The
 // period must be at least five days, and with fixed slots at least MaxRetireInterval plus one day.
 func (p *Policy) durationsWithBounds(fixedSlots bool) []PolicyDuration {
-	shortest, reason := minPeriod, "with minted selectors"
+	shortest := minPeriod
+	reason := "with minted selectors"
 	if fixedSlots {
-		shortest, reason = max(minPeriod, p.MaxRetireInterval+day), "in slots: retire_max and a day"
+		shortest = max(minPeriod, p.MaxRetireInterval+day)
+		reason = "in slots: retire_max and a day"
 	}
 	return []PolicyDuration{
 		{"retire_max", &p.MaxRetireInterval, retireIntervalLowerBound, retireIntervalUpperBound, ""},

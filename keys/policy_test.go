@@ -9,7 +9,10 @@ import (
 
 func TestPolicyBoundsAreInclusive(t *testing.T) {
 	wide := DefaultPolicy()
-	wide.Period, wide.MinRetireInterval, wide.RetireInterval, wide.MaxRetireInterval = 100*day, 20*day, 30*day, 60*day
+	wide.Period = 100 * day
+	wide.MinRetireInterval = 20 * day
+	wide.RetireInterval = 30 * day
+	wide.MaxRetireInterval = 60 * day
 	for name, tt := range map[string]struct {
 		set                func(*Policy, time.Duration)
 		minValue, maxValue time.Duration

@@ -118,7 +118,8 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	key, hasRecord := strings.Join(lines, "\n"), false
 	for _, marker := range []string{"_domainkey", "DKIM1", "DNSKEY", "p="} {
 		if i := strings.Index(key, marker); i >= 0 {
-			key, hasRecord = key[:strings.LastIndexByte(key[:i], '\n')+1], true
+			key = key[:strings.LastIndexByte(key[:i], '\n')+1]
+			hasRecord = true
 		}
 	}
 	if hasRecord && strings.TrimSpace(key) == "" {

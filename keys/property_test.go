@@ -167,7 +167,8 @@ func (sim *ringSimulation) applyRandomOperation(t *rapid.T) {
 // in a slot.
 func (sim *ringSimulation) changeCustomerDNS(t *rapid.T) {
 	observed := &sim.ring.Observed
-	observed.Checked, observed.ChangedAt = rapid.IntRange(0, 9).Draw(t, "known") > 0, sim.now
+	observed.Checked = rapid.IntRange(0, 9).Draw(t, "known") > 0
+	observed.ChangedAt = sim.now
 	for _, a := range sim.algorithms {
 		for slot := range maxSlots {
 			record := &observed.Records[a-1][slot]
@@ -366,7 +367,8 @@ func (sim *ringSimulation) checkSelectors(t *rapid.T) {
 		if sim.ring.Mode == FixedSlots && k.Stage != Revoked && sim.ring.SlotFreeAt[k.Selector] > k.CreatedAt {
 			t.Fatalf("slot %s was reused at %d, want no sooner than %d", k.Selector, k.CreatedAt, sim.ring.SlotFreeAt[k.Selector])
 		}
-		live[k.Selector], sim.used[k.Selector] = true, true
+		live[k.Selector] = true
+		sim.used[k.Selector] = true
 	}
 	sim.live = live
 }

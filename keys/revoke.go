@@ -161,7 +161,11 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 	for _, a := range algorithms {
 		if i := r.activeAtDeletion(a); i >= 0 {
 			k := &next.Keys[i]
-			k.Stage, k.RetiredAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired = Active, 0, 0, 0, false
+			k.Stage = Active
+			k.RetiredAt = 0
+			k.RevokeDeadline = 0
+			k.InUseUntil = 0
+			k.RoutinelyRetired = false
 		}
 	}
 	next.DeletingSince = 0
@@ -176,7 +180,9 @@ func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (R
 			return Ring{}, fmt.Errorf("undeleting ring: %s: %w", m.Algorithm, err)
 		}
 		if next.Mode == UniqueSelectors {
-			key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, 0
+			key.Stage = Active
+			key.ActivatedAt = at
+			key.PublishInterval = 0
 		}
 		next = next.appendKey(key)
 		needed = slices.DeleteFunc(needed, func(a Algorithm) bool { return a == m.Algorithm })

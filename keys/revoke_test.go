@@ -17,7 +17,8 @@ func policyWithCacheTTL(d time.Duration) Policy {
 func TestChangePoolKeepsLongerSignerCacheTTL(t *testing.T) {
 	const at, movedAt = testTime + 10_000, testTime + 10_000 + 2*86400
 	const fiveDays = 5 * 86400
-	long, short := policyWithCacheTTL(5*day), policyWithCacheTTL(time.Hour)
+	long := policyWithCacheTTL(5 * day)
+	short := policyWithCacheTTL(time.Hour)
 	rotated := mustApplySteps(t, ringWithConfirmedStandby(t, FixedSlots), at, Step{Kind: StepActivate, KeyID: 2})
 	r := rotated.ChangePool(long, short, movedAt)
 	if old, active := r.Keys[0], r.Keys[1]; old.SignerCachedUntil != at+fiveDays || active.SignerCachedUntil != movedAt+fiveDays {

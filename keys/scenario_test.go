@@ -146,7 +146,8 @@ func (s *scenario) runCommand(words []string) error {
 		next, err = s.rotateEmergency(words[1:], words[0] == "leaked")
 	case "renew", "drill":
 		var a Algorithm
-		switch a, err = ParseAlgorithm(words[1]); {
+		a, err = ParseAlgorithm(words[1])
+		switch {
 		case err != nil:
 		case words[0] == "drill":
 			next, err = s.ring.RotateDrill(a, 0, s.now, s.policy)
@@ -244,7 +245,8 @@ func (s *scenario) setObserved(words []string) error {
 			return fmt.Errorf("unknown record %q", word)
 		}
 		record := &observed.Records[0][0]
-		if slot := match[1][len(match[1])-1] - '1'; match[1] != "delegation" {
+		slot := match[1][len(match[1])-1] - '1'
+		if match[1] != "delegation" {
 			record = &observed.Records[strings.Count(match[1], "e")][slot]
 		}
 		id, _ := strconv.Atoi("0" + match[3])
@@ -421,7 +423,8 @@ func (s *scenario) applyStep(r Ring, step Step, at int64) (Ring, error) {
 		material := s.newMaterial(r, step.Algorithm, 0)
 		m = &material
 	}
-	if usage := s.usage; step.Kind == StepRevoke {
+	usage := s.usage
+	if step.Kind == StepRevoke {
 		step.Usage = &usage
 	}
 	return r.ApplyStep(step, at, s.policy, m)
@@ -578,6 +581,7 @@ func (s *scenario) formatOffset(at int64) string {
 // RetireInterval, so that a test can distinguish the two.
 func shortRetirePolicy() Policy {
 	p := DefaultPolicy()
-	p.MinRetireInterval, p.RetireInterval = retireIntervalLowerBound, 10*day
+	p.MinRetireInterval = retireIntervalLowerBound
+	p.RetireInterval = 10 * day
 	return p
 }

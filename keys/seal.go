@@ -279,7 +279,8 @@ func kekLines(text string) iter.Seq2[int, string] {
 		for line := range strings.Lines(text) {
 			number++
 			line = strings.TrimSpace(line)
-			isBegin, isEnd := strings.HasPrefix(line, "-----BEGIN "), strings.HasPrefix(line, "-----END ")
+			isBegin := strings.HasPrefix(line, "-----BEGIN ")
+			isEnd := strings.HasPrefix(line, "-----END ")
 			inPEM = inPEM && !isEnd || isBegin
 			if inPEM || isEnd || line == "" || strings.HasPrefix(line, "#") || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
 				continue
@@ -321,7 +322,8 @@ func (k *memoryKEKs) addLine(line string) error {
 	if len(key) != kekSize {
 		return fmt.Errorf("key of version %d has %d bytes, want %d", version, len(key), kekSize)
 	}
-	k.versions[uint16(version)], k.macKeys[uint16(version)] = newAEAD(key), deriveMACKey(key)
+	k.versions[uint16(version)] = newAEAD(key)
+	k.macKeys[uint16(version)] = deriveMACKey(key)
 	k.current = uint16(version)
 	return nil
 }

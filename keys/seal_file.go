@@ -71,7 +71,8 @@ func (k *kekFile) snapshot(reload bool) *memoryKEKs {
 	if err == nil && k.guard != nil {
 		err = k.guard(k.keks, keks)
 	}
-	if k.fault = err; err == nil {
+	k.fault = err
+	if err == nil {
 		k.keks, k.fileInfo = keks, newInfo
 	}
 	return k.keks

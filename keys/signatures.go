@@ -176,7 +176,8 @@ func (s *SigningService) removeTask(client string, id uint64) {
 	defer s.mu.Unlock()
 	delete(s.pending, id)
 	s.queue = slices.DeleteFunc(s.queue, func(t signTask) bool { return t.ID == id })
-	if s.pendingByClient[client]--; s.pendingByClient[client] == 0 {
+	s.pendingByClient[client]--
+	if s.pendingByClient[client] == 0 {
 		delete(s.pendingByClient, client)
 	}
 }

@@ -170,7 +170,9 @@ func TestPendingSignaturesAreLimitedPerClient(t *testing.T) {
 	if got, want := sendRequests("thief", 4*maxPendingSignTasks), maxPendingSignTasks/2; got != want {
 		t.Errorf("admitted %d requests of the first token, want %d", got, want)
 	}
-	if got, want := sendRequests("mx", maxPendingSignTasks), maxPendingSignTasks/4; got != want {
+	got := sendRequests("mx", maxPendingSignTasks)
+	want := maxPendingSignTasks / 4
+	if got != want {
 		t.Errorf("admitted %d requests of the second token, want %d", got, want)
 	}
 	cancel()

@@ -67,7 +67,8 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 	best, bestRank := uint8(0), rankUnusable
 	clearAt := func(slot uint8) int64 { return max(at, r.observedRecord(a, slot).CacheClearAt) }
 	for slot := uint8(1); slot <= r.numSlots(); slot++ {
-		label, rank := SlotLabel(a, slot), r.rankSlot(a, slot)
+		label := SlotLabel(a, slot)
+		rank := r.rankSlot(a, slot)
 		if wanted != "" && label != wanted {
 			continue
 		}
@@ -87,7 +88,8 @@ func (r Ring) chooseSlot(a Algorithm, wanted string, at int64) (uint8, error) {
 			continue
 		}
 		// A revoked key is removed, which frees its slot, once it has expired from all caches.
-		if freeAt = max(freeAt, at); notReady.ReadyAt == 0 || freeAt < notReady.ReadyAt {
+		freeAt = max(freeAt, at)
+		if notReady.ReadyAt == 0 || freeAt < notReady.ReadyAt {
 			notReady.ReadyAt = freeAt
 		}
 	}
@@ -181,9 +183,12 @@ func (r Ring) publishDueAt(a Algorithm, p Policy) (int64, bool) {
 	case r.Mode == UniqueSelectors:
 		return latest, count < MaxKeys
 	}
-	free, worst, best := int64(0), r.worstUsableRank(a), rankUnusable
+	free := int64(0)
+	worst := r.worstUsableRank(a)
+	best := rankUnusable
 	for slot := uint8(1); slot <= r.numSlots(); slot++ {
-		label, rank := SlotLabel(a, slot), r.rankSlot(a, slot)
+		label := SlotLabel(a, slot)
+		rank := r.rankSlot(a, slot)
 		if _, used := r.KeyBySelector(label); used || rank > worst || rank > best {
 			continue
 		}
@@ -262,7 +267,9 @@ func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 		return Ring{}, err
 	}
 	key.Slot, key.Selector = old.Slot, old.Selector
-	key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, TTLLong+TTLOverrunMargin
+	key.Stage = Active
+	key.ActivatedAt = at
+	key.PublishInterval = TTLLong + TTLOverrunMargin
 	key.ActivatedByRotation = int64(r.BulkRotation)
 	next := r.clone()
 	next.LastDeliveries[old.Selector] = LastDelivery{At: at}

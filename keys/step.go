@@ -283,7 +283,8 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 func (r Ring) promoteKey(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	if k.ActivatedByRotation = 0; r.PendingSwitch[k.Algorithm].KeyID != 0 {
+	k.ActivatedByRotation = 0
+	if r.PendingSwitch[k.Algorithm].KeyID != 0 {
 		k.ActivatedByRotation = int64(r.BulkRotation)
 	}
 	delete(next.RollbackTarget, k.Algorithm)
@@ -295,7 +296,12 @@ func (r Ring) promoteKey(i int, at int64) Ring {
 			next.RollbackTarget[k.Algorithm] = old.ID
 		}
 	}
-	k.Stage, k.ActivatedAt, k.RetiredAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired = Active, at, 0, 0, 0, false
+	k.Stage = Active
+	k.ActivatedAt = at
+	k.RetiredAt = 0
+	k.RevokeDeadline = 0
+	k.InUseUntil = 0
+	k.RoutinelyRetired = false
 	delete(next.LastDeliveries, k.Selector)
 	return next
 }
@@ -349,7 +355,13 @@ func (r Ring) withKeyRevoked(i int, at int64) Ring {
 	if next.PendingSwitch[k.Algorithm].KeyID == k.ID {
 		delete(next.PendingSwitch, k.Algorithm)
 	}
-	k.Stage, k.RevokedAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired, k.Sealed, k.Payload = Revoked, at, 0, 0, false, nil, ""
+	k.Stage = Revoked
+	k.RevokedAt = at
+	k.RevokeDeadline = 0
+	k.InUseUntil = 0
+	k.RoutinelyRetired = false
+	k.Sealed = nil
+	k.Payload = ""
 	return next
 }
 

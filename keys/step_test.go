@@ -11,7 +11,9 @@ import (
 // Each step becomes allowed, or stops being allowed, at exactly the expected second.
 func TestStepTimeLimitsAreExact(t *testing.T) {
 	p := DefaultPolicy()
-	activate, revoke, remove := Step{Kind: StepActivate, KeyID: 2}, Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}, Step{Kind: StepRemove, KeyID: 1}
+	activate := Step{Kind: StepActivate, KeyID: 2}
+	revoke := Step{Kind: StepRevoke, KeyID: 1, Usage: &Usage{Complete: true}}
+	remove := Step{Kind: StepRemove, KeyID: 1}
 	const retired = testTime + 10_000
 	withRetired := func(mode SelectorMode) Ring {
 		return mustApplySteps(t, ringWithConfirmedStandby(t, mode), retired, activate)
@@ -50,7 +52,8 @@ func TestStepTimeLimitsAreExact(t *testing.T) {
 	}
 	slots := mustApplySteps(t, withRetired(FixedSlots), revocableAt, revoke)
 	free := slots.SlotFreeAt["k1"]
-	if slots = mustApplySteps(t, slots, free, remove); free != revocableAt+TTLLong+TTLOverrunMargin {
+	slots = mustApplySteps(t, slots, free, remove)
+	if free != revocableAt+TTLLong+TTLOverrunMargin {
 		t.Errorf("slot revoked at %d is free at %d, want TTLLong+TTLOverrunMargin later", revocableAt, free)
 	}
 	for at, ok := range map[int64]bool{free - 1: false, free: true} {

@@ -183,7 +183,8 @@ func jsonString(text string) string {
 }
 
 func TestParseErrorsNameFormatAndRemedy(t *testing.T) {
-	rsa, ed := readToolOutput(t, "test-openssl-pkcs1.private"), readToolOutput(t, "test-openssl-ed25519.private")
+	rsa := readToolOutput(t, "test-openssl-pkcs1.private")
+	ed := readToolOutput(t, "test-openssl-ed25519.private")
 	bothKeys := `{"a":{"key":` + jsonString(rsa) + `},"b":{"key":` + jsonString(ed) + `}}`
 	for name, tt := range map[string]struct{ text, private, public string }{
 		"a certificate":                {readToolOutput(t, "test-refused-certificate.pem"), "it is a certificate", "openssl x509 -pubkey"},

@@ -188,7 +188,8 @@ func findJSONStrings(text string, match func(member, value string) bool) (paths,
 			}
 		case string:
 			if match(strings.ToLower(member), v) && !slices.Contains(values, v) {
-				paths, values = append(paths, path), append(values, v)
+				paths = append(paths, path)
+				values = append(values, v)
 			}
 		}
 	}

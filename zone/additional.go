@@ -3,7 +3,8 @@ package zone
 // addAdditional fills the additional section with the addresses of the hosts named by MX, SRV, NS,
 // SVCB and HTTPS records in the answer and authority sections (RFC 1034, section 4.3.2, step 6).
 func (idx *Index) addAdditional(res *lookupResult) {
-	firstAdditional, hosts := res.numAnswer+res.numAuthority, 0
+	firstAdditional := res.numAnswer + res.numAuthority
+	hosts := 0
 	for i := range firstAdditional {
 		r := &res.refs[i]
 		offset, ok := targetOffset(r.rrtype)
@@ -13,7 +14,8 @@ func (idx *Index) addAdditional(res *lookupResult) {
 		for off := 0; off < len(r.wire); {
 			data := off + recordHeaderSize
 			off = data + int(r.wire[off+10])<<8 + int(r.wire[off+11])
-			p, owner := &res.hostName, nameLocation{ref: int16(i), offset: uint16(data + offset)}
+			p := &res.hostName
+			owner := nameLocation{ref: int16(i), offset: uint16(data + offset)}
 			switch target := r.wire[data+offset:]; {
 			case target[0] != 0:
 				p.setName(target[:wireNameLength(target)])
@@ -24,7 +26,8 @@ func (idx *Index) addAdditional(res *lookupResult) {
 			}
 			idx.addHostAddresses(res, firstAdditional, p, owner, r.rrtype)
 			isFull := res.numRefs >= firstAdditional+maxAdditionalRRsets && res.outcome != OutcomeReferral
-			if hosts++; hosts == maxAdditionalHosts || res.labelsFollowed > maxFollowedLabels || isFull {
+			hosts++
+			if hosts == maxAdditionalHosts || res.labelsFollowed > maxFollowedLabels || isFull {
 				return
 			}
 		}
@@ -59,7 +62,8 @@ func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *ha
 			r = n.findRRset(typ)
 		}
 		if res.add(r, owner) {
-			res.refs[res.numRefs-1].hostHash, res.refs[res.numRefs-1].isGlue = host, n.hasFlag(nodeAtOrBelowCut)
+			res.refs[res.numRefs-1].hostHash = host
+			res.refs[res.numRefs-1].isGlue = n.hasFlag(nodeAtOrBelowCut)
 		}
 	}
 }

@@ -65,7 +65,9 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 		})
 	}
 	b.Run("limiter alone, distinct names of a busy prefix", func(b *testing.B) {
-		l, from, i := r.shared.limiter, udpFrom("198.51.100.1"), 0
+		l := r.shared.limiter
+		from := udpFrom("198.51.100.1")
+		i := 0
 		for b.Loop() {
 			i++
 			l.countReply(from, int64(i)*2000, classAnswer, distinctKey(i))

@@ -187,7 +187,8 @@ func nodeHash(h uint64) uint32 { return uint32(h >> 16) }
 // h. The binary search is written to compile to conditional moves, because the CPU would mispredict
 // half of the branches.
 func searchNodeIndex(b block, h uint32) int {
-	first, remaining := 0, int(readUint32(b, offsetNumNodes))
+	first := 0
+	remaining := int(readUint32(b, offsetNumNodes))
 	for remaining > 0 {
 		half := (remaining + 1) / 2
 		next := first

@@ -54,7 +54,8 @@ func (s *buildNodeSet) find(n Name) *buildNode {
 // add adds n, whose name must not be in the set yet, and returns the stored node.
 func (s *buildNodeSet) add(n buildNode) *buildNode {
 	if s.list == nil {
-		s.list, s.arena = make([]*buildNode, 0, maxLinearNodes), make([]buildNode, 0, maxLinearNodes)
+		s.list = make([]*buildNode, 0, maxLinearNodes)
+		s.arena = make([]buildNode, 0, maxLinearNodes)
 	}
 	if len(s.arena) == cap(s.arena) {
 		s.arena = make([]buildNode, 0, maxLinearNodes)

@@ -42,7 +42,8 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	}
 	shards := make([]*shard, shardCount)
 	for i := range numWorkers {
-		from, to := shardCount*i/numWorkers, shardCount*(i+1)/numWorkers
+		from := shardCount * i / numWorkers
+		to := shardCount * (i + 1) / numWorkers
 		wg.Go(func() { buildShards(workers, shards, from, to) })
 	}
 	wg.Wait()

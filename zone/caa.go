@@ -62,7 +62,8 @@ func CheckCAAIssuer(text string) error {
 	}
 	for part := range strings.SplitSeq(rest, ";") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
-		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
+		name = strings.TrimSpace(name)
+		value = strings.TrimSpace(value)
 		if !ok || name == "" || value == "" || strings.Contains(value, " ") {
 			return fmt.Errorf("CA %s: write parameters as name=value, with semicolons between them (RFC 8659 section 4.2)", quoteInput(text))
 		}

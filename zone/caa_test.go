@@ -87,7 +87,9 @@ func TestCAAIssuerValidation(t *testing.T) {
 		}
 	}
 	pool := testPool(t)
-	pool.CAA, pool.TrackingAddresses, pool.TrackingCNAME = []string{"ca.example"}, nil, mustParseName(t, "edge.example")
+	pool.CAA = []string{"ca.example"}
+	pool.TrackingAddresses = nil
+	pool.TrackingCNAME = mustParseName(t, "edge.example")
 	if _, err := RenderPool(pool); err == nil {
 		t.Error("RenderPool with CAA records beside a CNAME succeeded, want an error")
 	}

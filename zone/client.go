@@ -97,7 +97,8 @@ func (c *Client) Query(ctx context.Context, server string, questions []Question)
 		if err != nil {
 			return nil, fmt.Errorf("query DNS server %s: %w", server, err)
 		}
-		replies, questions = append(replies, batchReplies...), questions[len(batch):]
+		replies = append(replies, batchReplies...)
+		questions = questions[len(batch):]
 	}
 	return replies, nil
 }
@@ -316,7 +317,8 @@ func (cc *clientConn) deliver(id uint16, reply []byte) bool {
 	cc.lastReply = time.Now()
 	reply[0], reply[1] = 0, 0
 	pq.batch.replies[pq.index] = reply
-	if pq.batch.remaining--; pq.batch.remaining == 0 {
+	pq.batch.remaining--
+	if pq.batch.remaining == 0 {
 		close(pq.batch.done)
 	}
 	cc.closeIfExhausted()

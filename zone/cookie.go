@@ -80,7 +80,10 @@ func (s *CookieSecrets) verify(reply *[cookieSize]byte, cookie []byte, from *que
 		}
 	}
 	copy(reply[:clientCookieSize], cookie)
-	reply[8], reply[9], reply[10], reply[11] = cookieVersion, 0, 0, 0
+	reply[8] = cookieVersion
+	reply[9] = 0
+	reply[10] = 0
+	reply[11] = 0
 	binary.BigEndian.PutUint32(reply[12:], now)
 	binary.LittleEndian.PutUint64(reply[cookieSize-8:], s.Current.hash(reply[:], from))
 	return state
@@ -98,9 +101,12 @@ func (s *CookieSecret) hash(cookie []byte, from *querySource) uint64 {
 
 // sipHash returns the 64-bit SipHash-2-4 of data.
 func sipHash(key *CookieSecret, data []byte) uint64 {
-	k0, k1 := binary.LittleEndian.Uint64(key[:]), binary.LittleEndian.Uint64(key[8:])
-	v0, v1 := k0^0x736f6d6570736575, k1^0x646f72616e646f6d
-	v2, v3 := k0^0x6c7967656e657261, k1^0x7465646279746573
+	k0 := binary.LittleEndian.Uint64(key[:])
+	k1 := binary.LittleEndian.Uint64(key[8:])
+	v0 := k0 ^ 0x736f6d6570736575
+	v1 := k1 ^ 0x646f72616e646f6d
+	v2 := k0 ^ 0x6c7967656e657261
+	v3 := k1 ^ 0x7465646279746573
 	last := uint64(len(data)) << 56
 	for ; len(data) >= 8; data = data[8:] {
 		word := binary.LittleEndian.Uint64(data)

@@ -32,7 +32,9 @@ type diffRule struct {
 var diffRules = []diffRule{
 	{"a truncated reply may be partial or empty", "RFC 2181 section 9: the client ignores it and retries over TCP", func(d *replyDiff) {
 		if d.ours.tc && d.theirs.tc && len(d.ours.answer) == 0 {
-			d.theirs.answer, d.theirs.authority, d.theirs.additional = nil, nil, nil
+			d.theirs.answer = nil
+			d.theirs.authority = nil
+			d.theirs.additional = nil
 		}
 	}},
 	{"only one of the replies is truncated", "RFC 1035 section 4.1.4: compression is optional, and chains end in different places (below)", func(d *replyDiff) {

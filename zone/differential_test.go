@@ -85,7 +85,8 @@ func (c *diffRun) run(zs *zoneSet) {
 				return summarizeReply(zs.T, p.query(q))
 			}}
 			if remaining := applyDiffRules(d, c.ruleHits); remaining != "" {
-				if unexplained++; unexplained <= 10 {
+				unexplained++
+				if unexplained <= 10 {
 					zs.Errorf("%s: %s\nauthd replied\n%s%s differs; peer replied\n%safter applying the rules\n%s%s", p.name, q, ours, remaining, theirs, d.ours, d.theirs)
 				}
 			}
@@ -352,7 +353,9 @@ func summarizeReply(t *testing.T, reply []byte) *replySummary {
 	}
 	s.header = fmt.Sprintf("%s aa %t rd %t ra %t ad %t cd %t z %t qr %t id %x question %x", dns.RcodeToString[rcode],
 		m.Authoritative, m.RecursionDesired, m.RecursionAvailable, m.AuthenticatedData, m.CheckingDisabled, m.Zero, m.Response, m.Id, question)
-	s.answer, s.authority, s.additional = sortedRecordLines(m.Answer), sortedRecordLines(m.Ns), sortedRecordLines(m.Extra)
+	s.answer = sortedRecordLines(m.Answer)
+	s.authority = sortedRecordLines(m.Ns)
+	s.additional = sortedRecordLines(m.Extra)
 	return s
 }
 

@@ -11,14 +11,17 @@ import (
 // damaged. Some control panels keep only the first 255 bytes of a TXT value, which makes all of
 // that sender's mail fail verification. It does not assess the strength of the key.
 func checkDKIMRecord(text string) error {
-	algorithm, key, hasKey := "rsa", "", false
+	algorithm := "rsa"
+	key := ""
+	hasKey := false
 	for tag := range strings.SplitSeq(text, ";") {
 		name, value, _ := strings.Cut(tag, "=")
 		switch strings.TrimSpace(name) {
 		case "k":
 			algorithm = strings.TrimSpace(value)
 		case "p":
-			key, hasKey = strings.Join(strings.Fields(value), ""), true
+			key = strings.Join(strings.Fields(value), "")
+			hasKey = true
 		}
 	}
 	if !hasKey {

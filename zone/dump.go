@@ -115,7 +115,8 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 		old[blockHeaderSize:readUint32(block(old), offsetAttachment)] == new[blockHeaderSize:readUint32(block(new), offsetAttachment)] {
 		return nil
 	}
-	before, after := old.targetFingerprints(), new.targetFingerprints()
+	before := old.targetFingerprints()
+	after := new.targetFingerprints()
 	for number, fingerprint := range before {
 		if after[number] != fingerprint {
 			changed = append(changed, number)

@@ -41,7 +41,8 @@ func (e *Editor) copyTables() {
 // Put replaces the answers old with new under all of their anchors. Either may be empty. old must
 // be exactly the value that the index holds, or the counts of empty non-terminals become wrong.
 func (e *Editor) Put(old, new Answers) {
-	before, after := old.servedAnchors(), new.servedAnchors()
+	before := old.servedAnchors()
+	after := new.servedAnchors()
 	if slices.Equal(before, after) {
 		for _, key := range e.indexKeys(after) {
 			e.mutableShard(key).replace(key, old, new)
@@ -131,7 +132,9 @@ func (e *Editor) Commit() {
 		}
 		e.index.shards[i].Store(s)
 	}
-	e.index, e.shared, e.shards = nil, nil, nil
+	e.index = nil
+	e.shared = nil
+	e.shards = nil
 }
 
 // mutableShard returns the editor's private copy of the shard for key.
@@ -209,7 +212,8 @@ func (s *shard) findSlot(key uint64, b Answers) (int, bool) {
 }
 
 func (s *shard) nextSlot(i int) int {
-	if i++; i == len(s.slots) {
+	i++
+	if i == len(s.slots) {
 		return 0
 	}
 	return i

@@ -57,7 +57,8 @@ func (e *Editor) recountENTs() {
 		return
 	}
 	old := e.index.shared.Load()
-	before, after := old.poolRecordPresence(), e.shared.poolRecordPresence()
+	before := old.poolRecordPresence()
+	after := e.shared.poolRecordPresence()
 	for number, presence := range before {
 		if current, ok := after[number]; !ok || current == presence {
 			delete(before, number)

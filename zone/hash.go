@@ -116,7 +116,8 @@ func (p *hashedName) idKey(d int) (uint64, bool) {
 	if !isReservedLabel(string(p.label(d-1))) || !isIDLabel(id) {
 		return 0, false
 	}
-	p.cachedIDDepth, p.cachedIDKey = d, hashLabel(idSeed, id)
+	p.cachedIDDepth = d
+	p.cachedIDKey = hashLabel(idSeed, id)
 	return p.cachedIDKey, true
 }
 

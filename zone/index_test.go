@@ -84,7 +84,8 @@ func generatedID(i int) string { return strings.Repeat(string(rune('a'+i)), idLe
 func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 	p := &PoolPlan{Number: number, ID: fmt.Sprint("pool", number), Serial: rapid.Uint32().Draw(g.t, "serial")}
 	if rapid.Bool().Draw(g.t, "spf") {
-		p.SPF, p.SPFAll = []string{"ip4:192.0.2.0/24"}, "~all"
+		p.SPF = []string{"ip4:192.0.2.0/24"}
+		p.SPFAll = "~all"
 	}
 	if rapid.Bool().Draw(g.t, "mx") {
 		p.MX = []MX{{10, rapid.SampledFrom(g.names).Draw(g.t, "host")}, {20, nameOrPanic("mx.p.example")}}

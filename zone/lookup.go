@@ -70,7 +70,8 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 			continue
 		}
 		v.isParentOfDS = childApexDepth > 0
-		if n = v.nodeAtDepth(p, p.numLabels); v.anchor.kind == anchorTarget && !n.isValid() {
+		n = v.nodeAtDepth(p, p.numLabels)
+		if v.anchor.kind == anchorTarget && !n.isValid() {
 			if !v.nodeAtDepth(p, d).isValid() {
 				continue // a target without records does not exist
 			}
@@ -125,7 +126,9 @@ func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
 	v.b = z.block
 	v.anchor = anchor{kind: anchorPlatform, name: string(z.apex)}
 	v.depth, v.apexDepth = z.apexDepth, z.apexDepth
-	v.platform, v.pool, v.shared = z, nil, c
+	v.platform = z
+	v.pool = nil
+	v.shared = c
 	v.isParentOfDS = false
 }
 
@@ -136,7 +139,9 @@ func (idx *Index) viewAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d
 	c := idx.shared.Load()
 	v.b, v.anchor = block(b), an
 	v.depth, v.apexDepth = d, d
-	v.platform, v.pool, v.shared = c.findPlatform(an.platform), c.pools[readUint32(block(b), offsetPool)], c
+	v.platform = c.findPlatform(an.platform)
+	v.pool = c.pools[readUint32(block(b), offsetPool)]
+	v.shared = c
 	v.isParentOfDS = false
 	if an.kind == anchorTarget {
 		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.hash[v.platform.apexDepth] {
@@ -366,7 +371,8 @@ func (res *lookupResult) followCNAME() lookupStep {
 			return stepDone
 		}
 	}
-	if res.labelsFollowed += res.name.numLabels; res.hops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
+	res.labelsFollowed += res.name.numLabels
+	if res.hops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
 		res.setOutcome(OutcomeAlias, rcodeSuccess)
 		return stepDone
 	}
@@ -409,11 +415,16 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	s.ttl = ttl
 	z := v.platform
 	if v.anchor.kind != anchorZone {
-		s.mname, s.rname, s.serial = z.mname, z.contact, z.serial
-		s.mnamePrefixLen, s.rnamePrefixLen = z.mnamePrefixLen, z.contactPrefixLen
+		s.mname = z.mname
+		s.rname = z.contact
+		s.serial = z.serial
+		s.mnamePrefixLen = z.mnamePrefixLen
+		s.rnamePrefixLen = z.contactPrefixLen
 		return
 	}
-	s.mname, s.rname, s.serial = v.primaryNameServer(), Root, readUint32(v.b, offsetSerial)
+	s.mname = v.primaryNameServer()
+	s.rname = Root
+	s.serial = readUint32(v.b, offsetSerial)
 	s.mnamePrefixLen, s.rnamePrefixLen = 0, 0
 	if z != nil {
 		s.rname = z.contact

@@ -99,16 +99,25 @@ type soaRecord struct {
 }
 
 func (res *lookupResult) reset(q *parsedQuery) {
-	res.outcome, res.rcode, res.aa, res.isMinimalANY = OutcomeRefused, rcodeRefused, false, false
-	res.numRefs, res.numAnswer, res.numAuthority = 0, 0, 0
-	res.tenant, res.hasTenant, res.hops, res.labelsFollowed = 0, false, 0, 0
+	res.outcome = OutcomeRefused
+	res.rcode = rcodeRefused
+	res.aa = false
+	res.isMinimalANY = false
+	res.numRefs = 0
+	res.numAnswer = 0
+	res.numAuthority = 0
+	res.tenant = 0
+	res.hasTenant = false
+	res.hops = 0
+	res.labelsFollowed = 0
 	res.name = q.prefetched
 	if res.name == nil {
 		res.name = &res.nameBuf
 		res.name.setQueryName(q.qname)
 	}
 	res.chainHashes[0] = res.name.hash[res.name.numLabels]
-	res.rateLimitKey, res.countedKeyHash = res.chainHashes[0], 0
+	res.rateLimitKey = res.chainHashes[0]
+	res.countedKeyHash = 0
 	res.owner = nameLocation{ref: inQuestion}
 }
 
@@ -119,7 +128,9 @@ func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	}
 	dst := &res.refs[res.numRefs]
 	dst.wireRRset, dst.owner = r, owner
-	dst.kind, dst.isGlue, dst.hostHash = refRecords, false, 0
+	dst.kind = refRecords
+	dst.isGlue = false
+	dst.hostHash = 0
 	res.numRefs++
 	return true
 }

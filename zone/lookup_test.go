@@ -31,7 +31,8 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		{"x." + otherID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
 		{"elsewhere.test", TypeA, OutcomeRefused},
 	} {
-		q, res := newParsedQuery(t, c.name, c.t), new(lookupResult)
+		q := newParsedQuery(t, c.name, c.t)
+		res := new(lookupResult)
 		buffer := make([]byte, 0, MaxTCPSize)
 		allocations := testing.AllocsPerRun(100, func() {
 			idx.lookup(q, res)
@@ -62,7 +63,8 @@ func appendQuestion(b []byte, q *parsedQuery) []byte {
 func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 	before := delegatedPlan(t, "send.customer.test", testID)
 	after := delegatedPlan(t, "send.customer.test", testID)
-	after.Serial, after.Keys[0].Payload = before.Serial+1, "v=DKIM1; p="
+	after.Serial = before.Serial + 1
+	after.Keys[0].Payload = "v=DKIM1; p="
 	plans := []Plan{before, after}
 	idx := newTestIndex(t, before)
 	versions := [2]Answers{mustRender(t, before), mustRender(t, after)}
@@ -73,7 +75,8 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 		readers.Add(1)
 		go func() {
 			defer readers.Done()
-			q, res := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", TypeTXT), new(lookupResult)
+			q := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", TypeTXT)
+			res := new(lookupResult)
 			for {
 				select {
 				case <-stop:
@@ -160,8 +163,11 @@ func BenchmarkBatch(b *testing.B) {
 			for i, q := range questions {
 				messages[i] = packTestQuery(b, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 			}
-			r, buffer := NewResponder(idx, ""), make([]byte, 0, MaxUDPSize)
-			batch, remaining, i := make([][]byte, maxPrefetchBatch), 0, uint32(1)
+			r := NewResponder(idx, "")
+			buffer := make([]byte, 0, MaxUDPSize)
+			batch := make([][]byte, maxPrefetchBatch)
+			remaining := 0
+			i := uint32(1)
 			b.ReportAllocs()
 			for b.Loop() {
 				if remaining == 0 {

@@ -34,7 +34,8 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 	contact := map[uint32]Name{}
 	for _, p := range platforms {
 		z := m.newZone(p.Apex, 0, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.NS[0], p.Contact, p.Serial))
-		zonesByNumber[p.Number], contact[p.Number] = z, p.Contact
+		zonesByNumber[p.Number] = z
+		contact[p.Number] = p.Contact
 		z.add(newNameRRset(p.Apex, TypeNS, TTLNS, p.NS))
 		for _, s := range p.Servers {
 			servers[s.Label] = s
@@ -78,7 +79,8 @@ func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZon
 func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
 	operatorSets := z.sets[n]
 	delete(z.sets, n)
-	if fill(); len(z.sets[n]) > 0 {
+	fill()
+	if len(z.sets[n]) > 0 {
 		z.targetTenants[n], z.isTarget[n] = tenant, true
 	} else if operatorSets != nil {
 		z.sets[n] = operatorSets

@@ -143,7 +143,9 @@ func TestSortKeyGivesCanonicalOrder(t *testing.T) {
 			t.Errorf("sorted[%d] = %s, want %s", i, n, want[i])
 		}
 	}
-	if a, b := mustParseName(t, `a\000b.test`).SortKey(), mustParseName(t, `b.a.test`).SortKey(); strings.HasPrefix(a, mustParseName(t, "a.test").SortKey()) ||
+	a := mustParseName(t, `a\000b.test`).SortKey()
+	b := mustParseName(t, `b.a.test`).SortKey()
+	if strings.HasPrefix(a, mustParseName(t, "a.test").SortKey()) ||
 		!strings.HasPrefix(b, mustParseName(t, "a.test").SortKey()) {
 		t.Errorf("sort keys = %q, %q; want only the second to have the key of a.test as a prefix", a, b)
 	}

@@ -123,7 +123,8 @@ func sortedReplyLines(t interface{ Fatalf(string, ...any) }, r *Responder, n Nam
 	for i := range lines {
 		lines[i] = expandMacros(lines[i])
 	}
-	answerEnd, authorityEnd := 1+len(reply.Answer), 1+len(reply.Answer)+len(reply.Ns)
+	answerEnd := 1 + len(reply.Answer)
+	authorityEnd := 1 + len(reply.Answer) + len(reply.Ns)
 	slices.Sort(lines[1:answerEnd])
 	slices.Sort(lines[answerEnd:authorityEnd])
 	slices.Sort(lines[authorityEnd:])

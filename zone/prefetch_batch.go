@@ -164,7 +164,8 @@ func (pq *prefetchQuery) prefetchNode() {
 
 // prefetchRange prefetches pq.answers[from:to], clipped to the end of the block.
 func (pq *prefetchQuery) prefetchRange(from, to int) {
-	if to = min(to, len(pq.answers)); from < to {
+	to = min(to, len(pq.answers))
+	if from < to {
 		prefetch(unsafe.StringData(pq.answers[from:]), to-from)
 	}
 }

@@ -23,7 +23,8 @@ func TestPrefetchDoesNotChangeReplies(t *testing.T) {
 	}
 	batch = append(batch, nil, bytes.Repeat([]byte{0xff}, 600), append(intact[:headerSize:headerSize], bytes.Repeat([]byte{63}, 300)...))
 
-	plain, prefetching := NewResponder(idx, ""), NewResponder(idx, "")
+	plain := NewResponder(idx, "")
+	prefetching := NewResponder(idx, "")
 	for size := 1; size <= len(batch); size += 7 {
 		for from := 0; from < len(batch); from += size {
 			part := batch[from:min(from+size, len(batch))]

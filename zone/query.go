@@ -83,8 +83,17 @@ const (
 // compression pointers, so its work is linear in the length of the message. Bytes after the last
 // record make a message malformed.
 func (q *parsedQuery) parse(message []byte) queryVerdict {
-	q.opcode, q.rd, q.qname, q.qtype, q.class, q.questionEnd = 0, false, nil, 0, 0, headerSize
-	q.hasEDNS, q.ednsVersion, q.dnssecOK, q.udpSize, q.wantsNSID = false, 0, false, MinUDPSize, false
+	q.opcode = 0
+	q.rd = false
+	q.qname = nil
+	q.qtype = 0
+	q.class = 0
+	q.questionEnd = headerSize
+	q.hasEDNS = false
+	q.ednsVersion = 0
+	q.dnssecOK = false
+	q.udpSize = MinUDPSize
+	q.wantsNSID = false
 	q.wantsKeepalive, q.cookie = false, nil
 	q.tsig = tsigFields{}
 

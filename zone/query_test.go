@@ -78,7 +78,8 @@ func compareParsers(message []byte) string {
 		return fmt.Sprintf("name %q, want %q", q.qname, name[:length])
 	}
 	var p hashedName
-	if p.setQueryName(q.qname); !isFolded(p.suffix(p.numLabels), name[:length]) {
+	p.setQueryName(q.qname)
+	if !isFolded(p.suffix(p.numLabels), name[:length]) {
 		return fmt.Sprintf("folded name %q of %q", p.suffix(p.numLabels), name[:length])
 	}
 	if uint16(q.qtype) != m.Question[0].Qtype || q.class != m.Question[0].Qclass {
@@ -178,14 +179,16 @@ func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 		h := rr.Header()
 		switch {
 		case isType(rr, dns.TypeOPT):
-			if opts++; h.Name != "." || opts > 1 {
+			opts++
+			if h.Name != "." || opts > 1 {
 				return verdictMalformed, m
 			}
 			if cookie := firstCookie(rr.(*dns.OPT)); cookie != "" && !isValidCookieLength(len(cookie)/2) || cookie == "" && hasCookie(rr.(*dns.OPT)) {
 				return verdictMalformed, m
 			}
 		case isType(rr, dns.TypeTSIG):
-			if signatures++; i != len(m.Extra)-1 || h.Class != dns.ClassANY || h.Ttl != 0 {
+			signatures++
+			if i != len(m.Extra)-1 || h.Class != dns.ClassANY || h.Ttl != 0 {
 				return verdictMalformed, m
 			}
 		}

@@ -236,7 +236,8 @@ func checkTLSA(data []byte) error {
 // checkCAA validates the RDATA of a CAA record (RFC 8659, section 4).
 func checkCAA(data []byte) error {
 	size := int(data[1])
-	tag, value := strings.ToLower(string(data[2:2+size])), string(data[2+size:])
+	tag := strings.ToLower(string(data[2 : 2+size]))
+	value := string(data[2+size:])
 	if tag == "" || len(tag) > 15 || strings.Trim(tag, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
 		return fmt.Errorf("tag %s: 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
 	}

@@ -28,11 +28,14 @@ func checkSVCB(data []byte) error {
 		if len(rest) < 4 || len(rest) < 4+bigEndian16(rest[2:]) {
 			return fmt.Errorf("a parameter is cut short (RFC 9460 section 2.2)")
 		}
-		key, size := bigEndian16(rest), bigEndian16(rest[2:])
+		key := bigEndian16(rest)
+		size := bigEndian16(rest[2:])
 		if key <= prevKey || key > svcIPv6Hint {
 			return fmt.Errorf("%s is there twice, or unknown to some name servers: leave it out", svcKeyName(key))
 		}
-		values[key], prevKey, rest = rest[4:4+size], key, rest[4+size:]
+		values[key] = rest[4 : 4+size]
+		prevKey = key
+		rest = rest[4+size:]
 		if err := checkSvcParam(key, values[key]); err != nil {
 			return err
 		}
@@ -60,23 +63,29 @@ func checkSvcParam(key int, value []byte) error {
 	ok, want := true, ""
 	switch key {
 	case svcMandatory:
-		ok, want = len(value) > 0 && len(value)%2 == 0, "one key at least (RFC 9460 section 8)"
+		ok = len(value) > 0 && len(value)%2 == 0
+		want = "one key at least (RFC 9460 section 8)"
 	case svcALPN:
 		off := 0
 		for off < len(value) && value[off] > 0 {
 			off += int(value[off]) + 1
 		}
-		ok, want = off == len(value) && off > 0, "one protocol at least, such as alpn=h2 (RFC 9460 section 7.1.1)"
+		ok = off == len(value) && off > 0
+		want = "one protocol at least, such as alpn=h2 (RFC 9460 section 7.1.1)"
 	case svcNoDefaultALPN:
 		ok, want = len(value) == 0, "no value"
 	case svcPort:
-		ok, want = len(value) == 2, "a number, such as port=443 (RFC 9460 section 7.2)"
+		ok = len(value) == 2
+		want = "a number, such as port=443 (RFC 9460 section 7.2)"
 	case svcIPv4Hint:
-		ok, want = len(value) > 0 && len(value)%4 == 0, "IPv4 addresses (RFC 9460 section 7.3)"
+		ok = len(value) > 0 && len(value)%4 == 0
+		want = "IPv4 addresses (RFC 9460 section 7.3)"
 	case svcIPv6Hint:
-		ok, want = len(value) > 0 && len(value)%16 == 0, "IPv6 addresses (RFC 9460 section 7.3)"
+		ok = len(value) > 0 && len(value)%16 == 0
+		want = "IPv6 addresses (RFC 9460 section 7.3)"
 	case svcECH:
-		ok, want = len(value) > 2 && bigEndian16(value) == len(value)-2, "the whole configuration list in base64 (RFC 9460 section 7.3)"
+		ok = len(value) > 2 && bigEndian16(value) == len(value)-2
+		want = "the whole configuration list in base64 (RFC 9460 section 7.3)"
 	}
 	if !ok {
 		return fmt.Errorf("%s needs %s", svcKeyName(key), want)

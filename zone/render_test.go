@@ -175,7 +175,8 @@ func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 		if CheckDMARCPolicy(policy) == nil {
 			t.Fatalf("CheckDMARCPolicy(%q) = nil, want an error; this test needs a policy that the API rejects", policy)
 		}
-		p, pool := delegatedPlan(t, "send.customer.test", testID), testPool(t)
+		p := delegatedPlan(t, "send.customer.test", testID)
+		pool := testPool(t)
 		p.DMARC, pool.DMARC = policy, policy
 		if b, err := Render(p); err != nil {
 			t.Errorf("Render with policy %q: error = %v, want nil", policy, err)
@@ -296,7 +297,8 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 	var mechanisms []string
 	parts := pool.Includes()
 	top := joinTXTStrings(string(parts[len(parts)-1].Data[0]))
-	if parts = parts[:len(parts)-1]; strings.Count(top, "include:") != len(parts) {
+	parts = parts[:len(parts)-1]
+	if strings.Count(top, "include:") != len(parts) {
 		t.Errorf("top-level record = %q, want %d includes", top, len(parts))
 	}
 	for _, s := range parts {

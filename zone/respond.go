@@ -75,7 +75,8 @@ func (r *Responder) beginBatch(now time.Time) {
 		return
 	}
 	r.secrets = r.shared.secrets.Load()
-	r.uptime, r.unixTime = int64(now.Sub(r.shared.startTime)), uint32(now.Unix())
+	r.uptime = int64(now.Sub(r.shared.startTime))
+	r.unixTime = uint32(now.Unix())
 }
 
 // Message sizes in bytes.
@@ -145,7 +146,8 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	switch {
 	case cookie != cookieValid && r.applyRateLimit(v, from):
 		r.options = replyOptions{}
-		if truncate = r.canTruncate(v); truncate {
+		truncate = r.canTruncate(v)
+		if truncate {
 			rcode = r.rateLimitedRcode(cookie, message)
 		}
 	case v == verdictCookieOnly && cookie == cookieInvalid:

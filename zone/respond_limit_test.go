@@ -282,7 +282,11 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	client := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232), func(m *dns.Msg) { m.Id = 77 })
 	tcp := newQuerySource(netip.MustParseAddr("192.0.2.77"), true)
 	buffer := make([]byte, 0, MaxTCPSize)
-	bytesIn, bytesOut, full, resolved, attempts := 0, 0, 0, 0, 0
+	bytesIn := 0
+	bytesOut := 0
+	full := 0
+	resolved := 0
+	attempts := 0
 	for i := range seconds * perSecond {
 		if i%batch == 0 { // a batch shares one clock reading
 			r.beginBatch(testStartTime.Add(time.Duration(i) * time.Second / perSecond))
@@ -295,7 +299,8 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 			full++
 		}
 		if i >= perSecond { // after the burst
-			bytesIn, bytesOut = bytesIn+len(message), bytesOut+len(reply)
+			bytesIn = bytesIn + len(message)
+			bytesOut = bytesOut + len(reply)
 		}
 		if i%2000 == 1000 {
 			attempts++

@@ -14,8 +14,13 @@ import (
 func TestQuestionAndFlagsAreEchoed(t *testing.T) {
 	idx := newPacketTestIndex(t)
 	message := packTestQuery(t, "ShOrT.p-DNS.test.", dns.TypeTXT, func(m *dns.Msg) {
-		m.RecursionDesired, m.RecursionAvailable, m.AuthenticatedData = true, true, true
-		m.CheckingDisabled, m.Zero, m.Truncated, m.Authoritative = true, true, true, true
+		m.RecursionDesired = true
+		m.RecursionAvailable = true
+		m.AuthenticatedData = true
+		m.CheckingDisabled = true
+		m.Zero = true
+		m.Truncated = true
+		m.Authoritative = true
 	})
 	reply := NewResponder(idx, "").Reply(nil, message, false)
 	if got := describeReply(mustUnpack(t, reply)); got != "NOERROR qd1" {
@@ -256,7 +261,8 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 		{"t.send.customer.test", TypeTXT, OutcomeFound}, {"nothing.send.customer.test", TypeA, OutcomeNXDomain},
 		{"send.customer.test", TypeSOA, OutcomeFound}, {"old.send.customer.test", TypeA, OutcomeAlias},
 	} {
-		q, res := newParsedQuery(t, c.name, c.t), new(lookupResult)
+		q := newParsedQuery(t, c.name, c.t)
+		res := new(lookupResult)
 		idx.lookup(q, res)
 		if res.outcome != c.outcome {
 			t.Fatalf("%s: outcome = %d, want %d", c.name, res.outcome, c.outcome)

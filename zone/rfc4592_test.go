@@ -31,7 +31,8 @@ func TestRFC4592WildcardExamples(t *testing.T) {
 		{"host.subdel", TypeA, OutcomeReferral, "because subdel.example. exists (and is a zone cut)"},
 		{"ghost.*", TypeMX, OutcomeNXDomain, "because *.example. exists"},
 	} {
-		q, res := newParsedQuery(t, c.qname+"."+zone, c.qtype), new(lookupResult)
+		q := newParsedQuery(t, c.qname+"."+zone, c.qtype)
+		res := new(lookupResult)
 		idx.lookup(q, res)
 		if res.outcome != c.outcome {
 			t.Errorf("%s %s: outcome %d, want %d: %s", c.qname, c.qtype, res.outcome, c.outcome, c.rfcText)

@@ -260,7 +260,8 @@ func parsePlainTXT(text string) ([]byte, bool) {
 		if end+1 == len(text) {
 			return data, true
 		}
-		if text = text[end+1:]; text[0] != ' ' {
+		text = text[end+1:]
+		if text[0] != ' ' {
 			return nil, false
 		}
 		text = strings.TrimLeft(text, " ")
@@ -436,7 +437,8 @@ func formatNameRDATA(t Type, data []byte) (string, bool) {
 			return errors.ErrUnsupported
 		}
 		for ; f > 0; f -= 2 {
-			words, field = append(words, strconv.Itoa(bigEndian16(field))), field[2:]
+			words = append(words, strconv.Itoa(bigEndian16(field)))
+			field = field[2:]
 		}
 		return nil
 	})
@@ -457,7 +459,8 @@ func encodeTXT(text string) []byte {
 		n := min(len(text), 255)
 		data = append(data, byte(n))
 		data = append(data, text[:n]...)
-		if text = text[n:]; text == "" {
+		text = text[n:]
+		if text == "" {
 			return data
 		}
 	}

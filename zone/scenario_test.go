@@ -75,7 +75,8 @@ func parseScenario(t *testing.T, text string) *scenario {
 	s := new(scenario)
 	var parseIndented func(fields []string, rest string)
 	for i, line := range strings.Split(text, "\n") {
-		if line = expandMacros(line); strings.TrimSpace(line) == "" || strings.HasPrefix(line, "#") {
+		line = expandMacros(line)
+		if strings.TrimSpace(line) == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		fields := strings.Fields(line)
@@ -246,7 +247,8 @@ func (s *scenario) addDomain(t *testing.T, mode Mode, opts map[string]string) *P
 func (s *scenario) addDelegatedDomain(t *testing.T, fields []string) func([]string, string) {
 	opts := parseOptions(fields[1:], "tenant=acme", "serial=5", "id="+expandID("acme"))
 	p := s.addDomain(t, ModeDelegated, opts)
-	p.Zone, p.Proven = mustParseName(t, fields[0]), opts["unproven"] == ""
+	p.Zone = mustParseName(t, fields[0])
+	p.Proven = opts["unproven"] == ""
 	for i, ns := range s.servers[:min(len(s.servers), maxDelegatedServers)] {
 		z := s.platforms[i%len(s.platforms)]
 		p.Servers = append(p.Servers, ServerName{mustParseName(t, opts["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
@@ -284,7 +286,8 @@ func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, 
 		switch fields[0] {
 		case "key":
 			_, payload, _ := strings.Cut(line, fields[2]+" ")
-			p.Keys[slot].TTL, p.Keys[slot].Payload = parseNumber(t, fields[2]), payload
+			p.Keys[slot].TTL = parseNumber(t, fields[2])
+			p.Keys[slot].Payload = payload
 		case "bound":
 			target := Target{mustParseName(t, fields[2]), 1}
 			switch fields[1] {
@@ -295,7 +298,8 @@ func (s *scenario) addCNAMEDomain(t *testing.T, fields []string) func([]string, 
 			case "dmarc":
 				p.Targets.DMARC = target
 			default:
-				p.Targets.Keys[slot], p.Keys[slot].Owner = target, target.Name
+				p.Targets.Keys[slot] = target
+				p.Keys[slot].Owner = target.Name
 			}
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")

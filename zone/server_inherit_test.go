@@ -78,7 +78,8 @@ func queryOnce(addr netip.AddrPort, tcp bool, query []byte) error {
 func exchangeOnce(addr netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
 	network := "udp"
 	if tcp {
-		network, query = "tcp", append([]byte{0, byte(len(query))}, query...)
+		network = "tcp"
+		query = append([]byte{0, byte(len(query))}, query...)
 	}
 	conn, err := net.DialTimeout(network, addr.String(), testTimeout)
 	if err != nil {
@@ -144,7 +145,8 @@ func TestPausedServerDoesNotAnswer(t *testing.T) {
 
 func TestSuccessorMayChangeAddresses(t *testing.T) {
 	first := startTestServer(t, defaultLimits(), "127.0.0.1", "127.0.0.2")
-	kept, removed := first.Addresses()[0], first.Addresses()[1]
+	kept := first.Addresses()[0]
+	removed := first.Addresses()[1]
 	second := startSuccessor(t, first, kept, netip.MustParseAddrPort("127.0.0.3:0"))
 	if err := first.Close(t.Context()); err != nil {
 		t.Fatal(err)

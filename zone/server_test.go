@@ -246,7 +246,8 @@ func waitFor(t testing.TB, cond func() bool) {
 
 func TestStatsCountQueriesAndResponses(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1", "::1")
-	ipv4, ipv6 := mustDial(t, "udp", s.Addresses()[0]), mustDial(t, "udp", s.Addresses()[1])
+	ipv4 := mustDial(t, "udp", s.Addresses()[0])
+	ipv6 := mustDial(t, "udp", s.Addresses()[1])
 	for range 3 {
 		exchangeUDP(t, ipv4, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
 	}
@@ -291,7 +292,8 @@ func TestDurationBucketIndex(t *testing.T) {
 
 func TestDurationHistogramCountsEveryMessage(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
-	udp, tcp := mustDial(t, "udp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
+	udp := mustDial(t, "udp", s.Addresses()[0])
+	tcp := mustDial(t, "tcp", s.Addresses()[0])
 	const messages = 10
 	for i := range messages {
 		exchangeUDP(t, udp, queryWithID(t, "short.p-dns.test.", i))

@@ -159,7 +159,9 @@ func discardInput(conn net.Conn) {
 func TestTransfersDoNotBlockQueries(t *testing.T) {
 	const transfers = 4
 	l := defaultLimits()
-	l.maxActiveConns, l.maxConnsPerPrefix, l.stallTimeout = 1, transfers+2, 0
+	l.maxActiveConns = 1
+	l.maxConnsPerPrefix = transfers + 2
+	l.stallTimeout = 0
 	s, h := startTSIGServer(t, l)
 	for range transfers {
 		conn := mustDial(t, "tcp", s.Addresses()[0])

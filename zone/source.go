@@ -22,7 +22,8 @@ const (
 
 func newQuerySource(a netip.Addr, tcp bool) querySource {
 	s := querySource{tcp: tcp}
-	if a = a.Unmap(); a.Is4() {
+	a = a.Unmap()
+	if a.Is4() {
 		ipv4 := a.As4()
 		s.length = copy(s.address[:], ipv4[:])
 	} else if a.Is6() {

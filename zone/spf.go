@@ -213,7 +213,8 @@ func spfMacroProblem(text string) string {
 		if text[i] != '%' {
 			continue
 		}
-		if i++; i == len(text) {
+		i++
+		if i == len(text) {
 			return strings.ReplaceAll(advice, "%%", "%")
 		}
 		if strings.IndexByte("%_-", text[i]) >= 0 {

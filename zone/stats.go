@@ -143,7 +143,9 @@ func (s *Server) Stats() Stats {
 		RateLimited: map[string]uint64{}, Durations: map[string]DurationHistogram{},
 		Connections: s.connectionStats(),
 	}
-	groups, rcodes, limits := typeGroupNames(), rcodeNames(), limitNames()
+	groups := typeGroupNames()
+	rcodes := rcodeNames()
+	limits := limitNames()
 	for _, w := range s.workers {
 		merged.KernelDropped += kernelDropCount(w.socket)
 	}

@@ -197,7 +197,8 @@ func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state
 	stalledBefore := time.Since(s.shared.startTime) - s.limits.stallTimeout
 	bestRank, examined := 0, 0
 	for c := range set {
-		if examined++; examined > evictionSampleSize {
+		examined++
+		if examined > evictionSampleSize {
 			break
 		}
 		current := c.state.Load()
@@ -209,7 +210,9 @@ func (s *Server) chooseVictim(set map[*tcpConn]struct{}) (chosen *tcpConn, state
 			continue
 		}
 		if chosen == nil || rank < bestRank || rank == bestRank && current < state {
-			chosen, state, bestRank = c, current, rank
+			chosen = c
+			state = current
+			bestRank = rank
 		}
 	}
 	return chosen, state

@@ -89,7 +89,9 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 
 func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
 	l := defaultLimits()
-	l.maxConnsPerPrefix, l.messageTimeout, l.stallTimeout = 3, time.Minute, 0
+	l.maxConnsPerPrefix = 3
+	l.messageTimeout = time.Minute
+	l.stallTimeout = 0
 	s := startNonExemptServer(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	stalled := []net.Conn{dialFrom(t, s, "127.0.1.1"), dialFrom(t, s, "127.0.1.2")}
@@ -139,7 +141,10 @@ func dialNonReader(t *testing.T, s *Server) (conn net.Conn, closed chan struct{}
 // A client that sends queries but does not read can be evicted, and its kernel buffers are limited.
 func TestNonReadingClientIsEvicted(t *testing.T) {
 	l := defaultLimits()
-	l.maxConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
+	l.maxConns = 1
+	l.stallTimeout = 20 * time.Millisecond
+	l.writeTimeout = time.Minute
+	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	_, closed := dialNonReader(t, s)
 	raw, err := s.openConns()[0].conn.SyscallConn()
@@ -169,7 +174,10 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 // however it ends.
 func TestActiveConnSlotsAreReleased(t *testing.T) {
 	l := defaultLimits()
-	l.maxActiveConns, l.stallTimeout, l.writeTimeout, l.maxQueriesPerConn = 1, 20*time.Millisecond, time.Minute, 1<<20
+	l.maxActiveConns = 1
+	l.stallTimeout = 20 * time.Millisecond
+	l.writeTimeout = time.Minute
+	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	conn, closed := dialNonReader(t, s)
 	roundTrip := func() {
@@ -225,7 +233,8 @@ func TestServedWaiterIsEvictedForNewConn(t *testing.T) {
 		conn.Write(query)
 		waitFor(t, func() bool { return s.numBusyConns() == i+1 })
 	}
-	first, second := mustDial(t, "tcp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
+	first := mustDial(t, "tcp", s.Addresses()[0])
+	second := mustDial(t, "tcp", s.Addresses()[0])
 	for i, conn := range []net.Conn{first, second} {
 		conn.Write(query)
 		expectConnClosed(t, served[i]) // evicted before a slot is free
@@ -248,7 +257,9 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 	}
 	const readers, maxBytesPerConn = 24, 64 << 10
 	l := defaultLimits()
-	l.writeTimeout, l.stallTimeout, l.maxQueriesPerConn = time.Minute, 20*time.Millisecond, 1<<20
+	l.writeTimeout = time.Minute
+	l.stallTimeout = 20 * time.Millisecond
+	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	heap := func() uint64 {
 		var m runtime.MemStats
@@ -263,7 +274,8 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 		dialNonReader(t, s)
 	}
 	perConn := (int64(heap()) - int64(before)) / readers
-	if t.Logf("%d bytes per connection", perConn); perConn > maxBytesPerConn {
+	t.Logf("%d bytes per connection", perConn)
+	if perConn > maxBytesPerConn {
 		t.Errorf("heap grew by %d bytes per connection, want at most %d", perConn, maxBytesPerConn)
 	}
 }
@@ -271,7 +283,10 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 // This is a small version of TestTCPAvailableWithTenThousandConnections.
 func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 	l := defaultLimits()
-	l.maxConns, l.maxConnsPerPrefix, l.stallTimeout, l.messageTimeout = 128, 32, 20*time.Millisecond, 300*time.Millisecond
+	l.maxConns = 128
+	l.maxConnsPerPrefix = 32
+	l.stallTimeout = 20 * time.Millisecond
+	l.messageTimeout = 300 * time.Millisecond
 	testConnFlood(t, l, connFloodConfig{idle: 300, slow: 200, prefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
 }
 
@@ -281,7 +296,9 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	l := defaultLimits()
-	l.maxConns, l.maxConnsPerPrefix, l.maxQueriesPerConn = 64, 16, 1<<20
+	l.maxConns = 64
+	l.maxConnsPerPrefix = 16
+	l.maxQueriesPerConn = 1 << 20
 	testConnFlood(t, l, connFloodConfig{greedy: 100, prefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
 }
 

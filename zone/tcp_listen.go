@@ -99,7 +99,8 @@ func (l *tcpListener) run() {
 		case l.server.closing.Load():
 			// Keep accepting connections that were established at the last moment, because the
 			// kernel resets those left over.
-			if drains++; drains > maxAcceptDrains || l.server.socketsShared.Load() || !l.hasPendingConn() {
+			drains++
+			if drains > maxAcceptDrains || l.server.socketsShared.Load() || !l.hasPendingConn() {
 				return
 			}
 			l.startDrain()

@@ -347,7 +347,8 @@ func TestServerSurvivesResetDuringReply(t *testing.T) {
 
 func TestCloseWaitsForActiveExchange(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
-	idle, busy := mustDial(t, "tcp", s.Addresses()[0]), mustDial(t, "tcp", s.Addresses()[0])
+	idle := mustDial(t, "tcp", s.Addresses()[0])
+	busy := mustDial(t, "tcp", s.Addresses()[0])
 	message := frameMessages(queryWithID(t, "short.p-dns.test.", 5))
 	busy.Write(message[:10])
 	waitFor(t, func() bool { return s.numBusyConns() == 1 && len(s.openConns()) == 2 })

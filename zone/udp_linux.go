@@ -266,7 +266,8 @@ func (w *udpWorker) answerBatch(n int) int {
 		w.outData[numReplies].Base = &reply[0]
 		w.outData[numReplies].SetLen(len(reply))
 		h := &w.out[numReplies].header
-		h.Name, h.Namelen = w.in[i].header.Name, w.in[i].header.Namelen
+		h.Name = w.in[i].header.Name
+		h.Namelen = w.in[i].header.Namelen
 		h.Control = nil
 		h.SetControllen(0)
 		if w.isWildcard && w.setReplySource(i) {

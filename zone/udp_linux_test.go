@@ -112,12 +112,14 @@ func TestClosingWorkerAnswersQueuedDatagrams(t *testing.T) {
 func TestServeBatchDoesNotAllocate(t *testing.T) {
 	w := newIdleWorker(t, "127.0.0.1")
 	conn := mustDial(t, "udp", w.socket.address)
-	message, buffer := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), make([]byte, MaxUDPSize)
+	message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
+	buffer := make([]byte, MaxUDPSize)
 	var answered bool
 	serve := func(fd uintptr) { answered = w.serveBatch(fd) }
 	allocations := testing.AllocsPerRun(100, func() {
 		conn.Write(message)
-		if w.raw.Control(serve); !answered {
+		w.raw.Control(serve)
+		if !answered {
 			t.Fatal("serveBatch = false, want true")
 		}
 		conn.Read(buffer)

@@ -56,7 +56,8 @@ func (w *udpWorker) stopReceiving() {}
 
 func (w *udpWorker) run() {
 	defer w.close()
-	query, reply := make([]byte, maxUDPQuerySize), make([]byte, 0, MaxUDPSize)
+	query := make([]byte, maxUDPQuerySize)
+	reply := make([]byte, 0, MaxUDPSize)
 	for {
 		if w.server.waitIfPaused() {
 			if w.server.closing.Load() {

@@ -22,7 +22,8 @@ func (v *AnswersValidator) Check(b Answers) error {
 		return fmt.Errorf("%w: not a block of format %d", errDamagedAnswers, blockFormat)
 	}
 	v.b = block(b)
-	numAnchors, numNodes := readUint16(v.b, offsetNumAnchors), int(readUint32(v.b, offsetNumNodes))
+	numAnchors := readUint16(v.b, offsetNumAnchors)
+	numNodes := int(readUint32(v.b, offsetNumNodes))
 	end := int(readUint32(v.b, offsetAttachment))
 	if numAnchors > maxAnchors || end > len(b) || numNodes > (end-blockHeaderSize)/(indexEntrySize+nodeHeaderSize) {
 		return fmt.Errorf("%w: header counts exceed the size", errDamagedAnswers)
@@ -47,7 +48,8 @@ func (v *AnswersValidator) Check(b Answers) error {
 	prevHash := uint32(0)
 	for k := range numNodes {
 		entry := blockHeaderSize + k*indexEntrySize
-		hash, nodeOffset := readUint32(v.b, entry), int(readUint32(v.b, entry+4))
+		hash := readUint32(v.b, entry)
+		nodeOffset := int(readUint32(v.b, entry+4))
 		if hash < prevHash || nodeOffset < off || !v.isValidNode(nodeOffset, end, names[:numAnchors], hash) {
 			return fmt.Errorf("%w: node %d", errDamagedAnswers, k)
 		}
@@ -67,7 +69,8 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeSerialTXT) { // only platform zones serve their serial as TXT
 		return false
 	}
-	labels, anchor := n.relativeName(), anchors[n.anchorIndex()]
+	labels := n.relativeName()
+	anchor := anchors[n.anchorIndex()]
 	if size+len(anchor) > maxNameLength || !isValidRelativeName(labels) {
 		return false
 	}

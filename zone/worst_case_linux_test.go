@@ -145,13 +145,17 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 //	go test -run '^$' -bench WorstCaseQueries ./zone
 func BenchmarkWorstCaseQueries(b *testing.B) {
 	idx, typical := newWorstCaseIndex(b, 50_000)
-	r, buffer := NewResponder(idx, ""), make([]byte, 0, MaxUDPSize)
-	batch, typicalCost := make([][]byte, maxPrefetchBatch), 0.0
+	r := NewResponder(idx, "")
+	buffer := make([]byte, 0, MaxUDPSize)
+	batch := make([][]byte, maxPrefetchBatch)
+	typicalCost := 0.0
 	measure := func(name string, messages [][]byte) {
 		b.Run(name, func(b *testing.B) {
 			runtime.LockOSThread() // required by threadCPUTime
 			defer runtime.UnlockOSThread()
-			i, remaining, start := uint32(1), 0, threadCPUTime(b)
+			i := uint32(1)
+			remaining := 0
+			start := threadCPUTime(b)
 			for b.Loop() {
 				if remaining == 0 {
 					for k := range batch {

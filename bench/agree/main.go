@@ -78,10 +78,12 @@ func run(file string, servers []string, loose string, count, tries int) (numQuer
 			}
 			want := first
 			if server == loose {
-				got, want = negativeTTLRE.ReplaceAllString(got, "$1"), negativeTTLRE.ReplaceAllString(want, "$1")
+				got = negativeTTLRE.ReplaceAllString(got, "$1")
+				want = negativeTTLRE.ReplaceAllString(want, "$1")
 			}
 			if got != want {
-				if numDiffs++; numDiffs <= maxReportedDiffs {
+				numDiffs++
+				if numDiffs <= maxReportedDiffs {
 					fmt.Printf("%s %s: %s answered\n%s\nbut %s answered\n%s\n", q.name, dns.TypeToString[q.qtype], servers[0], first, server, got)
 				}
 			}

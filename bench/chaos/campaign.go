@@ -172,10 +172,12 @@ func (c *campaign) run(selected []fault, runs int, deadline time.Time) error {
 	skip, number := len(c.results), 0
 	schedule := faultSchedule(selected, runs, c.seed)
 	if c.queriesPerFault > 0 {
-		schedule, number = c.scheduleByQueryCount(selected), skip
+		schedule = c.scheduleByQueryCount(selected)
+		number = skip
 	}
 	for f := range schedule {
-		if number++; number <= skip {
+		number++
+		if number <= skip {
 			continue
 		}
 		if c.ctx.Err() != nil || time.Now().After(deadline) {
@@ -285,8 +287,13 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 // summarizeTrial fills in r from the workload, the probes and the findings of the checks.
 func (c *campaign) summarizeTrial(r *trialResult, t *trial, v findings) {
 	r.Ops, r.Succeeded = c.workload.history.Load().countOps()
-	r.LostWrites, r.WrongAnswers = v.lostWrites+t.findings.lostWrites, v.wrongAnswers+t.findings.wrongAnswers
-	r.NotLinearizable, r.CheckTimedOut, r.StatesDiffer, r.ForgottenWrites, r.ManualRestarts = v.notLinearizable, v.checkTimedOut, v.statesDiffer, t.forgottenWrites, t.manualRestarts
+	r.LostWrites = v.lostWrites + t.findings.lostWrites
+	r.WrongAnswers = v.wrongAnswers + t.findings.wrongAnswers
+	r.NotLinearizable = v.notLinearizable
+	r.CheckTimedOut = v.checkTimedOut
+	r.StatesDiffer = v.statesDiffer
+	r.ForgottenWrites = t.forgottenWrites
+	r.ManualRestarts = t.manualRestarts
 	for _, stats := range c.probes.takeStats() {
 		r.Queries += stats.sent
 		r.HealthyQueries += stats.healthyQueries
@@ -344,7 +351,9 @@ func (c *campaign) tearDownCluster() {
 	if c.workload != nil && c.workload.stop != nil {
 		c.workload.stopClients()
 	}
-	c.cluster, c.workload, c.probes = nil, nil, nil
+	c.cluster = nil
+	c.workload = nil
+	c.probes = nil
 }
 
 // saveLogs copies the nodes' logs to a new directory and returns its path, or the text of an error.

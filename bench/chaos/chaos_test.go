@@ -25,7 +25,8 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		t.Skip("skipping in short mode: takes a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()
-	authd, chaos := filepath.Join(dir, "authd"), filepath.Join(dir, "chaos")
+	authd := filepath.Join(dir, "authd")
+	chaos := filepath.Join(dir, "chaos")
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-plain", "-busy", "-binary", authd, "-dir", filepath.Join(dir, "run"),
@@ -144,7 +145,9 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 func TestParseTXTReply(t *testing.T) {
 	query := packTXTQuery("r1.d1.chaos.test")
 	reply := append(append([]byte(nil), query...), 0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 60, 0, 3, 2, 'v', '7')
-	reply[2], reply[3], reply[7] = 0x84, 0, 1
+	reply[2] = 0x84
+	reply[3] = 0
+	reply[7] = 1
 	if text, err := parseTXTReply(query, reply); text != "v7" || err != nil {
 		t.Fatalf("parseTXTReply() = %q, %v, want \"v7\", nil", text, err)
 	}
@@ -198,7 +201,8 @@ func TestAppendTotalsAccumulates(t *testing.T) {
 func TestFaultScheduleIsDeterministic(t *testing.T) {
 	firstFaults := func(seed uint64) (names []string) {
 		for f := range faultSchedule(allFaults(), 0, seed) {
-			if names = append(names, f.name); len(names) == 100 {
+			names = append(names, f.name)
+			if len(names) == 100 {
 				return names
 			}
 		}

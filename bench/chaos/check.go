@@ -255,7 +255,8 @@ func (w *workload) verifyLoneNode(n *node, seenBeforePowerLoss map[*register]int
 			continue
 		}
 		number, err := strconv.ParseInt(strings.TrimPrefix(text, "v"), 10, 64)
-		served, seen := r.maxServed.Load(), r.maxSeen[n.num-1].Load()
+		served := r.maxServed.Load()
+		seen := r.maxSeen[n.num-1].Load()
 		switch {
 		case err != nil || number > r.maxSent.Load():
 			f.wrongAnswers++

@@ -154,7 +154,8 @@ func (c *client) writeOwnRegister(ctx context.Context) outcome {
 	r := registers[k]
 	number := r.maxSent.Load() + 1
 	r.maxSent.Store(number)
-	path, idempotent := recordPath(r.domain, r.label), c.random.IntN(3) == 0
+	path := recordPath(r.domain, r.label)
+	idempotent := c.random.IntN(3) == 0
 	if c.id == waitServedClient {
 		path += "?wait=served"
 	}
@@ -291,7 +292,9 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 		op.kind, op.value = opDeleteDomain, id
 		_, node, o = c.sendOnce(ctx, http.MethodDelete, "/v1/domains/"+id+"?now=true&removes=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
 	}
-	op.start, op.end, op.outcome = start, time.Now(), o
+	op.start = start
+	op.end = time.Now()
+	op.outcome = o
 	c.workload.history.Load().record(op)
 	if o != outcomeApplied {
 		// A rejection is not a failure, because the preceding read may have been stale.

@@ -265,7 +265,8 @@ func (tc *testCluster) waitHealthy(ctx context.Context, timeout time.Duration) e
 				if !m.Voter {
 					return fmt.Errorf("%s reports that %s is not a voter", n.id(), m.ID)
 				}
-				low, high = min(low, m.Applied), max(high, m.Applied)
+				low = min(low, m.Applied)
+				high = max(high, m.Applied)
 			}
 		}
 		// Under load the applied indexes are never equal, so allow a lag of about one second's

@@ -40,7 +40,8 @@ func (t *trial) stepClock(ctx context.Context, n *node) error {
 			sleep(ctx, t.randomDuration(2*time.Second, 4*time.Second))
 		}
 	}
-	if e := n.setClockOffset(0); err == nil {
+	e := n.setClockOffset(0)
+	if err == nil {
 		err = e
 	}
 	if err != nil {

@@ -194,7 +194,8 @@ func (t *trial) corruptFile(path string) error {
 		return errors.Join(f.Truncate(t.random.Int64N(size)), f.Sync())
 	}
 	for range 1 + t.random.IntN(16) {
-		offset, buf := t.random.Int64N(size), make([]byte, 1)
+		offset := t.random.Int64N(size)
+		buf := make([]byte, 1)
 		if _, err := f.ReadAt(buf, offset); err != nil {
 			return err
 		}

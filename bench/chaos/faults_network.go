@@ -98,7 +98,9 @@ func (t *trial) writeThroughEach(ctx context.Context, nodes ...*node) error {
 // the nodes must find each other. If the host parts change too, it registers the new addresses
 // through the API, as an operator would.
 func moveAllNodes(ctx context.Context, t *trial) error {
-	network, shift, restart := 1+t.random.IntN(200), t.random.IntN(numNodes), t.random.IntN(2) == 0
+	network := 1 + t.random.IntN(200)
+	shift := t.random.IntN(numNodes)
+	restart := t.random.IntN(2) == 0
 	renumbered := true // only the network prefix has changed
 	t.workload.markFaultStart()
 	for i, n := range t.nodes {

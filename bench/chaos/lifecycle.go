@@ -146,7 +146,8 @@ func (l *lifecycleTest) reportProblem(format string, args ...any) {
 // reportProblemLocked is like reportProblem, but the caller must hold l.mu. Problems tend to
 // repeat, so only the first 30 are printed.
 func (l *lifecycleTest) reportProblemLocked(format string, args ...any) {
-	if l.numProblems++; l.numProblems <= 30 {
+	l.numProblems++
+	if l.numProblems <= 30 {
 		fmt.Fprintf(l.out, "  "+format+"\n", args...)
 	}
 }
@@ -199,8 +200,11 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		}
 	}
 	for _, p := range lifecyclePools {
-		p.dkim["period"], p.dkim["signer_hold"], p.dkim["retire_min"] = p.period.String(), signerHoldDuration.String(), minRetireDuration.String()
-		p.dkim["revoked_for"], p.dkim["quiet"] = "24h", "24h"
+		p.dkim["period"] = p.period.String()
+		p.dkim["signer_hold"] = signerHoldDuration.String()
+		p.dkim["retire_min"] = minRetireDuration.String()
+		p.dkim["revoked_for"] = "24h"
+		p.dkim["quiet"] = "24h"
 		if err := l.cluster.retryRequest(ctx, n, http.MethodPatch, "/v1/pools/"+p.name, map[string]any{"dkim": p.dkim}, nil); err != nil {
 			return err
 		}
@@ -213,7 +217,8 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 	}
 	var wg sync.WaitGroup
 	errs := make(chan error, domains)
-	start, spread := time.Now(), l.clock.realDuration(lifecyclePools[0].period/2)
+	start := time.Now()
+	spread := l.clock.realDuration(lifecyclePools[0].period / 2)
 	for i := range domains {
 		pool := lifecyclePools[weighted[l.intN(len(weighted))]]
 		sleep(ctx, time.Until(start.Add(spread*time.Duration(i)/time.Duration(domains))))
@@ -233,7 +238,8 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 }
 
 func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesSlots, watched, allowRevocation bool) error {
-	name, mode := "send."+customerZoneName(i), "delegated"
+	name := "send." + customerZoneName(i)
+	mode := "delegated"
 	if usesSlots {
 		name, mode = customerZoneName(i), "cname"
 	}
@@ -348,7 +354,8 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	manual := e.Actor != "rotator"
 	switch e.Type {
 	case "key.published":
-		if kind = transitionPublished; usesSlots {
+		kind = transitionPublished
+		if usesSlots {
 			kind = transitionSlotRefilled
 		}
 		l.standbys[id] = standbyInfo{usesSlots: usesSlots}
@@ -356,7 +363,9 @@ func (l *lifecycleTest) handleEvent(e *keyEvent) (kind string) {
 	case "key.confirmed":
 		kind = transitionConfirmed
 		standby, known := l.standbys[id]
-		standby.isInitial, standby.usesSlots, standby.confirmedAt = !known, usesSlots, e.Time
+		standby.isInitial = !known
+		standby.usesSlots = usesSlots
+		standby.confirmedAt = e.Time
 		l.standbys[id] = standby
 	case "key.replacing":
 		if e.Data.Emergency {

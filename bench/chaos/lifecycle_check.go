@@ -99,7 +99,8 @@ func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
 			}
 		}
 	}
-	wd.keyNames, wd.unconfirmedNames = wd.keyNames[:0], nil
+	wd.keyNames = wd.keyNames[:0]
+	wd.unconfirmedNames = nil
 	for _, k := range v.Keys {
 		name := wd.keyRecordName(k.Selector)
 		wd.keyNames = append(wd.keyNames, name)

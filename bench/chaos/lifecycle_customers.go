@@ -87,7 +87,8 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 		if ctx.Err() != nil {
 			return
 		}
-		indexes, useWrongValue := random.Perm(len(z.records)), random.IntN(2) == 0
+		indexes := random.Perm(len(z.records))
+		useWrongValue := random.IntN(2) == 0
 		var duration time.Duration
 		switch choice := random.IntN(8); {
 		case careless:

@@ -176,14 +176,18 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 		}
 	}
 	// As a resolver, it claims to validate DNSSEC, although no zone is signed.
-	m.Authoritative, m.RecursionAvailable, m.AuthenticatedData = !query.RecursionDesired, query.RecursionDesired, query.RecursionDesired
+	m.Authoritative = !query.RecursionDesired
+	m.RecursionAvailable = query.RecursionDesired
+	m.AuthenticatedData = query.RecursionDesired
 	for _, rr := range c.records[name] {
 		if t := rr.Header().Rrtype; t == q.Qtype || t == dns.TypeCNAME {
 			m.Answer = append(m.Answer, rr)
 		}
 	}
 	if cut := c.findZoneCut(name, apex); cut != nil && q.Qtype != dns.TypeDS && m.Authoritative { // a referral
-		m.Authoritative, m.Answer, m.Ns = false, nil, cut
+		m.Authoritative = false
+		m.Answer = nil
+		m.Ns = cut
 		for _, rr := range cut {
 			m.Extra = append(m.Extra, c.records[rr.(*dns.NS).Ns]...)
 		}
@@ -241,7 +245,9 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 		return
 	}
 	now := c.clock.now()
-	if z.allBrokenAt, z.repairedAt = (time.Time{}), (time.Time{}); len(indexes) == len(z.records) {
+	z.allBrokenAt = (time.Time{})
+	z.repairedAt = (time.Time{})
+	if len(indexes) == len(z.records) {
 		z.allBrokenAt = now
 	}
 	for _, i := range indexes {
@@ -262,7 +268,9 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 func (c *fakeDNS) repairZone(z *customerZone) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	z.repairedAt, z.failure, z.queriesSinceChange = c.clock.now(), failureNone, 0
+	z.repairedAt = c.clock.now()
+	z.failure = failureNone
+	z.queriesSinceChange = 0
 	for i := range z.records {
 		r := &z.records[i]
 		r.missingSince = time.Time{}

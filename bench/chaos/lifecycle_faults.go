@@ -204,11 +204,13 @@ func (l *lifecycleTest) simulateOperator(ctx context.Context, seed uint64, meanI
 	revocable := l.revocableDomains()
 	for ctx.Err() == nil {
 		sleep(ctx, time.Duration(random.Int64N(int64(2*meanInterval))))
-		action, list := weighted[random.IntN(len(weighted))], l.watchedDomains
+		action := weighted[random.IntN(len(weighted))]
+		list := l.watchedDomains
 		if action.mayRevoke {
 			list = revocable
 		}
-		wd, n := list[random.IntN(len(list))], l.cluster.nodes[random.IntN(numNodes)]
+		wd := list[random.IntN(len(list))]
+		n := l.cluster.nodes[random.IntN(numNodes)]
 		ok := l.performAction(ctx, action, wd, n)
 		switch followUp := random.IntN(3); {
 		case !ok || action.name != rotateActionName:

@@ -64,7 +64,8 @@ func (q *checkQueue) next(ctx context.Context) (check scheduledCheck, ok bool) {
 		q.mu.Lock()
 		wait := time.Second
 		if len(q.checks) > 0 {
-			if wait = time.Until(q.checks[0].at); wait <= 0 {
+			wait = time.Until(q.checks[0].at)
+			if wait <= 0 {
 				check = heap.Pop(&q.checks).(scheduledCheck)
 				q.mu.Unlock()
 				return check, true

@@ -170,9 +170,13 @@ const carelessCustomerRatio = 16
 func (l *lifecycleTest) printProgress() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	checks, failed, early := 0, 0, 0
+	checks := 0
+	failed := 0
+	early := 0
 	for _, c := range l.stats {
-		checks, failed, early = checks+c.checksBefore+c.checksAfter, failed+c.failed, early+c.early
+		checks = checks + c.checksBefore + c.checksAfter
+		failed = failed + c.failed
+		early = early + c.early
 	}
 	faults := 0
 	for _, n := range l.faults {

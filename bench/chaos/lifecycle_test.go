@@ -20,7 +20,8 @@ func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 		t.Skip("skipping in short mode: takes half a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()
-	authd, chaos := filepath.Join(dir, "authd"), filepath.Join(dir, "chaos")
+	authd := filepath.Join(dir, "authd")
+	chaos := filepath.Join(dir, "chaos")
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-binary", authd, "-dir", filepath.Join(dir, "run"),

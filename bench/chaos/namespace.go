@@ -93,7 +93,8 @@ func createNetwork(nodes int) error {
 		{"link", "set", bridgeName, "up"},
 	}
 	for i := 1; i <= nodes; i++ {
-		ns, hostVeth := netnsName(i), fmt.Sprintf("chaos%d", i)
+		ns := netnsName(i)
+		hostVeth := fmt.Sprintf("chaos%d", i)
 		steps = append(steps,
 			[]string{"netns", "add", ns},
 			[]string{"link", "add", hostVeth, "type", "veth", "peer", "name", "eth0", "address", nodeMAC(i), "netns", ns},

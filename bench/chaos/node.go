@@ -64,7 +64,8 @@ func (n *node) start(prefix ...string) error {
 	if err := c.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", n.id(), err)
 	}
-	n.pgid, n.exited = c.Process.Pid, make(chan struct{})
+	n.pgid = c.Process.Pid
+	n.exited = make(chan struct{})
 	go reapProcessGroup(n.pgid, n.exited)
 	return c.Process.Release()
 }
@@ -202,7 +203,8 @@ var (
 // writes a copy without the bootstrap section for rejoining.
 func (n *node) writeConfigs() error {
 	dir := filepath.Join(n.cluster.dir, "cluster", n.id())
-	n.configPath, n.joinConfigPath = filepath.Join(dir, "authd.toml"), filepath.Join(dir, "joiner.toml")
+	n.configPath = filepath.Join(dir, "authd.toml")
+	n.joinConfigPath = filepath.Join(dir, "joiner.toml")
 	text, err := os.ReadFile(n.configPath)
 	if err != nil {
 		return err

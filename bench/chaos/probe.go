@@ -167,7 +167,9 @@ func (p *probeSet) stopProbing() {
 func (p *probeSet) takeStats() (all [numNodes]probeStats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all, p.stats, p.statsResetAt = p.stats, [numNodes]probeStats{}, time.Now()
+	all = p.stats
+	p.stats = [numNodes]probeStats{}
+	p.statsResetAt = time.Now()
 	return all
 }
 
@@ -226,7 +228,8 @@ func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	if q.sentAt.IsZero() || q.timedOut {
 		return
 	}
-	q.timedOut, q.nodeFaulty = true, q.nodeFaulty || p.isNodeFaulty()
+	q.timedOut = true
+	q.nodeFaulty = q.nodeFaulty || p.isNodeFaulty()
 	c := &p.set.stats[p.node]
 	switch {
 	case q.nodeFaulty && q.sentAt.Before(p.set.statsResetAt): // sent during the previous trial

@@ -49,7 +49,8 @@ func summarizeByFault(results []trialResult, commit string, seed uint64) (rows [
 		}
 		slices.Sort(recoveries)
 		if n := len(recoveries); n > 0 {
-			r.recoveryP50, r.recoveryP99 = recoveries[n/2], recoveries[min(n-1, n*99/100)]
+			r.recoveryP50 = recoveries[n/2]
+			r.recoveryP99 = recoveries[min(n-1, n*99/100)]
 		}
 		rows = append(rows, r)
 	}
@@ -90,7 +91,9 @@ func (r faultSummary) merge(o faultSummary) faultSummary {
 	r.healthyQueries += o.healthyQueries
 	r.healthyFailures += o.healthyFailures
 	r.faultyFailures += o.faultyFailures
-	r.maxWriteGap, r.recoveryP50, r.recoveryP99 = max(r.maxWriteGap, o.maxWriteGap), max(r.recoveryP50, o.recoveryP50), max(r.recoveryP99, o.recoveryP99)
+	r.maxWriteGap = max(r.maxWriteGap, o.maxWriteGap)
+	r.recoveryP50 = max(r.recoveryP50, o.recoveryP50)
+	r.recoveryP99 = max(r.recoveryP99, o.recoveryP99)
 	return r
 }
 
@@ -225,7 +228,8 @@ func parseSummaryRow(line string) (r faultSummary, err error) {
 		err = errors.Join(err, e)
 		return time.Duration(n * float64(time.Second))
 	}
-	r.commit, r.fault = strings.TrimSpace(cells[0]), strings.TrimSpace(cells[2])
+	r.commit = strings.TrimSpace(cells[0])
+	r.fault = strings.TrimSpace(cells[2])
 	seed, e := strconv.ParseUint(strings.TrimSpace(cells[1]), 10, 64)
 	r.seed = seed
 	err = errors.Join(err, e)

@@ -167,13 +167,19 @@ func (w *workload) beginTrial() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.trialNum++
-	w.lastAckAt, w.maxWriteGap, w.faultAt, w.writeRecovery = time.Time{}, 0, time.Time{}, 0
+	w.lastAckAt = time.Time{}
+	w.maxWriteGap = 0
+	w.faultAt = time.Time{}
+	w.writeRecovery = 0
 }
 
 func (w *workload) markFaultStart() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.faultAt, w.writeRecovery, w.maxWriteGap, w.lastAckAt = time.Now(), 0, 0, time.Now()
+	w.faultAt = time.Now()
+	w.writeRecovery = 0
+	w.maxWriteGap = 0
+	w.lastAckAt = time.Now()
 }
 
 // writeGaps returns the longest interval between acknowledged writes since the fault, and the time

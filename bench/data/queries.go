@@ -81,7 +81,8 @@ func (g *generator) writeQueryFile(name string, count int, next func() string) e
 func (g *generator) randomQueryKind() string {
 	n := g.random.IntN(100)
 	for _, m := range queryMix {
-		if n -= m.percent; n < 0 {
+		n -= m.percent
+		if n < 0 {
 			return m.kind
 		}
 	}

@@ -237,7 +237,8 @@ func (g *generator) newDomainCommand(i int) (state.AddDomain, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Active, c.Standby = []keys.Material{active}, []keys.Material{standby}
+	c.Active = []keys.Material{active}
+	c.Standby = []keys.Material{standby}
 	g.domains = append(g.domains, domainInfo{id: c.ID, selectors: selectors})
 	return c, nil
 }

@@ -228,7 +228,8 @@ func (b *benchmark) measureImport(addr, token string) error {
 	if err := os.WriteFile(file, []byte(text.String()), 0o600); err != nil {
 		return err
 	}
-	cpuBefore, startTime := descendantCPUTime(), time.Now()
+	cpuBefore := descendantCPUTime()
+	startTime := time.Now()
 	command := exec.Command(b.authdBinary, "domain", "import", file, "--addr", addr)
 	command.Env = append(os.Environ(), "AUTHD_TOKEN="+token)
 	out, err := command.CombinedOutput()
@@ -259,13 +260,15 @@ func (b *benchmark) measureVisibility(c *httpClient) error {
 		failures  []error
 		wg        sync.WaitGroup
 	)
-	cpuBefore, startTime := descendantCPUTime(), time.Now()
+	cpuBefore := descendantCPUTime()
+	startTime := time.Now()
 	ticker := time.NewTicker(time.Duration(float64(time.Second) / rate))
 	defer ticker.Stop()
 	count := uint64(0)
 	for ; time.Since(startTime) < b.duration; count++ {
 		<-ticker.C
-		n, marker := count, fmt.Sprintf("%x", rand.Uint64())
+		n := count
+		marker := fmt.Sprintf("%x", rand.Uint64())
 		wg.Go(func() {
 			sentAt := time.Now()
 			err := putRecord(c, b.numImports, n, marker)

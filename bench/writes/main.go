@@ -127,7 +127,8 @@ func (b *benchmark) measureChanges(label string, clients int, change func(client
 				local = append(local, time.Since(sentAt))
 			}
 			mu.Lock()
-			latencies, failures = append(latencies, local...), append(failures, errs...)
+			latencies = append(latencies, local...)
+			failures = append(failures, errs...)
 			mu.Unlock()
 		})
 	}

@@ -227,7 +227,8 @@ template:
 	if err := waitFor("knotd to accept commands", time.Minute, func() error { return control.runCommand("status") }); err != nil {
 		return err
 	}
-	cpuBefore, startTime := descendantCPUTime(), time.Now()
+	cpuBefore := descendantCPUTime()
+	startTime := time.Now()
 	for from := 0; from < len(names); from += batch {
 		if err := control.addZones(names[from:min(from+batch, len(names))]); err != nil {
 			return err

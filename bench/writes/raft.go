@@ -78,7 +78,8 @@ func runRaftNode(id, dir string) error {
 	c.BatchApplyCh = true
 	c.MaxAppendEntries = 512
 	if id != "1" { // let node 1 win the election
-		c.HeartbeatTimeout, c.ElectionTimeout = 10*time.Second, 10*time.Second
+		c.HeartbeatTimeout = 10 * time.Second
+		c.ElectionTimeout = 10 * time.Second
 	}
 	store, err := raftboltdb.NewBoltStore(filepath.Join(dir, id+".db"))
 	if err != nil {

@@ -59,7 +59,8 @@ func (w *EventWriter) StateReplaced(events audit.Log) {
 	w.restored.Store(true)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.replaced = append(w.replaced, events); len(w.replaced) > maxReplacedLogs {
+	w.replaced = append(w.replaced, events)
+	if len(w.replaced) > maxReplacedLogs {
 		w.replaced = w.replaced[1:]
 	}
 }

@@ -103,7 +103,8 @@ func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 		w.sync = func(f *os.File) error {
 			info, err := f.Stat()
 			must(t, err)
-			if syncs++; syncs == failAt {
+			syncs++
+			if syncs == failAt {
 				if failAt%2 == 0 {
 					// Lose the data in half of the cases. In the others it stays readable, which
 					// does not prove that it is on disk.

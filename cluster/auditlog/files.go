@@ -38,7 +38,10 @@ func (f *fileSeries) open(number int, size int64) error {
 	if err := errors.Join(file.Truncate(size), f.sync(file), syncDir(f.dir)); err != nil {
 		return errors.Join(err, file.Close())
 	}
-	f.file, f.number, f.size, f.dirty = file, number, size, false
+	f.file = file
+	f.number = number
+	f.size = size
+	f.dirty = false
 	return nil
 }
 
@@ -95,7 +98,9 @@ func (f *fileSeries) rotate() error {
 		return errors.Join(err, next.Close())
 	}
 	f.file.Close() // already synced
-	f.file, f.number, f.size = next, f.number+1, 0
+	f.file = next
+	f.number = f.number + 1
+	f.size = 0
 	return nil
 }
 

@@ -57,7 +57,8 @@ func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.
 			earlier := l.Read != nil && verifier.Count == 1 && i == 0 && committed.Seq < l.Read.Seq
 			matchesCommitted = matchesCommitted || earlier || verifier.seq == committed.Seq && verifier.hash == committed.Head
 		})
-		if corrupt = err != nil; corrupt {
+		corrupt = err != nil
+		if corrupt {
 			log.gapErr = fmt.Errorf("%s: %w", log.path(last), err)
 			verifier = Verifier{seq: verifier.seq, hash: verifier.hash}
 		}
@@ -82,7 +83,9 @@ func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessHead, reason error) 
 	if err := log.appendLines(line, nil); err != nil {
 		return err
 	}
-	log.seq, log.hash, log.gapErr = gap.Until, hash, reason
+	log.seq = gap.Until
+	log.hash = hash
+	log.gapErr = reason
 	return nil
 }
 

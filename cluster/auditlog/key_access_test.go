@@ -162,7 +162,8 @@ func TestFailedSyncTruncatesFile(t *testing.T) {
 		if info, err := os.Stat(log.path(1)); err != nil || info.Size() != log.size {
 			t.Errorf("%s: file has %d bytes, want %d (error %v)", name, info.Size(), log.size, err)
 		}
-		log.sync, log.committed = (*os.File).Sync, nodes.KeyAccessHead{}
+		log.sync = (*os.File).Sync
+		log.committed = nodes.KeyAccessHead{}
 		log.mustRecord("three", 1)
 		log.restart()
 		log.mustRecord("three", 1)
@@ -356,7 +357,8 @@ func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 		hash = hashKeyRead(hash, []byte(read))
 		return []byte(`{"read":` + read + `,"hash":"` + hash.String() + `"}`)
 	}
-	first, second := line(`{"seq":1,"token":"a1","planet":"Mars"}`), line(`{"seq":2,"token":"a1"}`)
+	first := line(`{"seq":1,"token":"a1","planet":"Mars"}`)
+	second := line(`{"seq":2,"token":"a1"}`)
 	var c Verifier
 	for _, l := range [][]byte{first, second} {
 		if _, err := c.VerifyLine(l); err != nil {

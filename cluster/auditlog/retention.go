@@ -51,7 +51,8 @@ func (r Retention) Prune(dataDir, name string, now time.Time) (removed []string,
 		if err := os.Remove(filepath.Join(dir, f.info.Name())); err != nil {
 			return removed, err
 		}
-		removed, total = append(removed, f.info.Name()), total-f.info.Size()
+		removed = append(removed, f.info.Name())
+		total = total - f.info.Size()
 	}
 	return removed, nil
 }

@@ -56,7 +56,8 @@ func TestPruneByAgeAndSize(t *testing.T) {
 				t.Errorf("Prune() = %q, %v; want the oldest %d files", removed, err, c.removed)
 			}
 			remaining, err := filepath.Glob(filepath.Join(dir, "*"))
-			if must(t, err); len(remaining) != len(series)-c.removed+len(others) {
+			must(t, err)
+			if len(remaining) != len(series)-c.removed+len(others) {
 				t.Errorf("remaining files = %q, want %d files", remaining, len(series)-c.removed+len(others))
 			}
 		})
@@ -77,11 +78,13 @@ func TestEventWriterContinuesAfterPrune(t *testing.T) {
 		must(t, err)
 	}
 	files, err := listSeries(filepath.Join(dir, EventLogName), "audit")
-	if must(t, err); len(files) < 2 || len(files) > 3 || files[0].number == 1 {
+	must(t, err)
+	if len(files) < 2 || len(files) > 3 || files[0].number == 1 {
 		t.Fatalf("got %d files starting at number %d, want 2 or 3 files starting after number 1", len(files), files[0].number)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, EventLogName, files[0].info.Name()))
-	if must(t, err); !strings.HasPrefix(string(text), `{"follows":`) {
+	must(t, err)
+	if !strings.HasPrefix(string(text), `{"follows":`) {
 		t.Errorf("first remaining file begins with %.80s, want a follows line", text)
 	}
 	if changes, gaps := verifyEventFiles(t, dir); changes < 10 || len(gaps) != 0 {

@@ -114,8 +114,11 @@ func (v *Verifier) verifyEntry(seq uint64, hash audit.Hash, hashAfter func(prev 
 			return fmt.Errorf("entry %d has been altered: its hash should be %s", seq, want)
 		}
 	}
-	v.seq, v.hash, v.started = seq, hash, true
-	if v.Count++; v.Count == 1 {
+	v.seq = seq
+	v.hash = hash
+	v.started = true
+	v.Count++
+	if v.Count == 1 {
 		v.First = seq
 	}
 	return nil
@@ -128,7 +131,9 @@ func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 		return fmt.Errorf("a gap after entry %d follows entry %d", g.After, v.seq)
 	}
 	v.Gaps = append(v.Gaps, *g)
-	v.seq, v.hash, v.started = g.Until, hash, true
+	v.seq = g.Until
+	v.hash = hash
+	v.started = true
 	return nil
 }
 
@@ -138,7 +143,9 @@ func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 	if seq > 1<<62 || v.started && (seq != v.seq || hash != v.hash) {
 		return fmt.Errorf("this file follows entry %d, the one before it ends with entry %d: a file between them is missing, or was altered", seq, v.seq)
 	}
-	v.seq, v.hash, v.started = seq, hash, true
+	v.seq = seq
+	v.hash = hash
+	v.started = true
 	return nil
 }
 

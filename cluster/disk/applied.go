@@ -127,7 +127,9 @@ func (a *Applied) load() error {
 		}
 		v, sequence, ok := decodeSlot(raw)
 		if ok && sequence >= a.sequence {
-			a.value, a.sequence, a.durableSlot = v, sequence, slot
+			a.value = v
+			a.sequence = sequence
+			a.durableSlot = slot
 		}
 	}
 	a.synced = a.value
@@ -218,7 +220,8 @@ func (a *Applied) write(update func(*Position)) error {
 	}
 	update(&a.value)
 	a.sequence++
-	slot, offset := encodeSlot(a.value, a.sequence), int64(a.writeSlot)*slotSpacing
+	slot := encodeSlot(a.value, a.sequence)
+	offset := int64(a.writeSlot) * slotSpacing
 	a.mu.Unlock()
 	a.stall.begin()
 	err := a.writeSlotAt(slot, offset)

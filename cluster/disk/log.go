@@ -146,7 +146,8 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 		default:
 			err = verifyEntry(index, l)
 		}
-		if dispensable = err != nil && s.coveredBySnapshot(index); dispensable {
+		dispensable = err != nil && s.coveredBySnapshot(index)
+		if dispensable {
 			s.recordCorruption(index, err)
 			return raft.ErrLogNotFound
 		}
@@ -269,7 +270,8 @@ func (s *Log) DeleteRange(low, high uint64) error {
 		start := time.Now()
 		from, to := low, min(high, low+maxDeleteBatch-1)
 		if fromEnd {
-			from, to = max(low, high-min(high, maxDeleteBatch)+1), high
+			from = max(low, high-min(high, maxDeleteBatch)+1)
+			to = high
 		}
 		if err := s.runOrFence("truncating log", func() error { return s.bolt.DeleteRange(from, to) }); err != nil {
 			return err

@@ -79,7 +79,8 @@ func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
 func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now := time.Now(); urgent {
+	now := time.Now()
+	if urgent {
 		urgent = !q.urgentUsage.OverQuota(flow.Bucket, now)
 		q.urgentUsage.Record(flow.Bucket, now)
 	}

@@ -74,7 +74,8 @@ func (s *Semaphore) Release(bucket string, n int64) { s.ForceAcquire(bucket, -n)
 
 func (s *Semaphore) add(bucket string, n int64) {
 	s.used += n
-	if s.byBucket[bucket] += n; s.byBucket[bucket] == 0 {
+	s.byBucket[bucket] += n
+	if s.byBucket[bucket] == 0 {
 		delete(s.byBucket, bucket)
 	}
 }
@@ -98,7 +99,9 @@ func (s *Semaphore) Available() int64 {
 // buckets, the one that has been idle longest. The describe function returns an item's bucket and
 // the time since which it has been idle. ChooseVictim returns the zero value if there are no items.
 func ChooseVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idleSince int64)) (victim T) {
-	count, maxCount, oldest := map[string]int{}, 0, int64(0)
+	count := map[string]int{}
+	maxCount := 0
+	oldest := int64(0)
 	for item := range items {
 		bucket, _ := describe(item)
 		count[bucket]++
@@ -107,7 +110,9 @@ func ChooseVictim[T any](items iter.Seq[T], describe func(T) (bucket string, idl
 	found := false
 	for item := range items {
 		if bucket, idleSince := describe(item); count[bucket] == maxCount && (!found || idleSince < oldest) {
-			victim, oldest, found = item, idleSince, true
+			victim = item
+			oldest = idleSince
+			found = true
 		}
 	}
 	return victim

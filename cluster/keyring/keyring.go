@@ -140,7 +140,8 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 		}
 		placement.ID += uint32(i)
 		_, emergency := ring.PendingSwitch[a]
-		if emergency = emergency && d.State != state.DomainPending; emergency {
+		emergency = emergency && d.State != state.DomainPending
+		if emergency {
 			flow = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
 		}
 		p, err := kr.takePair(ctx, flow, a, emergency)

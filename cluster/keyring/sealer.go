@@ -190,7 +190,8 @@ func MissingKEKProblem(st state.State, versions []uint16, node string) string {
 func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, problem string) {
 	scanned := 0
 	for d := range st.Domains(from) {
-		if scanned++; scanned > maxDomains {
+		scanned++
+		if scanned > maxDomains {
 			return d.ID, false, ""
 		}
 		for _, key := range d.Ring().Keys {

@@ -91,7 +91,9 @@ func (t *Tracker) appendShardDeliveries(shard int, since int64, signerIndex map[
 				i = len(signerIndex)
 				signerIndex[d.Signer] = i
 				activity := t.signers.activities[d.Signer]
-				r.Signers, r.FirstSeenAt, r.LastSeenAt = append(r.Signers, t.signers.byNumber[d.Signer]), append(r.FirstSeenAt, activity.FirstSeenAt), append(r.LastSeenAt, activity.LastSeenAt)
+				r.Signers = append(r.Signers, t.signers.byNumber[d.Signer])
+				r.FirstSeenAt = append(r.FirstSeenAt, activity.FirstSeenAt)
+				r.LastSeenAt = append(r.LastSeenAt, activity.LastSeenAt)
 			}
 			r.Rows = append(r.Rows, deliveryRow{Domain: id, Signer: i, Key: d.Key, At: d.At, Dropped: d.Dropped, Signed: d.Signatures > 0})
 		}
@@ -168,7 +170,9 @@ func (t *Tracker) runSignerScan(scan *signerScan, st state.State, r *state.BulkR
 	t.scans.mu.Lock()
 	defer t.scans.mu.Unlock()
 	close(scan.running)
-	scan.running, scan.result, scan.hasResult = nil, found, true
+	scan.running = nil
+	scan.result = found
+	scan.hasResult = true
 	scan.nextScanAt = time.Now().Add(max(minScanInterval, scanCooldownFactor*time.Since(start)))
 }
 
@@ -185,7 +189,8 @@ func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *s
 			s.checkDomain(id, bySigner)
 			rows += len(bySigner)
 		}
-		first, batchSize = until, max(1, min(4*batchSize, batchSize*targetDeliveriesPerBatch/max(rows, 1)))
+		first = until
+		batchSize = max(1, min(4*batchSize, batchSize*targetDeliveriesPerBatch/max(rows, 1)))
 	}
 	if ctx.Err() != nil {
 		s.unreported[t.config.ID] = true // the scan did not finish in time

@@ -60,7 +60,12 @@ func (t *Tracker) save(level completeness) error {
 		f.Deliveries = append(f.Deliveries, shard)
 	}
 	t.mu.Lock()
-	f.Since, f.Gaps, f.Queries, f.Latest, f.Signers, f.Activity = t.countedSince, t.gaps, t.queries, t.latestTime, t.signers.byNumber, t.signers.activities
+	f.Since = t.countedSince
+	f.Gaps = t.gaps
+	f.Queries = t.queries
+	f.Latest = t.latestTime
+	f.Signers = t.signers.byNumber
+	f.Activity = t.signers.activities
 	body, err := cbor.Marshal(f)
 	t.mu.Unlock()
 	if err != nil {
@@ -100,7 +105,9 @@ func (t *Tracker) load(now int64) error {
 	if err != nil {
 		return err
 	}
-	t.countedSince, t.gaps, t.latestTime = f.Since, f.Gaps, f.Latest
+	t.countedSince = f.Since
+	t.gaps = f.Gaps
+	t.latestTime = f.Latest
 	if f.Queries != nil {
 		t.queries = f.Queries
 	}
@@ -110,7 +117,8 @@ func (t *Tracker) load(now int64) error {
 	switch f.Completeness {
 	case completeAll:
 	case completeDeliveries:
-		t.countedSince, t.latestTime = now, max(t.latestTime, now)
+		t.countedSince = now
+		t.latestTime = max(t.latestTime, now)
 	default:
 		t.recordGap(f.StateTime, now)
 	}

@@ -154,7 +154,8 @@ func (t *Tracker) localKeyReport(k keyQuery, now int64) nodeKeyReport {
 		if !ok {
 			i = len(row.Signers)
 			activity := t.signers.activities[d.Signer]
-			signerIndex[d.Signer], row.Signers = i, append(row.Signers, SignerFetch{Signer: t.signers.byNumber[d.Signer], FirstRequestAt: activity.FirstSeenAt, LastRequestAt: activity.LastSeenAt})
+			signerIndex[d.Signer] = i
+			row.Signers = append(row.Signers, SignerFetch{Signer: t.signers.byNumber[d.Signer], FirstRequestAt: activity.FirstSeenAt, LastRequestAt: activity.LastSeenAt})
 		}
 		row.Signers[i].addDelivery(&k, d)
 		row.LastDeliveryAt = max(row.LastDeliveryAt, row.Signers[i].FetchedAt)
@@ -197,8 +198,10 @@ func (r *KeyReport) SignersOnOldKey(cacheTTL, now int64) []SignerFetch {
 }
 
 func (r *KeyReport) merge(row nodeKeyReport) {
-	r.CountedSince, r.LastQueryAt = max(r.CountedSince, row.CountedSince), max(r.LastQueryAt, row.LastQueryAt)
-	r.LastDeliveryAt, r.SignersIncomplete = max(r.LastDeliveryAt, row.LastDeliveryAt), r.SignersIncomplete || row.SignersIncomplete
+	r.CountedSince = max(r.CountedSince, row.CountedSince)
+	r.LastQueryAt = max(r.LastQueryAt, row.LastQueryAt)
+	r.LastDeliveryAt = max(r.LastDeliveryAt, row.LastDeliveryAt)
+	r.SignersIncomplete = r.SignersIncomplete || row.SignersIncomplete
 	total := queryCounts{Day: r.Day, Days: r.DailyQueries}.shiftToDay(row.Day)
 	other := queryCounts{Day: row.Day, Days: row.DailyQueries}.shiftToDay(total.Day)
 	for i := range total.Days {
@@ -212,8 +215,10 @@ func (r *KeyReport) merge(row nodeKeyReport) {
 			continue
 		}
 		existing := &r.Signers[i]
-		existing.FetchedAt, existing.SwitchedAt = max(existing.FetchedAt, s.FetchedAt), max(existing.SwitchedAt, s.SwitchedAt)
-		existing.FirstRequestAt, existing.LastRequestAt = earlierNonzero(existing.FirstRequestAt, s.FirstRequestAt), max(existing.LastRequestAt, s.LastRequestAt)
+		existing.FetchedAt = max(existing.FetchedAt, s.FetchedAt)
+		existing.SwitchedAt = max(existing.SwitchedAt, s.SwitchedAt)
+		existing.FirstRequestAt = earlierNonzero(existing.FirstRequestAt, s.FirstRequestAt)
+		existing.LastRequestAt = max(existing.LastRequestAt, s.LastRequestAt)
 	}
 }
 
@@ -231,9 +236,11 @@ func (r *KeyReport) addVendors(st state.State, k keyQuery, now int64) {
 		r.LastDeliveryAt = max(r.LastDeliveryAt, now)
 		i := slices.IndexFunc(r.Signers, func(s SignerFetch) bool { return s.Signer.Name == v.Name && s.Signer.Tenant == "" })
 		if i < 0 {
-			i, r.Signers = len(r.Signers), append(r.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
+			i = len(r.Signers)
+			r.Signers = append(r.Signers, SignerFetch{Signer: Signer{Name: v.Name}})
 		}
-		r.Signers[i].FetchedAt, r.Signers[i].SwitchedAt = now, 0
+		r.Signers[i].FetchedAt = now
+		r.Signers[i].SwitchedAt = 0
 	}
 }
 
@@ -272,13 +279,15 @@ type KeyRef struct {
 func (t *Tracker) KeyReportsAt(ctx context.Context, now int64, refs []KeyRef) []KeyReport {
 	st := t.config.State()
 	req := keysRequest{Index: st.Index(), Now: now}
-	reports, positions := make([]KeyReport, len(refs)), []int(nil)
+	reports := make([]KeyReport, len(refs))
+	positions := []int(nil)
 	for i, ref := range refs {
 		reports[i].UnreachableNodes = []string{t.config.ID} // overwritten below if the key still exists
 		if d, ok := st.Domain(ref.Domain); ok {
 			ring := d.Ring()
 			if k, ok := ring.KeyByID(ref.Key); ok {
-				req.Keys, positions = append(req.Keys, newKeyQuery(st, d, ring, k)), append(positions, i)
+				req.Keys = append(req.Keys, newKeyQuery(st, d, ring, k))
+				positions = append(positions, i)
 			}
 		}
 	}

@@ -127,7 +127,8 @@ func TestNewerKeyMustHaveSameAlgorithm(t *testing.T) {
 		t.Errorf("after a fetch of another algorithm's key, Signers = %+v, want one signer that has not switched", got.Signers)
 	}
 	n.RecordDelivery(id, 2, signerWithToken("signer"))
-	if got = n.localKeyReport(query, n.clock); got.Signers[0].SwitchedAt == 0 {
+	got = n.localKeyReport(query, n.clock)
+	if got.Signers[0].SwitchedAt == 0 {
 		t.Errorf("after a fetch of the successor, Signers = %+v, want a signer that has switched", got.Signers)
 	}
 }

@@ -44,7 +44,8 @@ func (t *Tracker) handleSignaturesRequest(ctx context.Context, req signaturesReq
 	}
 	slices.SortFunc(r.Rows, SignatureCount.compare)
 	if len(r.Rows) > maxSignatureRows {
-		r.Rows, r.IncompleteUntil = r.Rows[:maxSignatureRows], math.MaxInt64
+		r.Rows = r.Rows[:maxSignatureRows]
+		r.IncompleteUntil = math.MaxInt64
 	}
 	return r, nil
 }
@@ -59,7 +60,8 @@ func (t *Tracker) appendShardSignatures(shard int, token string, r *signaturesRe
 		count := SignatureCount{Domain: id}
 		for _, d := range list {
 			if d.Signatures > 0 && t.signers.byNumber[d.Signer].Token == token {
-				count.Signatures, count.LastSignedAt = count.Signatures+d.Signatures, max(count.LastSignedAt, d.At)
+				count.Signatures = count.Signatures + d.Signatures
+				count.LastSignedAt = max(count.LastSignedAt, d.At)
 				r.FirstSeenAt = earlierNonzero(r.FirstSeenAt, t.signers.activities[d.Signer].FirstSeenAt)
 			}
 		}
@@ -74,9 +76,11 @@ func (t *Tracker) appendShardSignatures(shard int, token string, r *signaturesRe
 // lost counts since the token was created. For a revoked token, createdAt is 0 and the token's
 // first request takes its place.
 func (t *Tracker) SignatureCounts(ctx context.Context, token string, createdAt int64) (list []SignatureCount, unreported []string) {
-	totals, incompleteUntil := map[state.ID]SignatureCount{}, map[string]int64{}
+	totals := map[state.ID]SignatureCount{}
+	incompleteUntil := map[string]int64{}
 	queryAllNodes(ctx, t, request{Signatures: &signaturesRequest{t.config.State().Index(), token}}, func(node string, r signaturesReply, err error) {
-		if incompleteUntil[node] = r.IncompleteUntil; err != nil {
+		incompleteUntil[node] = r.IncompleteUntil
+		if err != nil {
 			incompleteUntil[node] = math.MaxInt64
 		}
 		createdAt = earlierNonzero(createdAt, r.FirstSeenAt)

@@ -131,9 +131,11 @@ func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	if n, ok := t.numbers[s]; ok {
 		return n, true
 	}
-	tokenLimit, totalLimit := maxSignersPerToken, maxSigners
+	tokenLimit := maxSignersPerToken
+	totalLimit := maxSigners
 	if s.Tenant != "" {
-		tokenLimit, totalLimit = maxSignersPerTenantToken, maxSigners/2
+		tokenLimit = maxSignersPerTenantToken
+		totalLimit = maxSigners / 2
 	}
 	if full := t.countByToken[s.Token] >= tokenLimit || len(t.numbers) >= totalLimit; full && !s.Overflow {
 		return t.numberFor(Signer{Token: s.Token, Overflow: true, Tenant: s.Tenant})
@@ -144,9 +146,11 @@ func (t *signerTable) numberFor(s Signer) (uint32, bool) {
 	n := uint32(len(t.byNumber))
 	if last := len(t.free) - 1; last >= 0 {
 		n, t.free = t.free[last], t.free[:last]
-		t.byNumber[n], t.activities[n] = s, SignerActivity{}
+		t.byNumber[n] = s
+		t.activities[n] = SignerActivity{}
 	} else {
-		t.byNumber, t.activities = append(t.byNumber, s), append(t.activities, SignerActivity{})
+		t.byNumber = append(t.byNumber, s)
+		t.activities = append(t.activities, SignerActivity{})
 	}
 	t.numbers[s] = n
 	t.countByToken[s.Token]++
@@ -161,10 +165,12 @@ func (t *signerTable) prune(used []bool, cutoff int64) {
 			continue
 		}
 		delete(t.numbers, s)
-		if t.countByToken[s.Token]--; t.countByToken[s.Token] == 0 {
+		t.countByToken[s.Token]--
+		if t.countByToken[s.Token] == 0 {
 			delete(t.countByToken, s.Token)
 		}
-		t.byNumber[i], t.activities[i] = Signer{}, SignerActivity{}
+		t.byNumber[i] = Signer{}
+		t.activities[i] = SignerActivity{}
 		t.free = append(t.free, uint32(i))
 	}
 }

@@ -38,7 +38,8 @@ func (t *Tracker) handleSignersRequest() (r signersReply) {
 	defer t.mu.Unlock()
 	for i, s := range t.signers.byNumber {
 		if s != (Signer{}) {
-			r.Signers, r.Activity = append(r.Signers, s), append(r.Activity, t.signers.activities[i])
+			r.Signers = append(r.Signers, s)
+			r.Activity = append(r.Activity, t.signers.activities[i])
 		}
 	}
 	return r

@@ -42,11 +42,14 @@ func TestSignerWithNewTokenReplacesOldEntry(t *testing.T) {
 		if got := joinFetchTokens(removeReplacedSigners(st, slices.Clone(tt.fetches))); got != tt.want {
 			t.Errorf("%s: removeReplacedSigners() kept %s, want %s", name, got, tt.want)
 		}
-		bySigner, activities := map[Signer][]delivery{}, map[Signer]SignerActivity{}
+		bySigner := map[Signer][]delivery{}
+		activities := map[Signer]SignerActivity{}
 		for _, s := range tt.fetches {
-			bySigner[s.Signer], activities[s.Signer] = []delivery{{At: max(s.FetchedAt, s.SwitchedAt)}}, SignerActivity{FirstSeenAt: s.FirstRequestAt, LastSeenAt: s.LastRequestAt}
+			bySigner[s.Signer] = []delivery{{At: max(s.FetchedAt, s.SwitchedAt)}}
+			activities[s.Signer] = SignerActivity{FirstSeenAt: s.FirstRequestAt, LastSeenAt: s.LastRequestAt}
 		}
-		if deleteReplacedSigners(st, bySigner, activities); joinTokens(slices.SortedFunc(maps.Keys(bySigner), Signer.Compare)) != tt.want {
+		deleteReplacedSigners(st, bySigner, activities)
+		if joinTokens(slices.SortedFunc(maps.Keys(bySigner), Signer.Compare)) != tt.want {
 			t.Errorf("%s: deleteReplacedSigners() kept %v, want %s", name, bySigner, tt.want)
 		}
 	}

@@ -57,7 +57,8 @@ func TestOverflowSignersNeverCountAsSwitched(t *testing.T) {
 }
 
 func TestIPv6HostsInOnePrefixAreOneSigner(t *testing.T) {
-	a, b := SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1::1")), SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1:2::3"))
+	a := SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1::1"))
+	b := SignerFromAddr("mta", netip.MustParseAddr("2001:db8:0:1:2::3"))
 	if a != b || a.AddressString() != "2001:db8:0:1::/64" {
 		t.Errorf("signer addresses = %s and %s, want 2001:db8:0:1::/64 for both", a.AddressString(), b.AddressString())
 	}

@@ -139,7 +139,9 @@ func Open(c Config) (*Tracker, error) {
 	} else if err != nil {
 		// Usage until now is unknown, which only delays revocations.
 		c.Logger.Warn("key usage data is lost; starting with empty counts", "file", t.path, "error", err)
-		t.queries, t.deliveries, t.numDeliveries = make(map[uint64]queryCounts), newDeliveryTable(), 0
+		t.queries = make(map[uint64]queryCounts)
+		t.deliveries = newDeliveryTable()
+		t.numDeliveries = 0
 		t.signers, _ = newSignerTable(nil, nil)
 		t.countedSince, t.gaps = now, []dataGap{{0, now}}
 	}
@@ -178,12 +180,14 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 		t.config.Logger.Warn("key usage was recorded while the clock was ahead; clamping it to the current time", "ahead", time.Duration(t.latestTime-limit)*time.Second)
 	}
 	t.clockAhead = true
-	t.latestTime, t.countedSince = limit, min(t.countedSince, limit)
+	t.latestTime = limit
+	t.countedSince = min(t.countedSince, limit)
 	for i := range t.gaps {
 		t.gaps[i].Until = min(t.gaps[i].Until, limit)
 	}
 	for hash, q := range t.queries {
-		q.Last, q.Day = min(q.Last, limit), min(q.Day, limit/secondsPerDay)
+		q.Last = min(q.Last, limit)
+		q.Day = min(q.Day, limit/secondsPerDay)
 		t.queries[hash] = q
 	}
 	for _, shard := range t.deliveries {
@@ -201,7 +205,8 @@ func (t *Tracker) CorrectFutureTimes(now int64) {
 
 // recordGap records that usage data between from and now may be missing. The caller must hold t.mu.
 func (t *Tracker) recordGap(from, now int64) {
-	t.countedSince, t.latestTime = now, max(t.latestTime, now)
+	t.countedSince = now
+	t.latestTime = max(t.latestTime, now)
 	if len(t.gaps) == maxGaps {
 		t.gaps = append([]dataGap{{t.gaps[0].From, t.gaps[1].Until}}, t.gaps[2:]...)
 	}
@@ -314,7 +319,8 @@ func (t *Tracker) pruneExpired() {
 			for _, d := range kept {
 				used[d.Signer] = true
 			}
-			if t.numDeliveries -= len(list) - len(kept); len(kept) == 0 {
+			t.numDeliveries -= len(list) - len(kept)
+			if len(kept) == 0 {
 				delete(shard, id)
 			} else if len(kept) < len(list) {
 				shard[id] = slices.Clone(kept) // release the unused capacity

@@ -90,7 +90,8 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	must(t, n.Close(true))
 	n.clock += 60
 	n.open()
-	if got = n.localKeyReport(query, n.clock); got.CountedSince != n.clock || got.LastDeliveryAt != start || got.SignersIncomplete {
+	got = n.localKeyReport(query, n.clock)
+	if got.CountedSince != n.clock || got.LastDeliveryAt != start || got.SignersIncomplete {
 		t.Errorf("after a reload, report = %+v, want query counting restarted and deliveries complete", got)
 	}
 
@@ -102,11 +103,13 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 		t.Errorf("after a crash, report = %+v, want query counting restarted, the last query kept and signers incomplete", got)
 	}
 	query.RetiredAt = n.clock - 60 // after the node's last save
-	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != n.clock {
+	got = n.localKeyReport(query, n.clock)
+	if got.LastDeliveryAt != n.clock {
 		t.Errorf("for a key retired during the gap, report = %+v, want a possible delivery at the end of the gap", got)
 	}
 	query.RetiredAt = start // before the node's last save
-	if got = n.localKeyReport(query, n.clock); got.LastDeliveryAt != start {
+	got = n.localKeyReport(query, n.clock)
+	if got.LastDeliveryAt != start {
 		t.Errorf("for a key retired before the gap, report = %+v, want the recorded delivery time", got)
 	}
 
@@ -115,7 +118,8 @@ func TestUsageAfterRestartCrashAndCorruption(t *testing.T) {
 	data[len(data)-1] ^= 1
 	must(t, os.WriteFile(n.path, data, 0o600))
 	n.open()
-	if got = n.localKeyReport(query, n.clock); got.CountedSince != n.clock || got.LastQueryAt != 0 || got.LastDeliveryAt != n.clock || len(got.Signers) != 0 {
+	got = n.localKeyReport(query, n.clock)
+	if got.CountedSince != n.clock || got.LastQueryAt != 0 || got.LastDeliveryAt != n.clock || len(got.Signers) != 0 {
 		t.Errorf("after file corruption, report = %+v, want no data and a possible delivery now", got)
 	}
 }
@@ -162,7 +166,8 @@ func TestDeliveriesAndGapsAreBounded(t *testing.T) {
 // count.
 func TestNamedSignerUsageFollowsItsReports(t *testing.T) {
 	n := newTestNode(t, 1000)
-	id, named := state.ID{1}, Signer{Token: "mta", Name: "mx-1"}
+	id := state.ID{1}
+	named := Signer{Token: "mta", Name: "mx-1"}
 	query := keyQuery{Domain: id, Key: 1, RetiredAt: 1005, CacheTTL: 3600, NewerKeys: []uint32{2}}
 	for _, step := range []struct {
 		name           string
@@ -193,7 +198,8 @@ func TestSignaturesAreCountedByToken(t *testing.T) {
 	const start = 1_800_000_000
 	n := newTestNode(t, start)
 	domainA, domainB := state.ID{1}, state.ID{200}
-	stolen, honest := Signer{Token: "stolen"}, Signer{Token: "honest"}
+	stolen := Signer{Token: "stolen"}
+	honest := Signer{Token: "honest"}
 	for range 3 {
 		n.RecordSignature(domainB, 1, stolen)
 	}

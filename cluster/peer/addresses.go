@@ -60,7 +60,8 @@ func (t *Transport) connect(ctx context.Context, id, target, protocol string) (*
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	results, failed := make(chan result, 2), make(chan struct{})
+	results := make(chan result, 2)
+	failed := make(chan struct{})
 	go func() {
 		c, err := t.dial(ctx, id, target, protocol)
 		results <- result{c, err}

@@ -122,7 +122,9 @@ func (t *Transport) handleCall(ctx context.Context, peer string, req callRequest
 		reply.Body, err = cbor.Marshal(body)
 	}
 	if err != nil {
-		reply.Code, reply.Text, reply.Body = t.cfg.EncodeError(err), err.Error(), nil
+		reply.Code = t.cfg.EncodeError(err)
+		reply.Text = err.Error()
+		reply.Body = nil
 	}
 	return reply
 }

@@ -46,7 +46,8 @@ func (h Hello) encode() []byte {
 	if h.PeerNotMember {
 		flags |= flagPeerNotMember
 	}
-	release, address := h.Release[:min(len(h.Release), 255)], h.Address[:min(len(h.Address), 255)]
+	release := h.Release[:min(len(h.Release), 255)]
+	address := h.Address[:min(len(h.Address), 255)]
 	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixedSize+len(release)+1+len(address)))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
 	b = binary.BigEndian.AppendUint64(b, h.Index)

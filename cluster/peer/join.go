@@ -103,6 +103,7 @@ func (t *Transport) joinTLSConfig(base *tls.Config, hello *tls.ClientHelloInfo) 
 		cert = base.Certificates[0]
 	}
 	cert.Certificate = [][]byte{cert.Certificate[0], ca}
-	cfg.GetCertificate, cfg.Certificates = nil, []tls.Certificate{cert}
+	cfg.GetCertificate = nil
+	cfg.Certificates = []tls.Certificate{cert}
 	return cfg, nil
 }

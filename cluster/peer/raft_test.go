@@ -25,7 +25,8 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			return map[string]string{"192.0.2.2:7301": "node-2", "192.0.2.3:7301": "node-3"}[address]
 		}
 	}, members...)
-	received, stop := make(chan raft.RPC), make(chan struct{})
+	received := make(chan raft.RPC)
+	stop := make(chan struct{})
 	defer close(stop)
 	go receiver.ServeRaft(newRaftTransport, received, stop)
 	sender := newRaftTransport(startTransport(t, ca.tlsConfig("node-2"), members...).RaftStreamLayer())

@@ -45,7 +45,9 @@ func (a *testCA) issue(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKe
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(a.t, err)
-	c.SerialNumber, c.NotBefore, c.NotAfter = big.NewInt(time.Now().UnixNano()), time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour)
+	c.SerialNumber = big.NewInt(time.Now().UnixNano())
+	c.NotBefore = time.Now().Add(-time.Hour)
+	c.NotAfter = time.Now().Add(24 * time.Hour)
 	parent, parentKey := a.cert, a.key
 	if parent == nil {
 		parent, parentKey = c, key

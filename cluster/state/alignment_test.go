@@ -194,7 +194,8 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		}
 		st := r.replicas[1] // it may have been restored from a snapshot
 		all := slices.Collect(st.Domains(ID{}))
-		tenants, names := []string{"", "acme", "zeta"}, []zone.Name{mustName("unknown.test")}
+		tenants := []string{"", "acme", "zeta"}
+		names := []zone.Name{mustName("unknown.test")}
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
 			if target := d.Targets.Bounce.Name; target != "" {
@@ -213,7 +214,8 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		for _, tenant := range slices.Compact(tenants) {
 			for _, n := range names {
 				for _, mail := range []MailDomains{mailDomains(n, ""), mailDomains(n, n), mailDomains(mustName("unknown.test"), n)} {
-					got, want := st.CheckAlignment(tenant, mail), alignmentByScan(st, all, tenant, mail)
+					got := st.CheckAlignment(tenant, mail)
+					want := alignmentByScan(st, all, tenant, mail)
 					if got != want {
 						t.Fatalf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d", tenant, mail.From, mail.MailFrom, got, want)
 					}

@@ -65,9 +65,12 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	}
 	ring = renewAfterPoolChange(old, oldRing, w.awaitSecondaries(old, ring, w.time))
 	d := *old
-	d.DeletingSince, d.DeletedBy, d.DeleteAt = 0, "", 0
+	d.DeletingSince = 0
+	d.DeletedBy = ""
+	d.DeleteAt = 0
 	if d.VerifiedAt == 0 {
-		d.State, d.DeleteAt = DomainPending, w.time+pendingTimeout
+		d.State = DomainPending
+		d.DeleteAt = w.time + pendingTimeout
 	} else {
 		d.State = DomainDegraded
 		if w.settings().RequiresVerification(&d) {
@@ -90,7 +93,8 @@ func forgetFound(observed []ObservedRecord) []ObservedRecord {
 	observed = slices.Clone(observed)
 	for i := range observed {
 		if observed[i].Status == StatusFound {
-			observed[i].Status, observed[i].ProvesOwnership = StatusUnknown, false
+			observed[i].Status = StatusUnknown
+			observed[i].ProvesOwnership = false
 		}
 	}
 	return observed

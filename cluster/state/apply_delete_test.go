@@ -62,7 +62,8 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 func TestRestoreDomainAfterRevocationNeedsNewKey(t *testing.T) {
 	f := newFixture(t)
 	short := testPoolSpec()
-	short.Policy.MinRetireInterval, short.Policy.RetireInterval = 7*24*time.Hour, 7*24*time.Hour
+	short.Policy.MinRetireInterval = 7 * 24 * time.Hour
+	short.Policy.RetireInterval = 7 * 24 * time.Hour
 	f.mustApply(platform.PutPool{ID: "default", Spec: short})
 	f.addDelegated(1, "send.customer.test", "acme")
 	f.mustApply(DeleteDomain{ID: testID(1)})
@@ -130,7 +131,9 @@ func TestImmediateDeletionRequiresReason(t *testing.T) {
 func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 	f := newFixture(t)
 	slow := testPoolSpec()
-	slow.Policy.SignerCacheTTL, slow.Policy.MinRetireInterval, slow.Policy.RetireInterval = 7*24*time.Hour, 20*24*time.Hour, 21*24*time.Hour
+	slow.Policy.SignerCacheTTL = 7 * 24 * time.Hour
+	slow.Policy.MinRetireInterval = 20 * 24 * time.Hour
+	slow.Policy.RetireInterval = 21 * 24 * time.Hour
 	f.mustApply(platform.PutPool{ID: "slow", Spec: slow})
 	for n, pool := range []string{"default", "slow"} {
 		c := newAddDomain(testID(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.ModeDelegated, "acme")
@@ -139,7 +142,9 @@ func TestDeletingDomainExpiresOnSchedule(t *testing.T) {
 		f.mustApply(DeleteDomain{ID: c.ID})
 	}
 	deletedAt := f.now
-	if first, second := f.domain(testID(1)).DeleteAt, f.domain(testID(2)).DeleteAt; first != deletedAt+deletionDelay || second != deletedAt+27*day {
+	first := f.domain(testID(1)).DeleteAt
+	second := f.domain(testID(2)).DeleteAt
+	if first != deletedAt+deletionDelay || second != deletedAt+27*day {
 		t.Errorf("DeleteAt is %d s and %d s after the deletion, want %d and %d", first-deletedAt, second-deletedAt, deletionDelay, 27*day)
 	}
 	f.now = deletedAt + deletionDelay - 1

@@ -77,7 +77,9 @@ func (s ObservedRecord) updatedBy(next ObservedRecord, at int64) ObservedRecord 
 	if next.Status == StatusUnknown {
 		return s
 	}
-	next.CacheTTL, next.Since, next.CacheExpiry = min(next.CacheTTL, maxCacheTTL), s.Since, s.CacheExpiry
+	next.CacheTTL = min(next.CacheTTL, maxCacheTTL)
+	next.Since = s.Since
+	next.CacheExpiry = s.CacheExpiry
 	switch {
 	case next.Partial:
 		// The check does not report the TTL of the other servers' answers.
@@ -301,7 +303,8 @@ func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
 
 // afterCheck returns a copy of d with the result c applied, and reports whether it differs from d.
 func (d *Domain) afterCheck(c RecordDNSCheck, at int64) (*Domain, bool) {
-	next, observed := *d, make([]ObservedRecord, len(c.Records))
+	next := *d
+	observed := make([]ObservedRecord, len(c.Records))
 	copy(observed, d.Observed)
 	for i, result := range c.Records {
 		merged := observed[i].updatedBy(result, at)

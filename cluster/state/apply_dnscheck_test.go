@@ -193,7 +193,8 @@ func TestLostDomainDoesNotBlockSubzones(t *testing.T) {
 	old := f.addDelegated(1, "send.customer.test", "acme")
 	f.verifyDomain(old)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
-	x, y := f.addDelegated(2, "x.send.customer.test", "zeta"), f.addDelegated(3, "y.send.customer.test", "zeta")
+	x := f.addDelegated(2, "x.send.customer.test", "zeta")
+	y := f.addDelegated(3, "y.send.customer.test", "zeta")
 	f.advanceClock(lostTimeout)
 	f.mustApply(f.newDNSCheck(old, StatusMissing))
 	f.verifyDomain(x)
@@ -256,7 +257,8 @@ func TestCacheExpiryCoversPreviousAnswers(t *testing.T) {
 		c := f.newDNSCheck(id, s)
 		for i := range c.Records {
 			c.Records[i].CacheTTL = ttl
-			if c.Records[i].TXTKeyID = key; key != 0 {
+			c.Records[i].TXTKeyID = key
+			if key != 0 {
 				c.Records[i].TXTKeyChecksum = 7
 			}
 		}
@@ -376,8 +378,11 @@ func TestPartialRecordBlocksKeySwitch(t *testing.T) {
 func TestObservationsSurviveSnapshot(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	dnsCheck := f.newDNSCheck(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
-	dnsCheck.ScopeLabels, dnsCheck.UnreachableSince = 1, startTime
-	dnsCheck.Records[0].TXTKeyID, dnsCheck.Records[0].TXTKeyChecksum, dnsCheck.Records[0].Partial = 1, 1<<32-1, true
+	dnsCheck.ScopeLabels = 1
+	dnsCheck.UnreachableSince = startTime
+	dnsCheck.Records[0].TXTKeyID = 1
+	dnsCheck.Records[0].TXTKeyChecksum = 1<<32 - 1
+	dnsCheck.Records[0].Partial = true
 	dnsCheck.Records[1].CacheTTL, dnsCheck.Records[2].CacheTTL = 60, 1<<31
 	f.mustApply(dnsCheck)
 	scope := mustName("customer.test")

@@ -380,12 +380,14 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
 			return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
-		if d.ScopeLimitLabels = 0; top != "" {
+		d.ScopeLimitLabels = 0
+		if top != "" {
 			d.ScopeLimitLabels = uint8(top.NumLabels())
 		}
 	}
 	if c.Names != nil {
-		if d.Names, r = w.patchedNames(old, *c.Names); r != nil {
+		d.Names, r = w.patchedNames(old, *c.Names)
+		if r != nil {
 			return r
 		}
 	}

@@ -28,7 +28,8 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 		t.Error("name server host of a pending domain is not served, so the parent zone cannot delegate to it")
 	}
 	f.verifyDomain(testID(1))
-	if d = f.domain(testID(1)); d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 {
+	d = f.domain(testID(1))
+	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 {
 		t.Fatalf("domain after the DNS check = %+v, want verified at the start time with no DeleteAt", d)
 	}
 	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); !ok {
@@ -282,7 +283,8 @@ func TestBoundTargets(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
 			add := bound(testID(2), c.bound)
-			add.Name, add.RegisteredDomain = mustName("second.test"), mustName("second.test")
+			add.Name = mustName("second.test")
+			add.RegisteredDomain = mustName("second.test")
 			f.mustReject(add, c.kind, c.field, c.wantText)
 		})
 	}

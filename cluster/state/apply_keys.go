@@ -22,7 +22,8 @@ func (w keyRules) stepKey(c StepKey) Result {
 	}
 	result := Result{ID: c.Domain}
 	ring, policy := old.Ring(), w.policy(old)
-	if result.Rejection = w.checkDue(old, ring, policy, c.Step); result.Rejection != nil {
+	result.Rejection = w.checkDue(old, ring, policy, c.Step)
+	if result.Rejection != nil {
 		return result
 	}
 	next, err := ring.ApplyStep(c.Step, w.time, policy, c.Material)
@@ -437,7 +438,8 @@ func (d *Domain) withSelectors(text string) string {
 	// Replace all labels in one pass, because one slot's selector may equal another slot's label.
 	var pairs []string
 	for i := range min(len(d.Targets.Keys), len(d.Names.DKIM)) {
-		slot, selector := d.slotLabelAt(i), d.Names.DKIM[i]
+		slot := d.slotLabelAt(i)
+		selector := d.Names.DKIM[i]
 		pairs = append(pairs, apply.Quote(slot), apply.Quote(selector), "("+slot+")", "("+selector+")", "slot "+slot, "slot "+selector)
 	}
 	return strings.NewReplacer(pairs...).Replace(text)

@@ -184,7 +184,8 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	f := newFixture(t)
 	withImportedKey := func(n uint64, domain, tenant string) AddDomain {
 		c := newAddDomain(testID(n), domain, zone.ModeDelegated, tenant)
-		c.Active[0].Imported, c.Active[0].Payload = true, "v=DKIM1; k=rsa; p=SHARED"
+		c.Active[0].Imported = true
+		c.Active[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
 		return c
 	}
 	f.mustApply(withImportedKey(1, "a.customer.test", "acme"))

@@ -21,7 +21,8 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	if old.Mode == c.Mode {
 		return result
 	}
-	if result.Rejection = w.checkModeChange(old); result.Rejection != nil {
+	result.Rejection = w.checkModeChange(old)
+	if result.Rejection != nil {
 		return result
 	}
 	name := old.Name
@@ -29,7 +30,8 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 		name = platform.FromDomainOf(name)
 	}
 	if pool, ok := w.platformConfig.Pool(old.Pool); ok {
-		if name, result.Rejection = pool.SetupNameFor(name, old.RegisteredDomain, c.Mode); result.Rejection != nil {
+		name, result.Rejection = pool.SetupNameFor(name, old.RegisteredDomain, c.Mode)
+		if result.Rejection != nil {
 			return result
 		}
 	}
@@ -43,7 +45,9 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	d, r := w.newDomain(add)
 	if r == nil {
-		d.CreatedAt, d.LinkGeneration, d.Serial = old.CreatedAt, old.LinkGeneration, max(d.Serial, old.Serial+1)
+		d.CreatedAt = old.CreatedAt
+		d.LinkGeneration = old.LinkGeneration
+		d.Serial = max(d.Serial, old.Serial+1)
 		d.ScopeLimitLabels = min(old.ScopeLimitLabels, uint8(d.Name.NumLabels())) // The new name may be shorter.
 		r = w.insertDomain(d, add)
 	}

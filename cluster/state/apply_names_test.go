@@ -121,7 +121,8 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 // A host that switches between address records and a CNAME to a CDN is never without records.
 func TestReplaceAllTypesIsAtomic(t *testing.T) {
 	forEachRecordSite(t, func(t *testing.T, f *fixture, site recordSite) {
-		a, cname := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1"), mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
+		a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
+		cname := mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
 		set := func(sets ...zone.RRset) SetRecords {
 			return SetRecords{Apex: site.apex, Domain: site.id, Replace: ReplaceAllTypes, Sets: sets}
 		}
@@ -145,7 +146,8 @@ func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	site := recordSite{id: testID(1), owner: "sub.send.customer.test"}
-	ns, a := mustRRset(site.owner, zone.TypeNS, 300, "ns.other.test."), mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
+	ns := mustRRset(site.owner, zone.TypeNS, 300, "ns.other.test.")
+	a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 	set := func(set zone.RRset) SetRecords {
 		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{set}}
 	}

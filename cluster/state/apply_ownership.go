@@ -60,7 +60,8 @@ func (w domainRules) supersededZones(d *Domain) (list []*Domain, r *apply.Reject
 			return list, nil
 		}
 		other, _ := w.find(below[0])
-		if from = other.Name.SortKey() + subtreeSep; other.Tenant == d.Tenant {
+		from = other.Name.SortKey() + subtreeSep
+		if other.Tenant == d.Tenant {
 			from = afterSubtree(other.Name)
 			continue
 		}

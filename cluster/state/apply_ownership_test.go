@@ -29,7 +29,8 @@ func (f *fixture) addManyRecords(id ID) {
 
 func TestPendingDomainReservesNoName(t *testing.T) {
 	f := newVerifyingFixture(t)
-	a, b := f.addDelegated(1, "send.customer.test", "acme"), f.addDelegated(2, "send.customer.test", "zeta")
+	a := f.addDelegated(1, "send.customer.test", "acme")
+	b := f.addDelegated(2, "send.customer.test", "zeta")
 	if n := len(f.st.DomainsNamed(mustName("send.customer.test"))); n != 2 {
 		t.Fatalf("DomainsNamed returned %d domains, want 2", n)
 	}
@@ -83,7 +84,8 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 // The former owner's own DNS check may detect the loss before the new owner is verified.
 func TestDomainLostEventEmittedOnce(t *testing.T) {
 	f := newVerifyingFixture(t)
-	a, b := f.addDelegated(1, "send.customer.test", "acme"), f.addDelegated(2, "send.customer.test", "zeta")
+	a := f.addDelegated(1, "send.customer.test", "acme")
+	b := f.addDelegated(2, "send.customer.test", "zeta")
 	f.verifyDomain(a)
 	check := f.newDNSCheck(a, StatusWrong)
 	check.PointsToOtherTenant = true
@@ -176,7 +178,8 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 // tenant does.
 func TestOwnershipIgnoresTenantsOwnZones(t *testing.T) {
 	f := newVerifyingFixture(t)
-	a, z := f.addDelegated(1, "a.mail.customer.example", "acme"), f.addDelegated(2, "b.mail.customer.example", "zeta")
+	a := f.addDelegated(1, "a.mail.customer.example", "acme")
+	z := f.addDelegated(2, "b.mail.customer.example", "zeta")
 	f.verifyDomain(a)
 	f.verifyDomain(z)
 	top := newAddDomain(testID(3), "mail.customer.example", zone.ModeDelegated, "acme")
@@ -191,8 +194,11 @@ func TestOwnershipIgnoresTenantsOwnZones(t *testing.T) {
 // visible in DNS, so other tenants lose them.
 func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 	f := newVerifyingFixture(t)
-	agency, nested := f.addDelegated(1, "news.send.customer.test", "zeta"), f.addDelegated(2, "x.news.send.customer.test", "zeta")
-	deleting, own, sibling := f.addDelegated(3, "old.send.customer.test", "zeta"), f.addDelegated(4, "own.send.customer.test", "acme"), f.addDelegated(5, "shop.customer.test", "zeta")
+	agency := f.addDelegated(1, "news.send.customer.test", "zeta")
+	nested := f.addDelegated(2, "x.news.send.customer.test", "zeta")
+	deleting := f.addDelegated(3, "old.send.customer.test", "zeta")
+	own := f.addDelegated(4, "own.send.customer.test", "acme")
+	sibling := f.addDelegated(5, "shop.customer.test", "zeta")
 	for _, id := range []ID{agency, nested, deleting, own, sibling} {
 		f.verifyDomain(id)
 	}
@@ -216,7 +222,8 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 		"scheduled for deletion": func(f *fixture, agency ID) { f.mustApply(DeleteDomain{ID: agency}) },
 	} {
 		f := newVerifyingFixture(t)
-		agency, victim := f.addDelegated(1, "send.customer.test", "zeta"), f.addDelegated(2, "news.send.customer.test", "acme")
+		agency := f.addDelegated(1, "send.customer.test", "zeta")
+		victim := f.addDelegated(2, "news.send.customer.test", "acme")
 		f.verifyDomain(agency)
 		f.mustReject(f.newDNSCheck(victim), apply.KindConflict, "domain", "lies within")
 		undelegate(f, agency)

@@ -96,7 +96,8 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 		result.Rejection = apply.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", apply.QuoteName(d.Name))
 		return result
 	}
-	size, changed := apply.TotalRRsetSize(d.Records), false
+	size := apply.TotalRRsetSize(d.Records)
+	changed := false
 	for _, set := range sets {
 		if r := checkExtraRRset(set, d.Name); r != nil {
 			result.Rejection = r.WithRRset(set)
@@ -116,7 +117,8 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	if !changed {
 		return result
 	}
-	if result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets); result.Rejection == nil {
+	result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets)
+	if result.Rejection == nil {
 		result.Rejection = w.storeRecords(old, &d, "values", sets)
 	}
 	result.Changed = result.Rejection == nil

@@ -129,11 +129,15 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 // kind, the rotation with the fewest unstarted domains is aborted. The domains that it has started
 // still finish.
 func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
-	limit, tenantLimit := MaxRotations, (MaxRotations-maxPlannedRotations)/2
+	limit := MaxRotations
+	tenantLimit := (MaxRotations - maxPlannedRotations) / 2
 	if !c.Emergency {
-		limit, tenantLimit = maxPlannedRotations, maxPlannedRotations/2
+		limit = maxPlannedRotations
+		tenantLimit = maxPlannedRotations / 2
 	}
-	all, tenants, own := rotationCounts{}, rotationCounts{}, rotationCounts{}
+	all := rotationCounts{}
+	tenants := rotationCounts{}
+	own := rotationCounts{}
 	tenant := w.accounts.TenantOfToken(w.entry.Actor)
 	numSameKind := 0         // tenants' unfinished rotations of the same kind as c
 	var victim *BulkRotation // the one among them with the fewest unstarted domains
@@ -142,7 +146,8 @@ func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 		if r.StartedByTenant != "" {
 			tenants.add(number, r)
 			if !r.HasEnded() && r.Emergency == c.Emergency {
-				if numSameKind++; victim == nil || r.numUnstarted() < victim.numUnstarted() {
+				numSameKind++
+				if victim == nil || r.numUnstarted() < victim.numUnstarted() {
 					victim = r
 				}
 			}
@@ -157,7 +162,8 @@ func (w keyRules) reserveRotationSlot(c StartRotation) *apply.Rejection {
 		running -= tenants.open
 	}
 	if c.Emergency && !w.actorIsAdmin() {
-		running, limit = all.open-tenants.open, maxNonAdminRotations
+		running = all.open - tenants.open
+		limit = maxNonAdminRotations
 	}
 	switch {
 	case own.open >= maxTenantRotations:
@@ -283,7 +289,10 @@ func (r *BulkRotation) startRollback() *apply.Rejection {
 	case r.Emergency && !r.Drill && r.OldKeyAction != keys.ActionRetire:
 		return apply.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
 	}
-	r.RollingBack, r.State, r.PausedAt, r.EndedAt = true, RotationRunning, 0, 0
+	r.RollingBack = true
+	r.State = RotationRunning
+	r.PausedAt = 0
+	r.EndedAt = 0
 	if !r.ScanDone {
 		r.RollbackEnd = r.Cursor
 		if r.RollbackEnd == "" {

@@ -104,7 +104,8 @@ func (w keyRules) rotateDomain(r *BulkRotation, old *Domain) {
 // rotatedRing returns the ring of d with its keys switched, or with the switch pending, as r
 // requires. It reports false if d is skipped.
 func (w keyRules) rotatedRing(r *BulkRotation, d *Domain, ring keys.Ring) (next keys.Ring, changed bool) {
-	emergency, p := r.Emergency || r.Drill, w.policy(d)
+	emergency := r.Emergency || r.Drill
+	p := w.policy(d)
 	switch {
 	case d.State == DomainDeleting && r.Emergency && !r.Drill:
 		next = ring
@@ -161,7 +162,9 @@ func hasPendingEmergency(ring keys.Ring) bool {
 // reactivates the previous key if that is still possible.
 func (w keyRules) rollBackDomain(r *BulkRotation, old *Domain) {
 	ring := old.Ring()
-	next, notRolledBack, changed := ring, false, false
+	next := ring
+	notRolledBack := false
+	changed := false
 	for _, a := range old.Algorithms {
 		if next.BulkRotation == r.Number && next.PendingSwitch[a].KeyID != 0 {
 			next, changed = next.CancelPendingSwitch(a), true
@@ -209,7 +212,9 @@ func (w keyRules) storeRotated(r *BulkRotation, old *Domain, ring, next keys.Rin
 // asRotation calls f, and attributes the events of f to r and to the actor who started r.
 func (w keyRules) asRotation(r *BulkRotation, f func()) {
 	saved := w.entry
-	w.entry.Actor, w.entry.Source, w.entry.Reason = r.Actor, "", r.Reason
+	w.entry.Actor = r.Actor
+	w.entry.Source = ""
+	w.entry.Reason = r.Reason
 	w.eventCtx = eventContext{emergency: r.Emergency, rotation: r.ID.String()}
 	f()
 	w.entry, w.eventCtx = saved, eventContext{}

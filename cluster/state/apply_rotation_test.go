@@ -22,7 +22,8 @@ func newFixtureWithDomains(t testing.TB, n int) *fixture {
 	var entries []Entry
 	add := func(c Command) { entries = append(entries, Entry{At: f.now, Actor: "admin-1", Command: c}) }
 	for i := range n {
-		id, mode := testID(uint64(i+1)), zone.ModeDelegated
+		id := testID(uint64(i + 1))
+		mode := zone.ModeDelegated
 		if i%2 == 1 {
 			mode = zone.ModeCNAME
 		}
@@ -130,7 +131,8 @@ func TestBulkEmergencySwitchesAllDomainsInBatches(t *testing.T) {
 	}
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
-	if r = f.bulkRotation(); r.Refilled != n || r.Refilling != 0 {
+	r = f.bulkRotation()
+	if r.Refilled != n || r.Refilling != 0 {
 		t.Errorf("Refilled = %d, Refilling = %d; want %d, 0", r.Refilled, r.Refilling, n)
 	}
 	f.checkInvariants()
@@ -172,7 +174,8 @@ func TestPlannedRotationWaitsAndSkipsSuspendedTenants(t *testing.T) {
 	}
 	f.advanceClock(day + 1)
 	f.runDueBatch()
-	if r = f.bulkRotation(); r.State != RotationDone || r.Switched != 3 {
+	r = f.bulkRotation()
+	if r.State != RotationDone || r.Switched != 3 {
 		t.Errorf("rotation a day later = %+v, want done with Switched 3", r)
 	}
 	if d, _ := f.st.Domain(testID(50)); r.Outcome(d) != OutcomeSkipped {
@@ -189,7 +192,8 @@ func TestCanaryStagesResumeManuallyOrAfterPause(t *testing.T) {
 			if r.Started != want || int(r.Stage) != stage || (r.State == RotationPaused) != (want < 20) {
 				t.Fatalf("pause %d, stage %d: rotation = %+v, want Started %d and paused unless the stage is the last", pause, stage, r, want)
 			}
-			if f.advanceClock(pause + 1); pause == 0 && want < 20 {
+			f.advanceClock(pause + 1)
+			if pause == 0 && want < 20 {
 				if f.advanceRotation().Started != want {
 					t.Fatal("rotation without a pause duration resumed automatically")
 				}

@@ -15,7 +15,8 @@ func (SetStorageVersion) Code() apply.Code { return 6 }
 // has checked that all nodes support the new version. A node that does not stops before this entry,
 // in decodeBody.
 func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
-	raises, pinned := c.StorageVersion.Number > w.storageVersion(), w.versionPinned
+	raises := c.StorageVersion.Number > w.storageVersion()
+	pinned := w.versionPinned
 	if c.Pin != nil {
 		pinned = *c.Pin
 	}

@@ -30,7 +30,8 @@ func (w domainRules) assignServers(d *Domain, c AddDomain) *apply.Rejection {
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
 		}
-		if d.Servers = append(d.Servers, zone.ServerName{Name: n, Platform: p.Number, Server: s.Label}); len(d.Servers) == maxServerNames {
+		d.Servers = append(d.Servers, zone.ServerName{Name: n, Platform: p.Number, Server: s.Label})
+		if len(d.Servers) == maxServerNames {
 			break
 		}
 	}
@@ -65,7 +66,8 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 	if len(zones) == 0 {
 		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
 	}
-	b, slots := c.BoundTargets, platform.DefaultSlotCount
+	b := c.BoundTargets
+	slots := platform.DefaultSlotCount
 	for _, list := range []struct {
 		field string
 		count int
@@ -73,7 +75,8 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 		if list.count == 0 {
 			continue
 		}
-		if slots = list.count / len(d.Algorithms); slots*len(d.Algorithms) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
+		slots = list.count / len(d.Algorithms)
+		if slots*len(d.Algorithms) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
 			return apply.Invalid(list.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", list.count, len(d.Algorithms))
 		}
 	}
@@ -81,7 +84,8 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
 	var r *apply.Rejection
-	if d.Names, r = w.chooseCustomerNames(d, c, pattern, slots); r != nil {
+	d.Names, r = w.chooseCustomerNames(d, c, pattern, slots)
+	if r != nil {
 		return r
 	}
 	var taken []zone.Name
@@ -119,10 +123,12 @@ func (w domainRules) assignTargets(d *Domain, c AddDomain, pattern platform.Name
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	if d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.LabelBounce); r != nil {
+	d.Targets.Bounce, r = assign("targets.bounce", b.Bounce, 0, platform.LabelBounce)
+	if r != nil {
 		return r
 	}
-	if d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.LabelTracking); r != nil {
+	d.Targets.Tracking, r = assign("targets.click", b.Tracking, 1, platform.LabelTracking)
+	if r != nil {
 		return r
 	}
 	d.Targets.DMARC, r = assign("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)

@@ -16,10 +16,15 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 		return result
 	}
 	d := *old
-	d.Tenant, d.SendingTenant, d.DMARCTotals, d.LinkRequestedAt, d.RecordRequestedAt = c.Tenant, "", DMARCTotals{}, 0, 0
+	d.Tenant = c.Tenant
+	d.SendingTenant = ""
+	d.DMARCTotals = DMARCTotals{}
+	d.LinkRequestedAt = 0
+	d.RecordRequestedAt = 0
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
 	d.LinkGeneration++
-	if result.Rejection = w.checkTransfer(old, &d); result.Rejection != nil {
+	result.Rejection = w.checkTransfer(old, &d)
+	if result.Rejection != nil {
 		return result
 	}
 	ring := old.Ring()

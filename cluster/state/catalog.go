@@ -43,7 +43,8 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 	if !ok {
 		return nil, nil, false
 	}
-	curRecords, prevRecords := make(rrsetMap), make(rrsetMap)
+	curRecords := make(rrsetMap)
+	prevRecords := make(rrsetMap)
 	for id := range ids {
 		for t, sets := range map[*tables]rrsetMap{cur: curRecords, prev: prevRecords} {
 			r, _ := t.domains.Get(id.key())

@@ -53,7 +53,8 @@ func delegatedZoneData(st State) map[zone.Name]recordSet {
 // notified.
 func checkDelegatedZoneChanges(t fataler, before, after State) {
 	t.Helper()
-	oldCatalog, newCatalog := catalogData(before), catalogData(after)
+	oldCatalog := catalogData(before)
+	newCatalog := catalogData(after)
 	if removed, added, ok := after.CatalogChanges(before); ok {
 		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
@@ -142,7 +143,9 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 			t.Errorf("%s: %d keys are active after confirmation, want 1", when, numActive(id))
 		}
 	}
-	first, below, other := testID(1), testID(2), testID(3)
+	first := testID(1)
+	below := testID(2)
+	other := testID(3)
 	f.mustApply(newAddDomain(first, "send.customer.test", zone.ModeDelegated, "acme"))
 	f.verifyDomain(first)
 	checkStartsSigning(first, "customer delegated the zone")

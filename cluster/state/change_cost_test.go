@@ -105,7 +105,8 @@ func TestChangeCostIndependentOfDomainCount(t *testing.T) {
 // multiples of their cost in a small state.
 func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio float64) {
 	kinds := [...]string{"add", "rotate", "remove", "pool"}
-	small, large := measureChangeCosts(t, smallDomainCount), measureChangeCosts(t, domains)
+	small := measureChangeCosts(t, smallDomainCount)
+	large := measureChangeCosts(t, domains)
 	for i, kind := range kinds {
 		a, b := small[i], large[i]
 		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times", kind, a.bytes, a.allocs, smallDomainCount, b.bytes, b.allocs, domains,

@@ -82,7 +82,8 @@ func poolQuestions(before, after State, id string) []zone.Question {
 		if d.Pool == id && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
 			return differingQuestions(before.ServedRRsets(d), after.ServedRRsets(d))
 		}
-		if scanned++; scanned == maxPoolSampleScan {
+		scanned++
+		if scanned == maxPoolSampleScan {
 			break
 		}
 	}

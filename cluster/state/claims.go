@@ -45,7 +45,9 @@ func (w *writer) deleteClaim(d *Domain) {
 // is for side effects on another tenant's domains, because that tenant reads the events.
 func (w *writer) withoutActor(fn func()) {
 	saved := w.entry
-	w.entry.Actor, w.entry.Source, w.entry.Reason = actorCluster, "", ""
+	w.entry.Actor = actorCluster
+	w.entry.Source = ""
+	w.entry.Reason = ""
 	fn()
 	w.entry = saved
 }

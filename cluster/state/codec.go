@@ -134,7 +134,8 @@ func (c *codec) labels(m *map[string]string) {
 			name, value = names[i], (*m)[names[i]]
 		}
 		c.string(&name)
-		if c.string(&value); c.decoding {
+		c.string(&value)
+		if c.decoding {
 			(*m)[name] = value
 		}
 	}

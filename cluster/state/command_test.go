@@ -38,7 +38,9 @@ var pinnedCommandNames = map[apply.Code]string{
 
 // exampleCommands returns one command of each type, with every field set.
 func exampleCommands() []Command {
-	text, labels, names := "x", map[string]string{"b": "2", "a": "1"}, []zone.Name{mustName("customer.test")}
+	text := "x"
+	labels := map[string]string{"b": "2", "a": "1"}
+	names := []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
 	m := fakeMaterial(1, "2601-aaaaaa", "AAAA")
 	m.PublicOnly, m.Imported = true, true
@@ -133,7 +135,8 @@ func fakeCookieSecret(n byte) (s zone.CookieSecret) {
 }
 
 func TestCommandCodesArePinned(t *testing.T) {
-	inTable, inExamples := make(map[apply.Code]string), make(map[apply.Code]string)
+	inTable := make(map[apply.Code]string)
+	inExamples := make(map[apply.Code]string)
 	for code, c := range commands {
 		if c.name != "" {
 			inTable[apply.Code(code)] = c.name

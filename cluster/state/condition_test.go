@@ -13,7 +13,8 @@ import (
 // If two clients read the same version of an object, the second conditional write is rejected. That
 // holds for every kind of object.
 func TestConditionalWriteRejectsStaleETag(t *testing.T) {
-	policyNone, policyReject := "v=DMARC1; p=none", "v=DMARC1; p=reject"
+	policyNone := "v=DMARC1; p=none"
+	policyReject := "v=DMARC1; p=reject"
 	pool := func(dmarc string) Command {
 		s := testPoolSpec()
 		s.DMARC = dmarc

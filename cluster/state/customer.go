@@ -310,7 +310,8 @@ func (st State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string
 		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
 		}
-		if n = n.Parent(); n == zone.Root {
+		n = n.Parent()
+		if n == zone.Root {
 			// The ID is followed by one label and then the zone's apex.
 			break
 		}
@@ -422,9 +423,13 @@ func (d *Domain) EffectiveHost(p Purpose) (host string, isCustomers bool) {
 		}
 		return ifElse(p == PurposeBounce, platform.LabelBounce, platform.LabelTracking) + "." + d.Name.Host(), true
 	}
-	pos, name, target := len(d.Targets.Keys), d.Names.Bounce, d.Targets.Bounce
+	pos := len(d.Targets.Keys)
+	name := d.Names.Bounce
+	target := d.Targets.Bounce
 	if p == PurposeTracking {
-		pos, name, target = pos+1, d.Names.Tracking, d.Targets.Tracking
+		pos = pos + 1
+		name = d.Names.Tracking
+		target = d.Targets.Tracking
 	}
 	if target.Name != "" && pos < len(d.Observed) && d.Observed[pos].Status == StatusFound {
 		return name + "." + d.Name.Host(), true

@@ -62,7 +62,8 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 		}
 	}
 	f.mustApply(f.newDNSCheck(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
-	if d = f.domain(testID(1)); d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
+	d = f.domain(testID(1))
+	if d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
 		t.Errorf("state = %s, IsVerifiable() = %t; want verified, true and 3 slots", d.State, d.IsVerifiable())
 	}
 }
@@ -73,7 +74,8 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
-	first, second := f.domain(testID(1)).Names, f.domain(testID(2)).Names
+	first := f.domain(testID(1)).Names
+	second := f.domain(testID(2)).Names
 	for _, n := range first.relativeNames() {
 		if slices.Contains(second.relativeNames(), n) {
 			t.Errorf("both tenants use the name %s, want distinct names", n)
@@ -96,7 +98,8 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
 	f := newVerifyingFixture(t)
 	names := CustomerNames{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
-	attacker, victim := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta"), newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme")
+	attacker := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "zeta")
+	victim := newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme")
 	attacker.Names, victim.Names = names, names
 	f.mustApply(attacker)
 	f.mustApply(victim)
@@ -202,15 +205,20 @@ func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 		t.Errorf("domain = %+v, want verified, scoped to its own name, with the second slot unobserved", d)
 	}
 	thirdSlot := newAddDomain(testID(2), "send.customer2.test", zone.ModeCNAME, "acme")
-	thirdSlot.AlreadyInUse, thirdSlot.Active[0].Selector, thirdSlot.SigningScope = true, "k3", mustName("customer2.test")
+	thirdSlot.AlreadyInUse = true
+	thirdSlot.Active[0].Selector = "k3"
+	thirdSlot.SigningScope = mustName("customer2.test")
 	f.mustApply(thirdSlot)
 	if d := f.domain(testID(2)); !d.IsVerifiable() || d.SigningScope() != mustName("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
 		t.Errorf("domain = %+v, want verifiable, scoped to customer2.test, with the first slot unobserved", d)
 	}
 	invalid := newAddDomain(testID(3), "send.customer3.test", zone.ModeCNAME, "acme")
-	invalid.AlreadyInUse, invalid.SigningScope = true, mustName("customer2.test")
+	invalid.AlreadyInUse = true
+	invalid.SigningScope = mustName("customer2.test")
 	f.mustReject(invalid, apply.KindInvalid, "signs_up_to", "customer2.test")
-	invalid.SigningScope, invalid.Active, invalid.Standby = "", nil, nil
+	invalid.SigningScope = ""
+	invalid.Active = nil
+	invalid.Standby = nil
 	f.mustReject(invalid, apply.KindInvalid, "live", "key")
 	f.checkInvariants()
 }

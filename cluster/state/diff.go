@@ -24,7 +24,8 @@ type rrsetKey struct {
 }
 
 func (st State) sharedContent() sharedContent {
-	s, all := sharedContent{pools: map[string]string{}, records: map[rrsetKey]string{}}, strings.Builder{}
+	s := sharedContent{pools: map[string]string{}, records: map[rrsetKey]string{}}
+	all := strings.Builder{}
 	for p := range st.PlatformConfig().AllZones() {
 		for _, set := range p.Records {
 			s.records[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
@@ -88,7 +89,8 @@ type stateDiff struct {
 
 // addSharedChanges adds the domains that depend on a pool, platform zone or secondary that changed.
 func (c *stateDiff) addSharedChanges() {
-	all, pools := c.before.global != c.after.global, map[string]bool{}
+	all := c.before.global != c.after.global
+	pools := map[string]bool{}
 	for p := range c.prev.PlatformConfig().Pools() {
 		pools[p.ID] = c.before.pools[p.ID] != c.after.pools[p.ID]
 	}

@@ -33,7 +33,8 @@ func visibleBehavior(st State, d *Domain) string {
 // AffectedDomains must report every domain whose DNS answers or signing change, whichever command
 // is the cause. New commands are covered without being registered anywhere.
 func TestAffectedDomainsMissesNoChange(t *testing.T) {
-	changes, falsePositives := map[string]int{}, map[string]int{}
+	changes := map[string]int{}
+	falsePositives := map[string]int{}
 	property := func(t *rapid.T) {
 		r := newRandomRun(t)
 		for range batchesPerRun {

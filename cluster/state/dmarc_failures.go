@@ -43,7 +43,8 @@ func (r *receiverReport) forKey(key uint32) ReportedKey {
 // which to emit an event, or the zero Key. If messages are signed with two keys, it is enough that
 // one passes, because some receivers cannot verify Ed25519.
 func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (failing keys.Key) {
-	day, passes := startOfDay(reported.report.End), false
+	day := startOfDay(reported.report.End)
+	passes := false
 	if m.LastFailingDay < day-failureTTL {
 		m.FailingReceivers = 0
 	}
@@ -67,7 +68,9 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 			m.FailingReceivers &^= reported.bit
 		}
 		if m.FailingReceivers == 0 {
-			m.FailingKey, m.FailingSince, m.LastFailingDay = 0, 0, 0
+			m.FailingKey = 0
+			m.FailingSince = 0
+			m.LastFailingDay = 0
 		}
 		return keys.Key{}
 	}
@@ -75,7 +78,9 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, ring keys.Ring) (f
 		// If the failure predates this key, it was another key's.
 		m.FailingSince = day
 	}
-	m.FailingReceivers, m.FailingKey, m.LastFailingDay = m.FailingReceivers|reported.bit, failing.ID, max(m.LastFailingDay, day)
+	m.FailingReceivers = m.FailingReceivers | reported.bit
+	m.FailingKey = failing.ID
+	m.LastFailingDay = max(m.LastFailingDay, day)
 	if failing.ID <= m.LastFailedKey {
 		return keys.Key{}
 	}
@@ -157,7 +162,8 @@ func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Key
 	if k.ID == 0 {
 		return
 	}
-	counts, data := reported.forKey(k.ID), apply.NewEventData()
+	counts := reported.forKey(k.ID)
+	data := apply.NewEventData()
 	data.AddString("selector", d.Selector(k))
 	data.AddBool("new_key", d.DMARCTotals.beganWithKey(k))
 	data.AddString("receiver", sanitizeText(reported.report.Sender, maxReportSenderLen))

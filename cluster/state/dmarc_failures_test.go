@@ -16,7 +16,8 @@ import (
 func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed uint32) RecordDMARCReport {
 	before, _ := f.st.AuditLog().Head()
 	c := f.newDMARCReport(crc32.ChecksumIEEE(fmt.Append(nil, receiver, key, passed, f.now, before)), id, 0, 0)
-	c.Sender, c.Receiver = "dmarc@"+receiver, map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
+	c.Sender = "dmarc@" + receiver
+	c.Receiver = map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
 	c.Domains[0].Keys = []ReportedKey{{Key: key, Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
 	return c
 }
@@ -244,7 +245,10 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 90, 0))
 		f.mustApply(f.newReceiverReport(id, "large.test", 1, 0, 90))
 	}
-	if numOld, numNew, capped := f.st.CountFailingMail(false, 9), f.st.CountFailingMail(true, 1), f.st.CountFailingMail(false, 1); numOld != 2 || numNew != 1 || capped != 1 {
+	numOld := f.st.CountFailingMail(false, 9)
+	numNew := f.st.CountFailingMail(true, 1)
+	capped := f.st.CountFailingMail(false, 1)
+	if numOld != 2 || numNew != 1 || capped != 1 {
 		t.Errorf("CountFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1", numOld, capped, numNew)
 	}
 	f.checkInvariants()

@@ -133,7 +133,8 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 		return rejected(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
 	}
 	// If Receiver is 0, the shift count wraps to 255 and the bit is 0.
-	reported, result := receiverReport{report: &c, bit: 1 << (c.Receiver - 1)}, resultUnchanged
+	reported := receiverReport{report: &c, bit: 1 << (c.Receiver - 1)}
+	result := resultUnchanged
 	for i := range c.Domains {
 		old, ok := w.find(c.Domains[i].Domain)
 		if !ok || c.End < w.time-MaxReportAge {
@@ -195,7 +196,9 @@ func (s *KeyTotals) add(reportedItem ReportedKey, since int64) {
 // addFailures adds the messages that failed DMARC. Only the largest sources are kept.
 func (m *DMARCTotals) addFailures(reported *ReportedDomain, since, now int64) {
 	if m.FailedSince < now-failureCountPeriod {
-		m.Failed, m.FailedSince, m.Sources = 0, 0, nil
+		m.Failed = 0
+		m.FailedSince = 0
+		m.Sources = nil
 	}
 	if reported.Failed == 0 {
 		return
@@ -267,7 +270,8 @@ func saturatingAdd(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 // codeDMARCTotals encodes or decodes d.DMARCTotals.
 func (d *Domain) codeDMARCTotals(c *codec) {
 	m := &d.DMARCTotals
-	if c.day(&m.LastReportDay); m.LastReportDay == 0 {
+	c.day(&m.LastReportDay)
+	if m.LastReportDay == 0 {
 		return
 	}
 	totals := codeSliceLen(c, &m.Keys)
@@ -278,7 +282,8 @@ func (d *Domain) codeDMARCTotals(c *codec) {
 		c.uint32(&k.Passed)
 		c.uint32(&k.Failed)
 	}
-	if c.uint32(&m.Failed); m.Failed > 0 {
+	c.uint32(&m.Failed)
+	if m.Failed > 0 {
 		c.dayBefore(m.LastReportDay, &m.FailedSince)
 		sources := codeSliceLen(c, &m.Sources)
 		for i := range sources {
@@ -288,7 +293,8 @@ func (d *Domain) codeDMARCTotals(c *codec) {
 	}
 	c.uint32(&m.PassedReceivers)
 	c.uint32(&m.LastFailedKey)
-	if c.uint32(&m.FailingReceivers); m.FailingReceivers != 0 {
+	c.uint32(&m.FailingReceivers)
+	if m.FailingReceivers != 0 {
 		c.uint32(&m.FailingKey)
 		c.dayBefore(m.LastReportDay, &m.FailingSince)
 		c.dayBefore(m.LastReportDay, &m.LastFailingDay)
@@ -310,14 +316,16 @@ func (c *codec) dayBefore(until int64, v *int64) {
 	if *v != 0 {
 		n = uint32((until-*v)/secondsPerDay) + 1
 	}
-	if c.uint32(&n); c.decoding && n != 0 {
+	c.uint32(&n)
+	if c.decoding && n != 0 {
 		*v = until - int64(n-1)*secondsPerDay
 	}
 }
 
 func (c *codec) address(a *netip.Addr) {
 	text := string(a.AsSlice())
-	if c.string(&text); c.decoding {
+	c.string(&text)
+	if c.decoding {
 		*a, _ = netip.AddrFromSlice([]byte(text))
 	}
 }

@@ -43,7 +43,8 @@ func TestDMARCTotalsSaturate(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for n := range uint32(2) {
 		c := f.newDMARCReport(n, testID(1), math.MaxUint32, math.MaxUint32)
-		c.Domains[0].Failed, c.Domains[0].Sources = math.MaxUint32, []FailureSource{{netip.MustParseAddr("203.0.113.9"), math.MaxUint32}}
+		c.Domains[0].Failed = math.MaxUint32
+		c.Domains[0].Sources = []FailureSource{{netip.MustParseAddr("203.0.113.9"), math.MaxUint32}}
 		c.Domains[0].Keys[0].FailedElsewhere = math.MaxUint32
 		f.mustApply(c)
 	}
@@ -71,12 +72,14 @@ func TestDuplicateDMARCReportCountsOnce(t *testing.T) {
 	if n := len(totals.seenReports) / seenReportSize; n > MaxReportAge/secondsPerDay+2 {
 		t.Errorf("domain remembers %d reports, want at most %d", n, MaxReportAge/secondsPerDay+2)
 	}
-	if f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)); f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)).Changed {
+	f.mustApply(f.newDMARCReport(2, testID(1), 1, 0))
+	if f.mustApply(f.newDMARCReport(2, testID(1), 1, 0)).Changed {
 		t.Error("repeated report: Changed = true, want false")
 	}
 	f.advanceClock(9 * day)
 	c = f.newDMARCReport(1, testID(1), 1, 0)
-	if f.mustApply(c); len(f.domain(testID(1)).DMARCTotals.seenReports) != seenReportSize || f.mustApply(c).Changed {
+	f.mustApply(c)
+	if len(f.domain(testID(1)).DMARCTotals.seenReports) != seenReportSize || f.mustApply(c).Changed {
 		t.Error("after nine days without reports, want the domain to remember only the latest one")
 	}
 	for n := range uint32(maxSeenReports + 5) {
@@ -103,12 +106,15 @@ func TestTopFailureSourcesAreKept(t *testing.T) {
 	reportFailures(1, FailureSource{server(1), 5}, FailureSource{server(2), 7}, FailureSource{server(3), 1})
 	reportFailures(2, FailureSource{server(1), 5}, FailureSource{server(4), 2}, FailureSource{server(5), 3})
 	totals := f.domain(testID(1)).DMARCTotals
-	if got, want := fmt.Sprint(totals.Failed, totals.Sources), "23 [{203.0.113.1 10} {203.0.113.2 7} {203.0.113.5 3} {203.0.113.4 2}]"; got != want {
+	got := fmt.Sprint(totals.Failed, totals.Sources)
+	want := "23 [{203.0.113.1 10} {203.0.113.2 7} {203.0.113.5 3} {203.0.113.4 2}]"
+	if got != want {
 		t.Errorf("Failed and Sources = %s, want %s", got, want)
 	}
 	f.advanceClock(failureCountPeriod + secondsPerDay)
 	reportFailures(3, FailureSource{server(9), 1})
-	if totals = f.domain(testID(1)).DMARCTotals; totals.Failed != 1 || totals.FailedSince != startOfDay(f.now-day) || len(totals.Sources) != 1 {
+	totals = f.domain(testID(1)).DMARCTotals
+	if totals.Failed != 1 || totals.FailedSince != startOfDay(f.now-day) || len(totals.Sources) != 1 {
 		t.Errorf("DMARCTotals a month later = %+v, want only the new failure", totals)
 	}
 	f.checkInvariants()
@@ -139,14 +145,16 @@ func TestDMARCTotalsSize(t *testing.T) {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
 		c.Domains[0].Keys = append(c.Domains[0].Keys, ReportedKey{Key: 2, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
-			c.Domains[0].Failed, c.Domains[0].Sources = 7, []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
+			c.Domains[0].Failed = 7
+			c.Domains[0].Sources = []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
 		}
 		f.mustApply(c)
 		f.advanceClock(day / 2)
 	}
 	after, _ := f.st.tables().domains.Get(testID(1).key())
 	growth := len(after.meta) - len(before.meta)
-	if t.Logf("%d bytes", growth); growth > 90 {
+	t.Logf("%d bytes", growth)
+	if growth > 90 {
 		t.Errorf("totals take %d bytes per domain, want at most 90", growth)
 	}
 }

@@ -108,7 +108,8 @@ func TestTransferDomainValidation(t *testing.T) {
 func TestTransferDomainLeavesFormerTenantsRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{Domains: []ID{testID(1)}}, Emergency: true, Total: 1}))
-	if f.advanceRotation(); f.keyStage(testID(1), 2) != keys.Active {
+	f.advanceRotation()
+	if f.keyStage(testID(1), 2) != keys.Active {
 		t.Fatalf("stage of the next key = %s, want active", f.keyStage(testID(1), 2))
 	}
 	f.mustApply(TransferDomain{testID(1), "zeta"})
@@ -129,7 +130,8 @@ func TestTransferDomainRevokesImportedKeys(t *testing.T) {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 		f.mustApply(newImportKey(f, testID(1), "MINE", func(m *keys.Material) {
-			if m.PublicOnly = publicOnly; publicOnly {
+			m.PublicOnly = publicOnly
+			if publicOnly {
 				m.Sealed, m.ID = nil, 0
 			}
 		}))
@@ -137,7 +139,8 @@ func TestTransferDomainRevokesImportedKeys(t *testing.T) {
 		imported := 0
 		for _, k := range f.domain(testID(1)).Ring().Keys {
 			if k.Imported {
-				if imported++; k.Stage != keys.Revoked {
+				imported++
+				if k.Stage != keys.Revoked {
 					t.Errorf("stage of the imported key = %s, want revoked", k.Stage)
 				}
 			}

@@ -107,7 +107,9 @@ func (w *writer) emitForDomain(eventType string, d *Domain, data *apply.EventDat
 // audit log.
 func (w *writer) appendEvent(e *audit.Event) {
 	e.Index, e.Time = w.index, time.Unix(w.time, 0)
-	e.Actor, e.Source, e.Reason = sanitizeText(w.entry.Actor, maxActorLen), sanitizeText(w.entry.Source, maxSourceLen), w.Reason()
+	e.Actor = sanitizeText(w.entry.Actor, maxActorLen)
+	e.Source = sanitizeText(w.entry.Source, maxSourceLen)
+	e.Reason = w.Reason()
 	if w.entry.Undo != nil {
 		// Only the first event of a command includes the undo request.
 		prefix := bytes.TrimSuffix(e.Data, []byte("}"))

@@ -181,7 +181,11 @@ func (t *tables) markCompromised(r *BulkRotation, d *Domain, ring keys.Ring) key
 // replacing keys.
 func (w keyRules) markNextBatch(r *BulkRotation) {
 	rest := *r
-	rest.Cursor, rest.RollbackEnd, rest.RollingBack, rest.Started, rest.CanaryStages = r.MarkCursor, "", false, 0, nil
+	rest.Cursor = r.MarkCursor
+	rest.RollbackEnd = ""
+	rest.RollingBack = false
+	rest.Started = 0
+	rest.CanaryStages = nil
 	list, cursor, scanDone := w.nextRotationBatch(&rest)
 	for _, d := range list {
 		ring := d.Ring()

@@ -35,14 +35,17 @@ func (st State) FallbackFor(tenant string) (fb FallbackDomain, ok bool) {
 		return fb, false
 	}
 	account, found := t.accounts.Tenant(tenant)
-	if fb.Parent = t.ownerOf(t.settings().FallbackParent); !found || account.Suspended || fb.Parent == nil || fb.Parent.Tenant != t.settings().FallbackTenant || !st.CanSign(fb.Parent) {
+	fb.Parent = t.ownerOf(t.settings().FallbackParent)
+	if !found || account.Suspended || fb.Parent == nil || fb.Parent.Tenant != t.settings().FallbackTenant || !st.CanSign(fb.Parent) {
 		return fb, false
 	}
 	name, err := fb.Parent.Name.Child(tenant)
 	if err != nil {
 		return fb, false // the name is too long
 	}
-	if fb.Name, fb.Domain = name, t.existingFallback(tenant); fb.Domain == nil {
+	fb.Name = name
+	fb.Domain = t.existingFallback(tenant)
+	if fb.Domain == nil {
 		return fb, !t.isNameTaken(name, fb.Parent)
 	}
 	return fb, st.CanSign(fb.Domain)

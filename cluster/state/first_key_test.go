@@ -30,7 +30,8 @@ func (f *fixture) activeSelectorsAndVerifiedEvents(id ID) (active []string, even
 // No mail has been signed yet, so no resolver can have a stale key in its cache. The first key
 // signs immediately, and it must be one whose record receivers can find.
 func TestFirstActiveKeyHasObservedRecord(t *testing.T) {
-	alias, missing := ObservedRecord{Status: StatusFound, ProvesOwnership: true}, ObservedRecord{Status: StatusMissing}
+	alias := ObservedRecord{Status: StatusFound, ProvesOwnership: true}
+	missing := ObservedRecord{Status: StatusMissing}
 	for name, c := range map[string]struct {
 		records []ObservedRecord
 		want    string

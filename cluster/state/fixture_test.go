@@ -197,7 +197,8 @@ func (f *fixture) checkEventCount(c Command, r Result, next State) {
 	f.t.Helper()
 	before, _ := f.st.AuditLog().Head()
 	after, _ := next.AuditLog().Head()
-	emitsNoEvent, emitted := commands[c.Code()].emitsNoEvent, after-before
+	emitsNoEvent := commands[c.Code()].emitsNoEvent
+	emitted := after - before
 	if r.OriginalIndex != 0 {
 		r.Changed = false // the original command emitted the events
 	}

@@ -268,7 +268,8 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 		s.Tenants = []string{g.pick("tenant", "acme", "zeta", "nobody")}
 	}
 	if g.oneIn("cname", 4) {
-		s.TrackingAddresses, s.TrackingCNAME = nil, mustName("edge.example")
+		s.TrackingAddresses = nil
+		s.TrackingCNAME = mustName("edge.example")
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
@@ -313,7 +314,8 @@ func (g *commandGenerator) domainID(st State) ID {
 	skip := rapid.IntRange(0, st.DomainCount()-1).Draw(g.t, "domain")
 	var id ID
 	for d := range st.Domains(ID{}) {
-		if id = d.ID; skip == 0 {
+		id = d.ID
+		if skip == 0 {
 			break
 		}
 		skip--
@@ -337,7 +339,8 @@ func (g *commandGenerator) addDomain(st State) Command {
 	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
 		c.Names = g.customerNames(1)
 	}
-	if c.AlreadyInUse = g.oneIn("live", 8); c.AlreadyInUse && g.oneIn("signs above", 2) {
+	c.AlreadyInUse = g.oneIn("live", 8)
+	if c.AlreadyInUse && g.oneIn("signs above", 2) {
 		c.SigningScope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
 	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
@@ -352,7 +355,8 @@ func (g *commandGenerator) addDomain(st State) Command {
 		c.Standby = nil
 	}
 	if g.oneIn("imported", 5) {
-		c.Active[0].Imported, c.Active[0].Payload = true, "v=DKIM1; k=rsa; p="+g.pick("key", "SHARED1", "SHARED2")
+		c.Active[0].Imported = true
+		c.Active[0].Payload = "v=DKIM1; k=rsa; p=" + g.pick("key", "SHARED1", "SHARED2")
 	}
 	if g.oneIn("copied", 6) {
 		c.ExistingTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
@@ -393,7 +397,8 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 			r.Status = RecordStatus(rapid.IntRange(0, 3).Draw(g.t, "status"))
 		}
 		if r.Status == StatusFound && d.Mode == zone.ModeCNAME && g.oneIn("pasted", 4) {
-			r.TXTKeyID, r.TXTKeyChecksum = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key")), uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
+			r.TXTKeyID = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key"))
+			r.TXTKeyChecksum = uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
 		}
 		c.Records[i] = r
 	}
@@ -427,7 +432,9 @@ func (g *commandGenerator) vendorCommand(st State) Command {
 // dmarcReport draws a receiver's DMARC report.
 func (g *commandGenerator) dmarcReport(st State) Command {
 	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
-	c.Begin, c.Sender, c.Receiver = max(c.End-day, 0), "a@receiver.test", uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
+	c.Begin = max(c.End-day, 0)
+	c.Sender = "a@receiver.test"
+	c.Receiver = uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
 	count := func(label string) uint32 {
 		return rapid.SampledFrom([]uint32{0, 1, 300, math.MaxUint32}).Draw(g.t, label)
 	}
@@ -450,12 +457,14 @@ func (g *commandGenerator) dmarcReport(st State) Command {
 // customerNames draws the names of the records that a customer creates.
 func (g *commandGenerator) customerNames(algorithms int) (n CustomerNames) {
 	if g.oneIn("selectors", 2) {
-		prefix, slots := g.pick("selector", "acme", "s", "a.b", "-", "acme1"), rapid.IntRange(2, 4).Draw(g.t, "slots")
+		prefix := g.pick("selector", "acme", "s", "a.b", "-", "acme1")
+		slots := rapid.IntRange(2, 4).Draw(g.t, "slots")
 		for i := range slots * algorithms {
 			n.DKIM = append(n.DKIM, fmt.Sprint(prefix, i+1))
 		}
 	}
-	n.Bounce, n.Tracking = g.pick("bounce", "", "", "em77", "links", "_"), g.pick("click", "", "", "links", "go")
+	n.Bounce = g.pick("bounce", "", "", "em77", "links", "_")
+	n.Tracking = g.pick("click", "", "", "links", "go")
 	return n
 }
 
@@ -464,7 +473,8 @@ func (g *commandGenerator) keyMaterial(ring keys.Ring, a keys.Algorithm) keys.Ma
 	g.seq++
 	m := fakeMaterial(ring.NextID, "", fmt.Sprint("M", g.seq))
 	if a == keys.Ed25519 {
-		m.Algorithm, m.Payload = a, fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.seq)
+		m.Algorithm = a
+		m.Payload = fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.seq)
 	}
 	if ring.Mode == keys.UniqueSelectors {
 		m.Selector = fakeSelector(g.now, uint32(g.seq))
@@ -599,7 +609,9 @@ func (g *commandGenerator) importKey(st State) Command {
 	c.Material = fakeMaterial(placement.ID, placement.Selector, g.pick("key", "AAAA", "BBBB", "CCCC", "DDDD"))
 	c.Material.Imported = true
 	if publicOnly {
-		c.Material.PublicOnly, c.Material.Sealed, c.Material.ID = true, nil, 0
+		c.Material.PublicOnly = true
+		c.Material.Sealed = nil
+		c.Material.ID = 0
 	}
 	return c
 }
@@ -620,7 +632,8 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 	g.seq++
 	id := testID(1 << 40)
 	for r := range st.Rotations().All() {
-		if id = r.ID; g.oneIn("this", 3) {
+		id = r.ID
+		if g.oneIn("this", 3) {
 			break
 		}
 	}
@@ -643,7 +656,8 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 		c.Scope.Domains = []ID{g.domainID(st)}
 	}
 	if g.oneIn("canary", 3) {
-		c.CanaryStages, c.PauseDuration = []uint8{10, 50, 100}, int64(g.seq%3*day)
+		c.CanaryStages = []uint8{10, 50, 100}
+		c.PauseDuration = int64(g.seq % 3 * day)
 	}
 	return c
 }
@@ -652,7 +666,8 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 func (g *commandGenerator) dueTask(st State) Command {
 	tasks := st.Due(5, g.now)
 	for len(tasks) == 0 {
-		if g.now += 5 * day; g.now > startTime+3000*day || st.DomainCount() == 0 {
+		g.now += 5 * day
+		if g.now > startTime+3000*day || st.DomainCount() == 0 {
 			return Reschedule{}
 		}
 		tasks = st.Due(5, g.now)
@@ -688,7 +703,8 @@ func (g *commandGenerator) stepKey(st State, id ID, s keys.Step) StepKey {
 
 // nodeCommand draws a command that changes the cluster's membership.
 func (g *commandGenerator) nodeCommand() Command {
-	id, hash := g.pick("node", "node-1", "node-2", "Node 3"), [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
+	id := g.pick("node", "node-1", "node-2", "Node 3")
+	hash := [32]byte{byte(rapid.IntRange(0, 2).Draw(g.t, "hash"))}
 	switch rapid.IntRange(0, 4).Draw(g.t, "member") {
 	case 0:
 		return nodes.AdmitNode{ID: id, Hash: hash}

@@ -146,8 +146,10 @@ func TestStolenTokenRotation(t *testing.T) {
 	f.mustApply(newSetRecord(acme, "sub.send.acme.test", zone.TypeNS, "ns.other.test."))
 	f.mustApply(newSetRecord(moved, "20260101000000pm._domainkey.send.moved.test", zone.TypeTXT, "VENDOR"))
 	f.mustApply(newImportKey(f, acme, "EXTERNAL", markPublicOnly))
-	items["record"], items["NS"] = item{acme, "203.0.113.66"}, item{acme, "ns.other.test"}
-	items["vendor-key"], items["external"] = item{moved, "VENDOR"}, item{acme, "EXTERNAL"}
+	items["record"] = item{acme, "203.0.113.66"}
+	items["NS"] = item{acme, "ns.other.test"}
+	items["vendor-key"] = item{moved, "VENDOR"}
+	items["external"] = item{acme, "EXTERNAL"}
 
 	signer := func(tenant string, pools ...string) accounts.AccessToken {
 		return accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: tenant, Pools: pools}
@@ -232,7 +234,8 @@ func TestTransferRemovesRecords(t *testing.T) {
 // The former pool's key must stop signing, whatever happens after the change.
 func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	move := PatchDomain{ID: testID(1), Pool: new("bulk")}
-	remove, restore := DeleteDomain{ID: testID(1)}, RestoreDomain{ID: testID(1)}
+	remove := DeleteDomain{ID: testID(1)}
+	restore := RestoreDomain{ID: testID(1)}
 	rotate := func(to RotationTarget) Command { return RotateKeys{Domain: testID(1), To: to} }
 	for name, commands := range map[string][]Command{
 		"move":                  {move},
@@ -372,7 +375,9 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 // Once a zone belongs to another tenant, nothing that was verified through its records may remain
 // valid.
 func TestProofsEndWithTheZone(t *testing.T) {
-	parent, child, alias := testID(1), testID(2), testID(3)
+	parent := testID(1)
+	child := testID(2)
+	alias := testID(3)
 	for name, takeOver := range map[string]func(*fixture){
 		"delegated to another tenant": func(f *fixture) { f.verifyDomain(f.addDelegated(4, "send.customer.test", "zeta")) },
 		"imported for another tenant": func(f *fixture) {
@@ -409,7 +414,8 @@ func TestProofsEndWithTheZone(t *testing.T) {
 		if f.maySend("acme", "send.customer.test") {
 			t.Errorf("%s: the former tenant may still send through its CNAME domain", name)
 		}
-		if f.verifyDomain(alias); f.domain(alias).State != DomainVerified {
+		f.verifyDomain(alias)
+		if f.domain(alias).State != DomainVerified {
 			t.Errorf("%s: a later DNS check leaves the CNAME domain %s, want verified", name, f.domain(alias).State)
 		}
 	}
@@ -432,7 +438,8 @@ func TestStolenTokenKeepsNoProof(t *testing.T) {
 			f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeCNAME, "zeta"))
 			check := f.newDNSCheck(testID(2))
 			if !isCheckInFlight {
-				if f.mustApply(check); !f.maySend("zeta", "send.customer.test") {
+				f.mustApply(check)
+				if !f.maySend("zeta", "send.customer.test") {
 					t.Fatal("the thief's tenant cannot send before the rotation")
 				}
 			}

@@ -29,9 +29,12 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
 	addListedSecondary("face2", "203.0.113.2")
 	signing := newPutSecondary("face1", "203.0.113.1")
-	signing.ServesDelegated, signing.SignsZones = true, true
+	signing.ServesDelegated = true
+	signing.SignsZones = true
 	f.mustApply(signing)
-	signing.Name, signing.Addresses, signing.Secret = "face2", []netip.Addr{netip.MustParseAddr("203.0.113.2")}, nil
+	signing.Name = "face2"
+	signing.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.2")}
+	signing.Secret = nil
 	f.mustReject(signing, apply.KindConflict, "signs", "signs the zones already")
 	domainServers := f.domain(testID(1)).Servers
 	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
@@ -49,7 +52,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildIndex(), ""), s.Name, zone.TypeA)...)
 		}
 		slices.Sort(all)
-		if all = slices.Compact(all); !slices.Equal(all, wantAddrs) {
+		all = slices.Compact(all)
+		if !slices.Equal(all, wantAddrs) {
 			t.Errorf("%s: addresses of the domain's name servers = %q, want %q", when, all, wantAddrs)
 		}
 		checkTransferMatchesAnswers(t, f.st, f.st.BuildIndex())

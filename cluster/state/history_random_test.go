@@ -40,10 +40,13 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 	}
 	for _, path := range files {
 		t.Run(filepath.Base(path), func(t *testing.T) {
-			data, st, index := readGzipFile(t, path), Empty(), uint64(0)
+			data := readGzipFile(t, path)
+			st := Empty()
+			index := uint64(0)
 			for len(data) > 0 {
 				size := binary.BigEndian.Uint32(data)
-				if data = data[4:]; size == 0 {
+				data = data[4:]
+				if size == 0 {
 					// A zero length separates logs.
 					st, index = Empty(), 0
 					continue
@@ -54,7 +57,8 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 				}
 				index++
 				st, _, _ = st.Apply(index, entries)
-				if data = data[size:]; !bytes.Equal(data[:stateHashLen], stateHash(st)) {
+				data = data[size:]
+				if !bytes.Equal(data[:stateHashLen], stateHash(st)) {
 					t.Fatalf("state after entry %d differs from the release that wrote it; the behavior of one of these commands changed without a storage version: %s", index, commandNames(entries))
 				}
 				data = data[stateHashLen:]

@@ -91,7 +91,8 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 		if err != nil {
 			t.Fatalf("entry %d: %v", len(batches)+1, err)
 		}
-		batches, log = append(batches, entries), log[4+size:]
+		batches = append(batches, entries)
+		log = log[4+size:]
 	}
 	return batches
 }
@@ -244,7 +245,8 @@ func writeHistory(t *testing.T, path string) {
 	f.mustApply(f.newReceiverReport(testID(5), "large.test", active.ID, 0, 90))
 	f.applyBoundaryCases()
 	f.mustApply(ExpireDomain{testID(6)})
-	f.author.Idempotency, f.author.If = NewIdempotency("admin-1", "key-1", []byte("request")), Condition{Absent: true}
+	f.author.Idempotency = NewIdempotency("admin-1", "key-1", []byte("request"))
+	f.author.If = Condition{Absent: true}
 	f.mustApply(SetRecords{Domain: testID(1), Sets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})
 	for suffix, data := range map[string][]byte{".snapshot": mustSnapshot(t, f.st), ".log": log} {
 		if err := os.WriteFile(path+suffix, data, 0o644); err != nil {

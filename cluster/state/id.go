@@ -53,7 +53,8 @@ func (id *ID) UnmarshalBinary(b []byte) error {
 // Next returns the smallest ID that is greater than id. It wraps around to zero.
 func (id ID) Next() ID {
 	for i := len(id) - 1; i >= 0; i-- {
-		if id[i]++; id[i] != 0 {
+		id[i]++
+		if id[i] != 0 {
 			break
 		}
 	}

@@ -13,7 +13,8 @@ import (
 
 func TestIdempotentRequestAppliesOnce(t *testing.T) {
 	f := newFixture(t)
-	first, second := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "acme")
+	first := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
+	second := newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "acme")
 	f.author.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("body"))
 	original := f.mustApply(first)
 	firstIndex := f.index

@@ -129,7 +129,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s Sender) (bes
 // signingRank returns a sort key for choosing among signing domains. It prefers a verifiable key,
 // then the closest name, then the earliest verification.
 func signingRank(d *Domain, from zone.Name) []int64 {
-	unverifiable, distance := int64(1), int64(d.Name.NumLabels()-from.NumLabels())
+	unverifiable := int64(1)
+	distance := int64(d.Name.NumLabels() - from.NumLabels())
 	if d.IsVerifiable() {
 		unverifiable = 0
 	}
@@ -141,7 +142,8 @@ func signingRank(d *Domain, from zone.Name) []int64 {
 func checkDomainStates(t fataler, st State) {
 	t.Helper()
 	var states [DomainLost + 1]int
-	waiting, scopeKeys := make(map[ID]int64), make(map[string]bool)
+	waiting := make(map[ID]int64)
+	scopeKeys := make(map[string]bool)
 	zoneOwners := make(map[zone.Name]ID)
 	for d := range st.Domains(ID{}) {
 		states[d.State]++
@@ -225,7 +227,9 @@ func compareDerivedState(t fataler, st, other State) {
 // checkRotationCounts recomputes the counters of each bulk rotation from the domains.
 func checkRotationCounts(t fataler, st State) {
 	t.Helper()
-	waiting, refilling, needsRecord := map[uint32]uint32{}, map[uint32]uint32{}, map[uint32]uint32{}
+	waiting := map[uint32]uint32{}
+	refilling := map[uint32]uint32{}
+	needsRecord := map[uint32]uint32{}
 	for d := range st.Domains(ID{}) {
 		ring := d.Ring()
 		if waitsForCustomer(ring) {

@@ -300,7 +300,8 @@ func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 		if !found {
 			t.sealedCounts = slices.Insert(t.sealedCounts, i, sealedCount{version: v})
 		}
-		if t.sealedCounts[i].count += delta; t.sealedCounts[i].count == 0 {
+		t.sealedCounts[i].count += delta
+		if t.sealedCounts[i].count == 0 {
 			t.sealedCounts = slices.Delete(t.sealedCounts, i, i+1)
 		}
 	}

@@ -174,7 +174,10 @@ func TestPublicOnlyKeyInSlotSuspendsRotation(t *testing.T) {
 		t.Errorf("due tasks = %+v, want only the confirmation of the imported key", tasks)
 	}
 	second := newImportKey(f, testID(1), "MORE", nil)
-	second.Material.PublicOnly, second.Material.Sealed, second.Material.ID, second.Material.Selector = true, nil, 0, ""
+	second.Material.PublicOnly = true
+	second.Material.Sealed = nil
+	second.Material.ID = 0
+	second.Material.Selector = ""
 	f.mustReject(second, apply.KindInvalid, "key", "revoke one first")
 	// A manual rotation still works, because the domain has a standby key of its own.
 	f.mustApply(RotateKeys{Domain: testID(1), To: RotateToNext})
@@ -243,7 +246,8 @@ func TestManyDomainsOfOneTenantShareKey(t *testing.T) {
 	const domains = 2 * maxKeyHolders
 	for n := range uint64(domains) {
 		c := newAddDomain(testID(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, "acme")
-		c.Active[0].Payload, c.Active[0].Imported = "v=DKIM1; k=rsa; p=SHARED", true
+		c.Active[0].Payload = "v=DKIM1; k=rsa; p=SHARED"
+		c.Active[0].Imported = true
 		f.mustApply(c)
 	}
 	f.mustApply(newAddDomain(testID(1000), "send.other.test", zone.ModeDelegated, "zeta"))
@@ -265,7 +269,9 @@ func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	f := newFixture(t)
 	add := func(n uint64, tenant string) {
 		c := newAddDomain(testID(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
-		c.Active[0].Payload, c.Active[0].Imported, c.AlreadyInUse = payload, true, true
+		c.Active[0].Payload = payload
+		c.Active[0].Imported = true
+		c.AlreadyInUse = true
 		f.mustApply(c)
 	}
 	for n := range uint64(maxKeyHolders + 1) {

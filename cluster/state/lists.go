@@ -209,7 +209,8 @@ func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*
 			if !strings.HasPrefix(key, prefix) {
 				return false
 			}
-			if more = len(found) == limit || maxScanned == 0; more {
+			more = len(found) == limit || maxScanned == 0
+			if more {
 				return false
 			}
 			maxScanned--

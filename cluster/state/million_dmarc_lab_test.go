@@ -72,7 +72,8 @@ func typicalDMARCTotals(t *testing.T) DMARCTotals {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
 		c.Domains[0].Keys = append(c.Domains[0].Keys, ReportedKey{Key: 2, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
-			c.Domains[0].Failed, c.Domains[0].Sources = 7, []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
+			c.Domains[0].Failed = 7
+			c.Domains[0].Sources = []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
 		}
 		f.mustApply(c)
 		f.advanceClock(day / 2)

@@ -33,7 +33,8 @@ const (
 
 // realisticKeyMaterial returns key material that has the size of a real key but cannot sign.
 func realisticKeyMaterial(random *rand.ChaCha8, mode keys.SelectorMode, id uint32) keys.Material {
-	public, sealed := make([]byte, 294), make([]byte, 128+keys.SealedOverhead)
+	public := make([]byte, 294)
+	sealed := make([]byte, 128+keys.SealedOverhead)
 	_, _ = random.Read(public)
 	_, _ = random.Read(sealed)
 	binary.BigEndian.PutUint16(sealed, 1) // all keys use one KEK version, as in a real cluster
@@ -50,9 +51,11 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 	_, _ = random.Read(id[:])
 	c := AddDomain{ID: id, Tenant: fmt.Sprintf("tenant-%d", n%10_000), Pool: "default", Mode: zone.ModeCNAME}
 	registered := mustName(fmt.Sprintf("customer-%d.test", n))
-	c.Name, c.RegisteredDomain = registered, registered
+	c.Name = registered
+	c.RegisteredDomain = registered
 	if n >= millionCNAME {
-		c.Mode, c.Name = zone.ModeDelegated, mustName(fmt.Sprintf("send.customer-%d.test", n))
+		c.Mode = zone.ModeDelegated
+		c.Name = mustName(fmt.Sprintf("send.customer-%d.test", n))
 	}
 	mode := (&Domain{Mode: c.Mode}).keyRingMode()
 	c.Active = []keys.Material{realisticKeyMaterial(random, mode, 1)}
@@ -65,7 +68,8 @@ func newLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain
 	third := realisticKeyMaterial(random, mode, 3)
 	for i, s := range []keys.Step{{Kind: keys.StepConfirm, KeyID: 2}, {Kind: keys.StepActivate, KeyID: 2}, {Kind: keys.StepPublish}} {
 		var m *keys.Material
-		if s.Algorithm = keys.RSA2048; s.Kind == keys.StepPublish {
+		s.Algorithm = keys.RSA2048
+		if s.Kind == keys.StepPublish {
 			m = &third
 		}
 		if err == nil {
@@ -291,7 +295,8 @@ func logMemoryUse(t *testing.T, when string, freeOSMemory bool) {
 	runtime.GC()
 	sample := []metrics.Sample{{Name: "/cpu/classes/gc/total:cpu-seconds"}}
 	metrics.Read(sample)
-	before, start := sample[0].Value.Float64(), time.Now()
+	before := sample[0].Value.Float64()
+	start := time.Now()
 	runtime.GC()
 	wall := time.Since(start)
 	metrics.Read(sample)

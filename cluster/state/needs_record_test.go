@@ -207,7 +207,8 @@ func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	if d := f.domain(testID(2)); d.IsVerifiableAt(d.Ring(), f.now) {
 		t.Error("IsVerifiableAt = true right after an in-place replacement, want false")
 	}
-	if r = f.bulkRotation(); r.State != RotationRunning || r.Waiting != 0 || r.RemainingTXTKeys != 1 {
+	r = f.bulkRotation()
+	if r.State != RotationRunning || r.Waiting != 0 || r.RemainingTXTKeys != 1 {
 		t.Fatalf("rotation = %+v, want running with Waiting 0, RemainingTXTKeys 1", r)
 	}
 	d := f.domain(id)
@@ -219,7 +220,8 @@ func TestEmergencyWaitsForPastedKeyRemoval(t *testing.T) {
 	dnsCheck := f.newDNSCheck(id, StatusMissing)
 	dnsCheck.Records[1] = pastedRecord(2)
 	f.mustApply(dnsCheck)
-	if r = f.bulkRotation(); r.State != RotationDone || r.RemainingTXTKeys != 0 {
+	r = f.bulkRotation()
+	if r.State != RotationDone || r.RemainingTXTKeys != 0 {
 		t.Errorf("rotation after the record's removal = %+v, want done with RemainingTXTKeys 0", r)
 	}
 	f.checkInvariants()
@@ -284,7 +286,8 @@ func TestDueAtReflectsStateAfterCommand(t *testing.T) {
 	dnsCheck := f.newDNSCheck(id)
 	f.mustApply(dnsCheck)
 	f.advanceClock(hour)
-	dnsCheck.Records[0].Partial, dnsCheck.Records[2] = true, ObservedRecord{Status: StatusMissing}
+	dnsCheck.Records[0].Partial = true
+	dnsCheck.Records[2] = ObservedRecord{Status: StatusMissing}
 	f.mustApply(dnsCheck)
 	for range 100 {
 		f.advanceClock(day)

@@ -43,7 +43,10 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 		DMARC:  d.DMARC,
 	}
 	if d.Mode == zone.ModeDelegated {
-		p.Zone, p.Servers, p.Proven, p.Records = d.Name, d.Servers, d.VerifiedAt != 0, d.Records
+		p.Zone = d.Name
+		p.Servers = d.Servers
+		p.Proven = d.VerifiedAt != 0
+		p.Records = d.Records
 		if d.DMARC != "" {
 			p.Targets.DMARC = d.dmarcTarget()
 		}
@@ -141,6 +144,7 @@ func (st State) Policy(d *Domain) keys.Policy { return st.tables().policy(d) }
 func (t *tables) policy(d *Domain) keys.Policy {
 	pool, _ := t.platformConfig.Pool(d.Pool)
 	p := pool.Policy
-	p.Algorithms, p.StorageVersion = d.Algorithms, t.storageVersion()
+	p.Algorithms = d.Algorithms
+	p.StorageVersion = t.storageVersion()
 	return p
 }

@@ -277,7 +277,8 @@ func (r *randomRun) publish() {
 	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
 		r.t.Fatal("applying entries with a shared Applier and one at a time produced different states")
 	}
-	if delta.checkRequested = false; fmt.Sprint(delta) != fmt.Sprint(r.delta) {
+	delta.checkRequested = false
+	if fmt.Sprint(delta) != fmt.Sprint(r.delta) {
 		r.t.Fatalf("delta with a shared Applier = %v, want %v", delta, r.delta)
 	}
 	e := r.dnsIndex.Edit()

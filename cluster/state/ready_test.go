@@ -14,7 +14,9 @@ import (
 func TestVerifiedEventEmittedOncePerTransition(t *testing.T) {
 	totalEvents := 0
 	rapid.Check(t, func(t *rapid.T) {
-		st, g, index := Empty(), commandGenerator{t: t, now: startTime}, uint64(0)
+		st := Empty()
+		g := commandGenerator{t: t, now: startTime}
+		index := uint64(0)
 		apply := func(e Entry) {
 			before := st
 			index++

@@ -59,7 +59,8 @@ func BenchmarkReplica(b *testing.B) {
 				data := encodeBatch(c.newCommand, c.from+n)
 				b.StartTimer()
 				applyAsReplica(b, &st, index, data)
-				if n += batchSize; n >= domains {
+				n += batchSize
+				if n >= domains {
 					n, st = 0, f.st
 				}
 			}

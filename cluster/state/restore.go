@@ -73,7 +73,9 @@ func (w *writer) carryOver(since, live *tables, at int64) {
 	}
 	w.raiseDelegatedSerials(since, live)
 	w.addTombstonesOf(since, live)
-	if backupID, liveID := w.settings().ClusterID, live.settings().ClusterID; liveID != "" {
+	backupID := w.settings().ClusterID
+	liveID := live.settings().ClusterID
+	if liveID != "" {
 		w.accounts.CarryOverTokens(&live.accounts, backupID == liveID)
 	}
 	sameCluster := w.settings().ClusterID == live.settings().ClusterID

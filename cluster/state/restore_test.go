@@ -55,7 +55,8 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		}
 		atStart := applyBatches()
 		current := applyBatches()
-		next, instant := mustRestore(t, backup, atStart, current), mustRestore(t, backup, current, current)
+		next := mustRestore(t, backup, atStart, current)
+		instant := mustRestore(t, backup, current, current)
 		checkRestoreSupersedes(t, next, current)
 		for d := range instant.Domains(ID{}) {
 			got, ok := next.Domain(d.ID)
@@ -74,7 +75,8 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 // it keeps the tombstones and signer cache TTLs of current.
 func checkRestoreSupersedes(t fataler, next, current State) {
 	t.Helper()
-	restoredTables, currentTables := next.tables(), current.tables()
+	restoredTables := next.tables()
+	currentTables := current.tables()
 	for d := range current.Domains(ID{}) {
 		for _, restored := range restoredTables.domainsNamed(d.Name) {
 			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.zoneSerial(restored)-currentTables.zoneSerial(d)) <= 0 {
@@ -136,7 +138,8 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	f := newFixture(t)
 	bound := func(n uint64, domain, label string) AddDomain {
 		c := newAddDomain(testID(n), domain, zone.ModeCNAME, "acme")
-		c.Name, c.RegisteredDomain = mustName(domain), mustName(domain)
+		c.Name = mustName(domain)
+		c.RegisteredDomain = mustName(domain)
 		c.BoundTargets = BoundTargets{Bounce: mustName(label + ".p-dns.test")}
 		return c
 	}
@@ -278,7 +281,8 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 			f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 		}
 		current := f.st.NextEpoch(f.now)
-		currentTables, next := current.tables(), mustRestore(t, backup, atStart, current)
+		currentTables := current.tables()
+		next := mustRestore(t, backup, atStart, current)
 		restoredTables := next.tables()
 		d, _ := next.Domain(delegated)
 		before, _ := f.st.Domain(delegated)

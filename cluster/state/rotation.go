@@ -168,7 +168,8 @@ func (w *writer) recordPoolChange(d *Domain) {
 		}
 		return true
 	})
-	d.FormerPoolRotations, d.PoolChangedAt = numbers, w.time
+	d.FormerPoolRotations = numbers
+	d.PoolChangedAt = w.time
 	d.addFormerPool(d.Pool, w.time)
 }
 

@@ -167,7 +167,8 @@ func (w *writer) extendExposure(d *Domain, k *keys.Key, until int64) {
 // updateNeedsRecordCount updates [BulkRotation.NeedsRecord] after a ring changes from oldRing to
 // ring.
 func (w *writer) updateNeedsRecordCount(oldRing, ring keys.Ring) {
-	before, after := waitsForCustomer(oldRing), waitsForCustomer(ring)
+	before := waitsForCustomer(oldRing)
+	after := waitsForCustomer(ring)
 	if before == after && oldRing.BulkRotation == ring.BulkRotation {
 		return
 	}
@@ -206,7 +207,8 @@ func (w *writer) updatePastedCounts(old, d *Domain, oldRing, ring keys.Ring) {
 // adjustPastedCounts is like updatePastedCounts, but only updates the counters. It returns the
 // numbers of the affected rotations.
 func (w *writer) adjustPastedCounts(old, d *Domain, oldRing, ring keys.Ring) (changed []uint32) {
-	before, after := oldRing.RevokedTXTKeys(), ring.RevokedTXTKeys()
+	before := oldRing.RevokedTXTKeys()
+	after := ring.RevokedTXTKeys()
 	if old.Tenant == d.Tenant && slices.Equal(before, after) {
 		return nil
 	}

@@ -25,12 +25,14 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 	}
 	f.runDueBatch() // publishes new keys
 	f.runDueBatch() // confirms them
-	if r = f.bulkRotation(); r.Waiting != 6 {
+	r = f.bulkRotation()
+	if r.Waiting != 6 {
 		t.Fatalf("rotation after confirmation = %+v, want Waiting 6", r)
 	}
 	f.advanceClock(keys.UniquePublishInterval + 1)
 	f.runDueBatch()
-	if r = f.bulkRotation(); r.Switched != 3 {
+	r = f.bulkRotation()
+	if r.Switched != 3 {
 		// Only the domains with unique selectors are ready.
 		t.Fatalf("rotation after the publish interval = %+v, want Switched 3", r)
 	}
@@ -38,7 +40,8 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 	f.refillStandbyKeys()
 	f.advanceClock(3 * 3600)
 	f.refillStandbyKeys()
-	if r = f.bulkRotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
+	r = f.bulkRotation()
+	if r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
 		t.Errorf("rotation = %+v, want done with Switched 6, Refilled 6", r)
 	}
 	f.mustReject(ControlRotation{testID(99), VerbRollback}, apply.KindConflict, "id", "leaked store")
@@ -48,7 +51,8 @@ func TestStoreLeakReplacesActiveAndStandbyKeys(t *testing.T) {
 // fakeEd25519Material is like fakeMaterial for an Ed25519 key.
 func fakeEd25519Material(id uint32, selector string) keys.Material {
 	m := fakeMaterial(id, selector, fmt.Sprintf("E%d", id))
-	m.Algorithm, m.Payload = keys.Ed25519, fmt.Sprintf("v=DKIM1; k=ed25519; p=E%d", id)
+	m.Algorithm = keys.Ed25519
+	m.Payload = fmt.Sprintf("v=DKIM1; k=ed25519; p=E%d", id)
 	return m
 }
 
@@ -79,7 +83,8 @@ func TestSingleAlgorithmEmergencyIndependentOfBulkRotation(t *testing.T) {
 	if r := f.advanceRotation(); r.Waiting != 1 || f.keyStage(testID(1), 3) != keys.Active {
 		t.Fatalf("rotation = %+v, want Waiting 1 and the Ed25519 key switched", r)
 	}
-	publish, m := step(keys.StepPublish, 0), fakeEd25519Material(4, "2601-eeeeee")
+	publish := step(keys.StepPublish, 0)
+	m := fakeEd25519Material(4, "2601-eeeeee")
 	publish.Material = &m
 	f.mustApply(publish)
 	f.mustApply(step(keys.StepConfirm, 4))
@@ -140,7 +145,8 @@ func TestPendingEmergencyIsNotDowngraded(t *testing.T) {
 		f := newFixture(t)
 		f.mustApply(newAddDomain(testID(1), "one.customer.test", zone.ModeCNAME, "acme")) // its standby key is unconfirmed
 		f.mustApply(RotateKeys{Domain: testID(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
-		spec.Scope, spec.Total = RotationScope{All: true}, 1
+		spec.Scope = RotationScope{All: true}
+		spec.Total = 1
 		f.mustApply(newStartRotation(spec))
 		if r := f.advanceRotation(); r.Skipped != 1 || r.Waiting != 0 {
 			t.Errorf("%s: rotation = %+v, want Skipped 1, Waiting 0", name, r)

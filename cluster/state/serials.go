@@ -125,7 +125,8 @@ func (w *writer) jumpSerials(live *tables, at int64) {
 		}
 		return serial + serialJumpMargin
 	})
-	serial, liveSerial := w.platformConfig.CatalogSerial(), live.platformConfig.CatalogSerial()
+	serial := w.platformConfig.CatalogSerial()
+	liveSerial := live.platformConfig.CatalogSerial()
 	if serial == 0 && liveSerial == 0 {
 		return // no secondary transfers delegated zones
 	}

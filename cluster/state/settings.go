@@ -73,10 +73,12 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	var r *apply.Rejection
-	if s.FallbackTenant, r = w.checkFallbackParent(s.FallbackParent); r != nil {
+	s.FallbackTenant, r = w.checkFallbackParent(s.FallbackParent)
+	if r != nil {
 		return rejected(r)
 	}
-	if s.Settings = s.Settings.WithDerivedPolicy(old.Settings); s == old {
+	s.Settings = s.Settings.WithDerivedPolicy(old.Settings)
+	if s == old {
 		return resultUnchanged
 	}
 	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {

@@ -178,7 +178,8 @@ func (st State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, reason
 			return nil, UnsignedSuspended
 		}
 	}
-	if best = st.BestSigningDomain(from, s); best != nil {
+	best = st.BestSigningDomain(from, s)
+	if best != nil {
 		return best, UnsignedNoDomain
 	}
 	for n := from; n != zone.Root; n = n.Parent() {
@@ -302,7 +303,8 @@ func (st State) OverlapsOtherTenant(d *Domain) bool {
 	if anyOtherTenant(t.indexes[bySigningScope].lookupN(top, maxSigningCandidates)) {
 		return true
 	}
-	from, prefix := top.SortKey()+subtreeSep, top.SortKey()
+	from := top.SortKey() + subtreeSep
+	prefix := top.SortKey()
 	for range maxSigningCandidates {
 		below := t.indexes[byOwnedZone].firstFrom(from, prefix)
 		if len(below) == 0 || anyOtherTenant(below) {

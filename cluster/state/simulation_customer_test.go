@@ -158,7 +158,9 @@ func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
 	case valueCorrect:
 		s.Status, s.ProvesOwnership = StatusFound, true
 	case valuePartial:
-		s.Status, s.ProvesOwnership, s.Partial = StatusFound, true, true
+		s.Status = StatusFound
+		s.ProvesOwnership = true
+		s.Partial = true
 	case valueAbsent:
 		s.Status = StatusMissing
 	case "pasted":
@@ -167,10 +169,15 @@ func classifyValue(d *Domain, i int, value recordValue) ObservedRecord {
 			sum = sum*31 + uint32(c)
 		}
 		if k, ok := d.Ring().KeyBySelector(d.slotLabelAt(i)); ok && k.Payload == value.pastedKey {
-			s.Status, s.ProvesOwnership, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, true, k.ID, sum
+			s.Status = StatusFound
+			s.ProvesOwnership = true
+			s.TXTKeyID = k.ID
+			s.TXTKeyChecksum = sum
 		} else if stored := d.observationAt(i); stored.TXTKeyID != 0 && stored.TXTKeyChecksum == sum {
 			// The key has left the ring, but the customer's record still has it.
-			s.Status, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, stored.TXTKeyID, sum
+			s.Status = StatusFound
+			s.TXTKeyID = stored.TXTKeyID
+			s.TXTKeyChecksum = sum
 		}
 	}
 	return s

@@ -92,7 +92,8 @@ func (sim *simulation) initSecondaries() {
 
 // clearCache empties the resolver cache behind s.
 func (s *simSecondary) clearCache() {
-	s.cache, s.cacheSources = map[zone.Name]*cacheEntry{}, map[ID]cacheSource{}
+	s.cache = map[zone.Name]*cacheEntry{}
+	s.cacheSources = map[ID]cacheSource{}
 }
 
 // allServers returns the nodes and secondaries that resolvers may query.
@@ -153,7 +154,9 @@ func (s *simSecondary) stop(now int64) {
 // startEmpty starts the secondary without zone data, so that it answers only after a fresh zone
 // transfer.
 func (s *simSecondary) startEmpty(sim *simulation) {
-	s.up, s.stalled, s.applied = true, false, sim.leader.applied
+	s.up = true
+	s.stalled = false
+	s.applied = sim.leader.applied
 	staleAnswers := make(map[zone.Name][]staleAnswer) // cached before it stopped
 	for name, r := range s.cache {
 		staleAnswers[name] = r.stale
@@ -224,7 +227,9 @@ func (sim *simulation) manageSecondaries() {
 	}
 	for _, s := range sim.secondaries {
 		if s.leader != sim.leader {
-			s.leader, s.requiredIndex, s.unlistedSince = sim.leader, 0, 0
+			s.leader = sim.leader
+			s.requiredIndex = 0
+			s.unlistedSince = 0
 		}
 		config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
 		switch {

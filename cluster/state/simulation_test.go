@@ -170,7 +170,8 @@ func newInitialSimState(t *testing.T) State {
 
 func newSimulation(t *rapid.T, initial State) *simulation {
 	sim := &simulation{t: t, now: startTime, forcedRevocations: map[domainKeyID]bool{}, keyNames: map[ID][]zone.Name{}, customerRecords: map[ID][]*customerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
-	sim.log, sim.base = []State{initial}, initial.Index()
+	sim.log = []State{initial}
+	sim.base = initial.Index()
 	for d := range initial.Domains(ID{}) {
 		if d.State == DomainPending {
 			sim.nsecTTLs[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxAggressiveNSECTTL}).Draw(t, "signed with NSEC")
@@ -199,7 +200,8 @@ func (sim *simulation) addNode() {
 	sim.lastNodeID++
 	n := &simNode{id: sim.lastNodeID, up: true, cache: map[zone.Name]*cacheEntry{}, cacheSources: map[ID]cacheSource{}, lastDeliveryAt: map[domainKeyID]int64{}}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
-	n.applied, n.synced = sim.latestState().Index(), sim.latestState().Index()
+	n.applied = sim.latestState().Index()
+	n.synced = sim.latestState().Index()
 	sim.nodes = append(sim.nodes, n)
 	// The node has never answered before, so its cache has no stale answers.
 	for d := range sim.latestState().Domains(ID{}) {
@@ -408,7 +410,8 @@ func (sim *simulation) replicate() {
 // proposalTime returns the timestamp for the leader's next proposal, and whether the leader's clock
 // is trusted. It mirrors the clock logic of package cluster.
 func (sim *simulation) proposalTime() (at int64, trusted bool) {
-	stateTime, leaderTime := sim.latestState().Time(), sim.now+sim.leader.clockOffset
+	stateTime := sim.latestState().Time()
+	leaderTime := sim.now + sim.leader.clockOffset
 	agree := 0
 	for _, n := range sim.nodes {
 		if skew := n.clockOffset - sim.leader.clockOffset; sim.canReach(sim.leader, n) && skew <= keys.ClockMargin/2 && skew >= -keys.ClockMargin/2 {
@@ -457,7 +460,8 @@ func (sim *simulation) runKeySteps() {
 	}
 	propagated := sim.propagationCheck()
 	for _, task := range sim.latestState().Due(64, at) {
-		if d, _ := sim.latestState().Domain(task.Domain); task.Expire {
+		d, _ := sim.latestState().Domain(task.Domain)
+		if task.Expire {
 			if d.State != DomainPending {
 				sim.t.Fatalf("domain %s is due to expire, but is not pending", task.Domain)
 			}

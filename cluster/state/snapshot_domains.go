@@ -189,7 +189,8 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	if err := d.decode(r.meta, c.tables); err != nil {
 		return r, err
 	}
-	if c.meta = d.appendTo(c.meta[:0]); !d.isValid() || string(c.meta) != r.meta {
+	c.meta = d.appendTo(c.meta[:0])
+	if !d.isValid() || string(c.meta) != r.meta {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
 	if err := c.inspector.Check(r.answers); err != nil {
@@ -242,7 +243,8 @@ func (c *domainDecoder) decodeRing(d *Domain) (keys.Ring, error) {
 		payload = func(string) string { return "not looked for" }
 	}
 	ring, err := c.ringBuf.DecodeReusing(d.Answers.Attachment(), payload)
-	if c.ringBuf = ring; err != nil {
+	c.ringBuf = ring
+	if err != nil {
 		return ring, err
 	}
 	if ring.Mode != d.keyRingMode() {
@@ -325,7 +327,8 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	for i, n := range other.groups {
 		b.groups[i] += n
 	}
-	b.numKeys, b.checksum = b.numKeys+other.numKeys, b.checksum+other.checksum
+	b.numKeys = b.numKeys + other.numKeys
+	b.checksum = b.checksum + other.checksum
 	addCounts(b.sealed, other.sealed)
 	addCounts(b.servers, other.servers)
 	addCounts(b.pools, other.pools)

@@ -27,7 +27,8 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if len(item) < shardNumberSize+keyEntrySize || (len(item)-shardNumberSize)%keyEntrySize != 0 {
 		return apply.ErrCorrupt
 	}
-	number, shard := binary.BigEndian.Uint32([]byte(item)), item[shardNumberSize:]
+	number := binary.BigEndian.Uint32([]byte(item))
+	shard := item[shardNumberSize:]
 	if number >= cow.ArraySize {
 		return apply.ErrCorrupt
 	}

@@ -72,7 +72,8 @@ func (r *snapshotReader) readTables() (*tables, error) {
 	}
 	indexing := w.startIndexing(indexes)
 	err = r.readTrailingSections(w, next)
-	if indexing.Wait(); err != nil {
+	indexing.Wait()
+	if err != nil {
 		return nil, err
 	}
 	w.applyCounts(indexes)
@@ -222,10 +223,17 @@ func (w *writer) loadItem(section byte, item string) error {
 	switch section {
 	case sectionCore:
 		return decodeObject(item, func(core snapshotCore) bool {
-			w.index, w.time, w.epoch, w.version, w.versionPinned = core.Index, core.Time, core.Epoch, core.StorageVersion, core.VersionPinned
+			w.index = core.Index
+			w.time = core.Time
+			w.epoch = core.Epoch
+			w.version = core.StorageVersion
+			w.versionPinned = core.VersionPinned
 			w.deletedExposure = core.DeletedExposure
 			w.storeOwnSettings(core.Settings)
-			w.kekVersion, w.loadedChain, w.rotations.last, w.rescheduleScans = core.KEK, core.Audit, core.RotationNumber, core.Sweeps
+			w.kekVersion = core.KEK
+			w.loadedChain = core.Audit
+			w.rotations.last = core.RotationNumber
+			w.rescheduleScans = core.Sweeps
 			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig) && w.loadVendors(core.Vendors, core.VendorNumber)
 		})
 	case sectionZones:

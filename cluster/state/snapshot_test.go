@@ -35,13 +35,15 @@ func newVariedFixture(t testing.TB) *fixture {
 func variedCommands() []Command {
 	apex := mustName("p-dns.test")
 	long := testPoolSpec()
-	long.DMARC, long.Labels = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.example", map[string]string{"b": "2", "a": "1"}
+	long.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.example"
+	long.Labels = map[string]string{"b": "2", "a": "1"}
 	for i := range 60 {
 		long.SPF = append(long.SPF, fmt.Sprintf("ip4:198.51.%d.0/24", 100+i))
 	}
 	bound := newAddDomain(testID(3), "bound.test", zone.ModeCNAME, "acme")
 	bound.BoundTargets = BoundTargets{Bounce: mustName("rp.old.p-dns.test")}
-	bound.DMARC, bound.Labels = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test", map[string]string{"z": "1", "y": "2"}
+	bound.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test"
+	bound.Labels = map[string]string{"z": "1", "y": "2"}
 	removed := newAddDomain(testID(4), "gone.test", zone.ModeCNAME, "acme")
 	removed.BoundTargets = BoundTargets{Tracking: mustName("ct.old.p-dns.test")}
 	imported := newAddDomain(testID(5), "send.brought.test", zone.ModeDelegated, "zeta")
@@ -275,10 +277,12 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 func TestUnknownPriorityMakesDomainInvalid(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	d := f.domain(id)
-	if d.Priority = numPriorities - 1; !d.isValid() {
+	d.Priority = numPriorities - 1
+	if !d.isValid() {
 		t.Error("isValid() = false with the last priority, want true")
 	}
-	if d.Priority = numPriorities; d.isValid() {
+	d.Priority = numPriorities
+	if d.isValid() {
 		t.Error("isValid() = true with an unknown priority, want false")
 	}
 }

@@ -84,7 +84,8 @@ func (d *Domain) codeFields(c *codec) {
 	}
 	c.byte((*byte)(&d.Priority))
 	c.time(&d.SelectorCacheExpiry)
-	if c.time(&d.PoolChangedAt); d.PoolChangedAt != 0 {
+	c.time(&d.PoolChangedAt)
+	if d.PoolChangedAt != 0 {
 		rotations := codeSliceLen(c, &d.FormerPoolRotations)
 		for i := range rotations {
 			c.uint32(&rotations[i])
@@ -115,7 +116,8 @@ func (d *Domain) codeFields(c *codec) {
 // without the rest.
 func (d *Domain) codeHead(c *codec) {
 	c.version = d.formatVersion()
-	if c.byte(&c.version); (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
+	c.byte(&c.version)
+	if (c.version == 0 || c.version > domainFormatVersion) && c.err == nil {
 		c.err = otherReleaseError("unsupported format version %d, want at most %d", c.version, domainFormatVersion)
 		c.in = ""
 		return
@@ -127,7 +129,8 @@ func (d *Domain) codeHead(c *codec) {
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
 		size := uint32(len(*suffix))
-		if c.uint32(&size); int(size) > len(d.Name) {
+		c.uint32(&size)
+		if int(size) > len(d.Name) {
 			c.fail()
 			return
 		}
@@ -158,7 +161,8 @@ func (d *Domain) codeNames(c *codec) {
 	for i := range servers {
 		s := &servers[i]
 		c.uint32(&s.Platform)
-		if c.string(&s.Server); c.decoding {
+		c.string(&s.Server)
+		if c.decoding {
 			s.Name = c.generatedName(s.Platform, s.Server)
 		}
 	}
@@ -213,7 +217,8 @@ func (d *Domain) codeObserved(c *codec) {
 	c.byte(&d.ZoneLabels)
 	c.time(&d.UnreachableSince)
 	n := byte(len(d.Observed))
-	if c.byte(&n); c.decoding && n > 0 && int(n) <= len(c.in) {
+	c.byte(&n)
+	if c.decoding && n > 0 && int(n) <= len(c.in) {
 		// A corrupt count is detected when the whole domain is validated.
 		d.Observed = make([]ObservedRecord, n)
 	}
@@ -221,9 +226,14 @@ func (d *Domain) codeObserved(c *codec) {
 	for i := range d.Observed {
 		s := &d.Observed[i]
 		flags := s.flags(prev)
-		if c.byte(&flags); c.decoding {
-			s.Status, s.ProvesOwnership, s.Partial = RecordStatus(flags&observedStatusMask), flags&observedProves != 0, flags&observedPartial != 0
-			s.Since, s.CacheExpiry, s.CacheTTL = prev.Since, prev.CacheExpiry, prev.CacheTTL
+		c.byte(&flags)
+		if c.decoding {
+			s.Status = RecordStatus(flags & observedStatusMask)
+			s.ProvesOwnership = flags&observedProves != 0
+			s.Partial = flags&observedPartial != 0
+			s.Since = prev.Since
+			s.CacheExpiry = prev.CacheExpiry
+			s.CacheTTL = prev.CacheTTL
 		}
 		if flags&observedSameTimes == 0 {
 			c.time(&s.Since)
@@ -273,7 +283,8 @@ func (c *codec) target(t *zone.Target, labels ...string) {
 	default:
 		format = targetBound
 	}
-	if c.byte(&format); format == targetNone {
+	c.byte(&format)
+	if format == targetNone {
 		return
 	}
 	c.uint32(&t.Platform)

@@ -78,7 +78,8 @@ func (t *tables) fork() *tables {
 	n.publicKeys = t.publicKeys.fork(o)
 	n.tombstones = t.tombstones.Fork(o)
 	n.nameTombstones = t.nameTombstones.Fork(o)
-	n.accounts, n.platformConfig = t.accounts.Fork(o), t.platformConfig.Fork(o)
+	n.accounts = t.accounts.Fork(o)
+	n.platformConfig = t.platformConfig.Fork(o)
 	n.rotations = t.rotations.fork(o)
 	n.audit = t.audit.Fork(o)
 	n.results = t.results.fork(o)
@@ -106,7 +107,8 @@ func (t *tables) decodeDomain(r storedDomain) *Domain {
 	if err := d.decode(r.meta, t); err != nil {
 		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
-	d.Answers, d.unresolvableZones = r.answers, t.platformConfig.UnresolvableZones()
+	d.Answers = r.answers
+	d.unresolvableZones = t.platformConfig.UnresolvableZones()
 	d.poolWildcard = t.poolNeedsWildcard(d.Pool)
 	return d
 }

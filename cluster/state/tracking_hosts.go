@@ -52,7 +52,8 @@ func (st State) CertificateAllowedAt(d *Domain) int64 {
 	}
 	// Domains that are scheduled for deletion count too, because they have had their certificates.
 	var times []int64
-	prefix, remaining := registered.SortKey(), maxTrackingHostScan
+	prefix := registered.SortKey()
+	remaining := maxTrackingHostScan
 	t.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false

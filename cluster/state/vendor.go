@@ -238,17 +238,20 @@ func (w domainRules) recordVendorStatus(c RecordVendorStatus) Result {
 	}
 	next := *v
 	next.Token = cmp.Or(c.Token, v.Token)
-	if next.UnlimitedKeysUntil = max(v.UnlimitedKeysUntil, c.UnlimitedKeysUntil); c.UnlimitedKeysUntil == 0 {
+	next.UnlimitedKeysUntil = max(v.UnlimitedKeysUntil, c.UnlimitedKeysUntil)
+	if c.UnlimitedKeysUntil == 0 {
 		next.ReportedAt = w.time
 	}
 	if c.Queue != nil {
 		next.Queue, next.BusySince = VendorQueue{}, 0
 		if c.Queue.Domains > 0 {
-			next.Queue, next.BusySince = *c.Queue, cmp.Or(v.BusySince, w.time)
+			next.Queue = *c.Queue
+			next.BusySince = cmp.Or(v.BusySince, w.time)
 		}
 	}
 	if c.Account != nil {
-		if next.Account = *c.Account; next.Account.Problem != v.Account.Problem || !known {
+		next.Account = *c.Account
+		if next.Account.Problem != v.Account.Problem || !known {
 			next.AccountSince = w.time
 		}
 	}
@@ -276,7 +279,9 @@ func (w *writer) emitVendorChanged(v *Vendor) {
 // setVendorStatus stores the status of a domain at one vendor. It emits an event unless only the
 // keys changed.
 func (w *writer) setVendorStatus(old *Domain, vendor uint32, reported VendorReport) {
-	d, prev, next := *old, VendorStatus{}, VendorStatus{vendor, w.time, reported}
+	d := *old
+	prev := VendorStatus{}
+	next := VendorStatus{vendor, w.time, reported}
 	i, found := old.findVendor(vendor)
 	if found {
 		prev = old.Vendors[i]

@@ -25,7 +25,8 @@ func IsVendorRecord(vendor string, d *Domain, s zone.RRset) bool {
 	if vendor != "postmark" || s.Owner == d.Name || !s.Owner.In(d.Name) {
 		return false
 	}
-	label, parent := s.Owner.FirstLabel(), s.Owner.Parent()
+	label := s.Owner.FirstLabel()
+	parent := s.Owner.Parent()
 	switch s.Type {
 	case zone.TypeTXT:
 		stamp, ok := strings.CutSuffix(label, postmarkKeySuffix)

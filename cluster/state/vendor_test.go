@@ -78,7 +78,8 @@ func TestRepeatedVendorReportHasNoDiff(t *testing.T) {
 	if diff, differs := f.st.DiffVendorReport(c, f.st.Time()); differs || f.mustApply(c).Changed {
 		t.Errorf("repeated report: diff = %+v, want none and no change", diff)
 	}
-	c.Domains[1].Keys, c.Queue = []uint32{1, 2}, &VendorQueue{1, startTime + 510}
+	c.Domains[1].Keys = []uint32{1, 2}
+	c.Queue = &VendorQueue{1, startTime + 510}
 	diff, differs := f.st.DiffVendorReport(c, f.st.Time())
 	if !differs || len(diff.Domains) != 1 || diff.Domains[0].Domain != testID(2) || diff.Queue != nil {
 		t.Errorf("diff after one domain's keys changed = %+v, want only that domain", diff)

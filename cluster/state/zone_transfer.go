@@ -77,7 +77,8 @@ func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RR
 	if !ok || !existed || curZone.Number != prevZone.Number {
 		return nil, nil, false
 	}
-	content, before := cur.newZoneContent(curZone), prev.newZoneContent(prevZone)
+	content := cur.newZoneContent(curZone)
+	before := prev.newZoneContent(prevZone)
 	if !content.sameSharedData(before) {
 		return nil, nil, false
 	}
@@ -85,7 +86,8 @@ func (st State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RR
 	if !ok {
 		return nil, nil, false
 	}
-	curRecords, prevRecords := content.collect(ids), before.collect(ids)
+	curRecords := content.collect(ids)
+	prevRecords := before.collect(ids)
 	if curZone.Answers() != prevZone.Answers() {
 		curRecords.add(nonDomainRecords(curZone))
 		prevRecords.add(nonDomainRecords(prevZone))

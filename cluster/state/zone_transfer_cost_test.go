@@ -48,9 +48,12 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		start, sets, peakHeap := time.Now(), 0, uint64(0)
+		start := time.Now()
+		sets := 0
+		peakHeap := uint64(0)
 		for range st.ZoneRecords(p) {
-			if sets++; sets%50_000 == 0 {
+			sets++
+			if sets%50_000 == 0 {
 				runtime.ReadMemStats(&after)
 				peakHeap = max(peakHeap, after.HeapAlloc)
 			}

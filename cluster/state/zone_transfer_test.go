@@ -31,7 +31,8 @@ func encodeRecord(s zone.RRset, data []byte) string {
 
 func platformZoneData(t fataler, st State, p *platform.Zone) recordSet {
 	t.Helper()
-	all, seen := make(recordSet), make(map[recordKey]bool)
+	all := make(recordSet)
+	seen := make(map[recordKey]bool)
 	for s := range st.ZoneRecords(p) {
 		if seen[recordKey{s.Owner, s.Type}] {
 			t.Fatalf("ZoneRecords yielded %s %s twice", s.Owner, s.Type)

@@ -43,7 +43,8 @@ func BenchmarkVaultReply(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer conn.Close()
-	in, request := bufio.NewReader(conn), []byte("GET /v1/dkim/"+acme+" HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Vault-Token: none\r\nUser-Agent: rspamd-3.4\r\n\r\n")
+	in := bufio.NewReader(conn)
+	request := []byte("GET /v1/dkim/" + acme + " HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Vault-Token: none\r\nUser-Agent: rspamd-3.4\r\n\r\n")
 	start := processCPUTime(b)
 	for b.Loop() {
 		if _, err := conn.Write(request); err != nil {
@@ -97,7 +98,8 @@ func BenchmarkMilter(b *testing.B) {
 		{packet('C', "localhost", "4\x00\x19127.0.0.1") + packet('M', "<a@b>"), "c"},
 		{mail + packet('N') + packet('B', body) + packet('E'), "a"},
 	}
-	key, hash := keystest.Pair(0).Signer(), sha256.Sum256([]byte(body))
+	key := keystest.Pair(0).Signer()
+	hash := sha256.Sum256([]byte(body))
 	l.checkStillSigns(b)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -108,7 +110,8 @@ func BenchmarkMilter(b *testing.B) {
 		if _, err := key.Sign(rand.Reader, hash[:], crypto.SHA256); err != nil {
 			b.Fatal(err)
 		}
-		afterSign, clientTime := cpuTime(b, syscall.RUSAGE_SELF), cpuTime(b, syscall.RUSAGE_THREAD)
+		afterSign := cpuTime(b, syscall.RUSAGE_SELF)
+		clientTime := cpuTime(b, syscall.RUSAGE_THREAD)
 		c, err := net.Dial("tcp", l.address)
 		if err != nil {
 			b.Fatal(err)
@@ -127,7 +130,8 @@ func BenchmarkMilter(b *testing.B) {
 		}
 		c.Close()
 		clientTime = cpuTime(b, syscall.RUSAGE_THREAD) - clientTime // the simulated mail server's share
-		signOnly, total = signOnly+afterSign-start, total+cpuTime(b, syscall.RUSAGE_SELF)-afterSign-clientTime
+		signOnly = signOnly + afterSign - start
+		total = total + cpuTime(b, syscall.RUSAGE_SELF) - afterSign - clientTime
 	}
 	b.ReportMetric(float64(total)/float64(signOnly), "ratio")
 }

@@ -23,7 +23,8 @@ func openTestCache(t *testing.T, dir, key string) *diskCache {
 // newPopulatedCacheDir returns the directory and key file of a cache that holds two domains.
 func newPopulatedCacheDir(t *testing.T) (dir, key string) {
 	t.Helper()
-	dir, key = filepath.Join(t.TempDir(), "cache"), filepath.Join(t.TempDir(), "key")
+	dir = filepath.Join(t.TempDir(), "cache")
+	key = filepath.Join(t.TempDir(), "key")
 	s := newTestAgent(t, newFakeCluster(), openTestCache(t, dir, key))
 	s.cluster.setKey(acme, "one")
 	s.cluster.setKey("zeta.example", "two")
@@ -79,7 +80,8 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 func TestCacheRejectsSwappedFiles(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
 	c := openTestCache(t, dir, key)
-	acmeFile, zetaFile := filepath.Join(dir, c.fileName(keyQuery{From: acme})), filepath.Join(dir, c.fileName(keyQuery{From: "zeta.example"}))
+	acmeFile := filepath.Join(dir, c.fileName(keyQuery{From: acme}))
+	zetaFile := filepath.Join(dir, c.fileName(keyQuery{From: "zeta.example"}))
 	if err := os.Rename(acmeFile, zetaFile); err != nil {
 		t.Fatal(err)
 	}

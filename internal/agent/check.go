@@ -35,14 +35,16 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]keyclient.Problem,
 		}
 	}
 	domains, found, err := keyclient.ProbeNodes(ctx, client, opts.Logger, w)
-	if problems = append(problems, found...); err != nil {
+	problems = append(problems, found...)
+	if err != nil {
 		return problems, err
 	}
 	if err := printDomains(w, c, domains); err != nil {
 		return problems, err
 	}
 	found, err = c.Milter.checkSigning(w, domains)
-	if problems = append(problems, found...); err != nil {
+	problems = append(problems, found...)
+	if err != nil {
 		return problems, err
 	}
 	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.RequiresTenant(domains) {

@@ -86,7 +86,8 @@ func (c *config) validate() error {
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
 		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
 	}
-	dirs, names := map[string]bool{}, map[string]bool{}
+	dirs := map[string]bool{}
+	names := map[string]bool{}
 	for i := range c.Outputs {
 		o := &c.Outputs[i]
 		if err := o.validate(); err != nil {

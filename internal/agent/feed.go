@@ -40,7 +40,8 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 	now := s.now()
 	s.mu.Lock()
 	save := now.Sub(s.lastContactSaved) >= time.Minute
-	if s.lastContact = now; save {
+	s.lastContact = now
+	if save {
 		s.lastContactSaved = now
 	}
 	s.mu.Unlock()
@@ -132,7 +133,8 @@ func (f *fileWriter) syncOnce(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.Dir, err)
 		}
-		if after = page.Next; page.Complete && len(page.Items) == 0 {
+		after = page.Next
+		if page.Complete && len(page.Items) == 0 {
 			return nil
 		}
 	}

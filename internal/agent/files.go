@@ -179,7 +179,9 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		}
 	}
 	next := f.state.clone()
-	next.Cursor, next.LastReply, next.Offline = page.Next, f.now(), false
+	next.Cursor = page.Next
+	next.LastReply = f.now()
+	next.Offline = false
 	verified := f.verifyIfDue(&next)
 	for from, item := range next.Missing {
 		if _, ok := changed[from]; !ok {
@@ -254,10 +256,12 @@ func (f *fileWriter) updateTables(ctx context.Context, next *fileState, forceRel
 // checksums. It returns the hold period of each fetched domain, and the error for each domain that
 // could not be fetched.
 func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys, checksums map[string]string) (holdSeconds map[string]int64, missing map[string]error, err error) {
-	holdSeconds, missing = map[string]int64{}, map[string]error{}
+	holdSeconds = map[string]int64{}
+	missing = map[string]error{}
 	domains := slices.Sorted(maps.Keys(changed))
 	for batch := range slices.Chunk(domains, maxConcurrentFetches) {
-		fetched, errs := make([]api.SigningDocument, len(batch)), make([]error, len(batch))
+		fetched := make([]api.SigningDocument, len(batch))
+		errs := make([]error, len(batch))
 		var g errgroup.Group
 		for i, from := range batch {
 			if len(changed[from].Selectors) > 0 {

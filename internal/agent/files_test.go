@@ -168,7 +168,8 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 	kills := 0
 	for _, format := range slices.Sorted(maps.Keys(tableFormats)) {
 		for last := 0; ; last++ {
-			dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+			dir := t.TempDir()
+			clock := &fakeClock{now: testStartTime}
 			f := newTestWriter(t, format, dir, clock)
 			f.fetch = fetchFromItems(before)
 			if err := f.applyChanges(t.Context(), feedPage("", 1, slices.Collect(maps.Values(before))...)); err != nil {
@@ -178,7 +179,8 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			steps, crashStep := 0, ""
 			f.fetch = fetchFromItems(after)
 			f.disk.BeforeStep = func(step string) error {
-				if steps++; steps > last {
+				steps++
+				if steps > last {
 					if crashStep == "" {
 						crashStep = step
 					}
@@ -223,7 +225,8 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 }
 
 func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
-	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	dir := t.TempDir()
+	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "pem", dir, clock)
 	old := filepath.Join(dir, keyFileName("send.acme.example", "a1"))
 	for i, selector := range []string{"a1", "a2"} {
@@ -252,7 +255,8 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 
 // A domain whose new key cannot be fetched keeps its old key, and must not block other domains.
 func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
-	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	dir := t.TempDir()
+	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
 	initial := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
 	f.fetch = fetchFromItems(initial)
@@ -296,7 +300,8 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 }
 
 func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
-	dir, clock := t.TempDir(), &fakeClock{now: testStartTime}
+	dir := t.TempDir()
+	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
 	copied := filepath.Join(t.TempDir(), "copy")
 	f.Reload = []string{"/bin/cp", filepath.Join(dir, "SigningTable"), copied}
@@ -327,8 +332,10 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	fetchCount := 0
 	f.fetch = func(context.Context, string) (s api.SigningDocument, err error) {
 		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.SecretString(testKey("", "old")), PublicKey: "old"}}
-		if fetchCount++; fetchCount > 2 {
-			s.Selectors[0].Key, s.Selectors[0].PublicKey = api.SecretString(testKey(acme.Domain, "a1")), "new"
+		fetchCount++
+		if fetchCount > 2 {
+			s.Selectors[0].Key = api.SecretString(testKey(acme.Domain, "a1"))
+			s.Selectors[0].PublicKey = "new"
 		}
 		return s, nil
 	}
@@ -364,7 +371,8 @@ func TestKeyUsageReportedOnlyAfterReload(t *testing.T) {
 		item api.FromDomainKeys
 		want []string
 	}{{acme, []string{"a1"}}, {feedItemWithSelectors("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
-		f.fetch, reports = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": step.item}), nil
+		f.fetch = fetchFromItems(map[string]api.FromDomainKeys{"acme.example": step.item})
+		reports = nil
 		if err := f.applyChanges(t.Context(), feedPage(f.state.Cursor, i+1, step.item)); err != nil {
 			t.Fatal(err)
 		}

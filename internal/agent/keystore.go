@@ -269,7 +269,8 @@ func (s *keyStore) evictOne() keyQuery {
 		if oldest == nil || set.lastUsed.Load() < oldest.lastUsed.Load() {
 			oldest = set
 		}
-		if sampled++; sampled == sampleSize {
+		sampled++
+		if sampled == sampleSize {
 			break
 		}
 	}

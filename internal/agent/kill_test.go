@@ -49,7 +49,8 @@ func newRotatingNode() *rotatingNode {
 func stableDomain(i int) string { return fmt.Sprintf("stays%d.example", i) }
 
 func (n *rotatingNode) rotate(from string) {
-	n.items[from], n.changedIn[from] = feedItemWithSelectors(from, "s"+strconv.Itoa(n.generation)), n.generation
+	n.items[from] = feedItemWithSelectors(from, "s"+strconv.Itoa(n.generation))
+	n.changedIn[from] = n.generation
 }
 
 // advance starts the next generation by changing some keys.
@@ -62,7 +63,8 @@ func (n *rotatingNode) advance() {
 	if len(n.items[transient].Selectors) == 0 {
 		n.rotate(transient)
 	} else {
-		n.items[transient], n.changedIn[transient] = api.FromDomainKeys{From: transient}, n.generation
+		n.items[transient] = api.FromDomainKeys{From: transient}
+		n.changedIn[transient] = n.generation
 	}
 }
 
@@ -139,7 +141,9 @@ func TestFilesUsableAfterRandomKills(t *testing.T) {
 
 func testRandomKills(t *testing.T, format, opendkim string) {
 	const kills = 67 // for each of three formats
-	n, dir, midUpdate := newRotatingNode(), filepath.Join(t.TempDir(), "files"), 0
+	n := newRotatingNode()
+	dir := filepath.Join(t.TempDir(), "files")
+	midUpdate := 0
 	node := httptest.NewServer(n)
 	defer node.Close()
 	config := writeConfig(t, node.URL, format, dir)

@@ -44,7 +44,8 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	for _, text := range c.Networks {
 		network, err := netip.ParsePrefix(text)
 		if ip, addrErr := netip.ParseAddr(text); addrErr == nil {
-			network, err = netip.PrefixFrom(ip, ip.BitLen()), nil
+			network = netip.PrefixFrom(ip, ip.BitLen())
+			err = nil
 		}
 		if err != nil {
 			return nil, fmt.Errorf("networks: %q is not a network such as 192.0.2.0/24", text)
@@ -231,7 +232,8 @@ func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool
 func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
 	s.resetMessage()
 	s.mailFrom = address
-	if s.login = m.Get(milter.MacroAuthAuthen); !s.trustedClient && s.login == "" {
+	s.login = m.Get(milter.MacroAuthAuthen)
+	if !s.trustedClient && s.login == "" {
 		return milter.RespAccept, nil
 	}
 	s.header = &mailHeader{count: map[string]int{}}
@@ -291,7 +293,8 @@ func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Resp
 	if trailing < len(chunk) {
 		s.trailingSpaceBytes = 0
 	}
-	if s.trailingSpaceBytes += trailing; s.trailingSpaceBytes <= maxTrailingSpaceBytes {
+	s.trailingSpaceBytes += trailing
+	if s.trailingSpaceBytes <= maxTrailingSpaceBytes {
 		s.signer.write(chunk)
 	}
 	return milter.RespContinue, nil
@@ -336,5 +339,8 @@ func (s *milterSession) resetMessage() {
 	if s.signer != nil {
 		s.signer.abort()
 	}
-	s.header, s.rejection, s.signer, s.trailingSpaceBytes = nil, nil, nil, 0
+	s.header = nil
+	s.rejection = nil
+	s.signer = nil
+	s.trailingSpaceBytes = 0
 }

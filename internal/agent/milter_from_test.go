@@ -138,7 +138,8 @@ func TestMailboxDomainAgreesWithPython(t *testing.T) {
 		t.Fatal(err)
 	}
 	oracle := exec.CommandContext(t.Context(), python, "-X", "utf8", "-c", fromOracle)
-	oracle.Stdin, oracle.Stderr = bytes.NewReader(input), t.Output()
+	oracle.Stdin = bytes.NewReader(input)
+	oracle.Stderr = t.Output()
 	output, err := oracle.Output()
 	if err != nil {
 		t.Fatal(err)

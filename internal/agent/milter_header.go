@@ -55,7 +55,8 @@ const numAlwaysSigned = 6
 var unfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
-	if h.size += len(name) + len(value); h.size > maxMailHeaderBytes {
+	h.size += len(name) + len(value)
+	if h.size > maxMailHeaderBytes {
 		return
 	}
 	h.hasStrayBreak = h.hasStrayBreak || hasStrayBreak(value)

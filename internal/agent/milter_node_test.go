@@ -120,7 +120,8 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 		t.Cleanup(s.Close)
 		return s
 	}
-	localNode, remoteNode := newNode("own"), newNode("other")
+	localNode := newNode("own")
+	remoteNode := newNode("other")
 	t.Chdir(dir) // socket paths must be short
 	localNode.Listener.Close()
 	var err error

@@ -53,7 +53,8 @@ func startMilter(t testing.TB, configure func(*packetListener)) *milterEnv {
 	if configure != nil {
 		configure(limited)
 	}
-	server, serveErr := env.filter.newServer(), make(chan error, 1)
+	server := env.filter.newServer()
+	serveErr := make(chan error, 1)
 	go func() { serveErr <- server.Serve(limited) }()
 	t.Cleanup(func() {
 		stop, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
@@ -76,7 +77,8 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	for i, p := range pairs {
 		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, Key: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
 		if p.Algorithm() == keys.Ed25519 {
-			k.Key, k.Algorithm = api.SecretString(p.SeedBase64()), "ed25519"
+			k.Key = api.SecretString(p.SeedBase64())
+			k.Algorithm = "ed25519"
 		}
 		if i == 2 {
 			// The third key is the platform's additional signature (also_signs).
@@ -229,7 +231,8 @@ func TestMilterSignaturesVerify(t *testing.T) {
 func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	env := startMilter(t, nil)
 	var log bytes.Buffer
-	env.filter.logger, env.filter.trustedLogins = slog.New(slog.NewTextHandler(&log, nil)), []string{"billing"}
+	env.filter.logger = slog.New(slog.NewTextHandler(&log, nil))
+	env.filter.trustedLogins = []string{"billing"}
 	env.cluster.signing["shop/"+acme] = env.cluster.signing[acme]
 	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", acme, acme}: api.AlignmentOwn}
 	for name, tt := range map[string]struct {
@@ -507,7 +510,8 @@ func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 	if err := env.filter.checkToken(t.Context()); err != nil {
 		t.Errorf("checkToken() = %v, want nil", err)
 	}
-	env.cluster.rejectToken, env.cluster.rejectionText = true, api.CodeNoSender+": this request does not say who is sending"
+	env.cluster.rejectToken = true
+	env.cluster.rejectionText = api.CodeNoSender + ": this request does not say who is sending"
 	if err := env.filter.checkToken(t.Context()); err == nil || !strings.Contains(err.Error(), "--checks-from") {
 		t.Errorf("checkToken() with a token that requires a tenant = %v, want an error that mentions --checks-from", err)
 	}

@@ -89,7 +89,8 @@ func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs [
 		return nil // the included file may configure the tables
 	}
 	for _, t := range [...]struct{ name, kind string }{{"KeyTable", "file:"}, {"SigningTable", "refile:"}} {
-		want, got := t.kind+filepath.Join(o.Dir, t.name), config[strings.ToLower(t.name)]
+		want := t.kind + filepath.Join(o.Dir, t.name)
+		got := config[strings.ToLower(t.name)]
 		path, ok := strings.CutPrefix(got, t.kind)
 		if !ok && t.kind == "file:" {
 			path, ok = got, strings.HasPrefix(got, "/")

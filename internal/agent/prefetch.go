@@ -76,7 +76,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if page.First {
-		p.listed, p.listComplete = map[keyQuery]bool{}, false
+		p.listed = map[keyQuery]bool{}
+		p.listComplete = false
 		clear(p.suspended)
 		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
@@ -89,7 +90,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 		current := p.sets[q]
 		_, wasPending := p.pending[q]
 		delete(p.pending, q)
-		bucket, known := cmp.Or(item.RegisteredDomain, item.From), current != nil || wasPending
+		bucket := cmp.Or(item.RegisteredDomain, item.From)
+		known := current != nil || wasPending
 		if known && !p.listComplete {
 			// A new listing starts with empty capacity, so count existing entries again.
 			p.capacity.ForceAcquire(bucket, 1)
@@ -99,7 +101,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 			if known {
 				p.capacity.Release(bucket, 1)
 			}
-			if p.remove(q); item.NoKey == api.NoKeyReject {
+			p.remove(q)
+			if item.NoKey == api.NoKeyReject {
 				p.suspended[q] = true
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
@@ -192,7 +195,8 @@ func (p *keyPrefetcher) fetchBatch(ctx context.Context) bool {
 	p.mu.Lock()
 	batch := map[keyQuery]string{}
 	for q, want := range p.pending {
-		if batch[q] = want; len(batch) == prefetchBatchSize {
+		batch[q] = want
+		if len(batch) == prefetchBatchSize {
 			break
 		}
 	}

@@ -105,7 +105,8 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 }
 
 func TestPrefetchedKeysSurviveRestart(t *testing.T) {
-	dir, key := filepath.Join(t.TempDir(), "cache"), filepath.Join(t.TempDir(), "key")
+	dir := filepath.Join(t.TempDir(), "cache")
+	key := filepath.Join(t.TempDir(), "key")
 	c := newFakeCluster()
 	c.setKey(acme, "one")
 	newPrefetchingAgent(t, c, openTestCache(t, dir, key), feedItem(acme, "one"))
@@ -130,7 +131,8 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 	if prefetcher.pending[keyQuery{From: acme}] == "" || len(prefetcher.pending) > maxKeySets/2+1 {
 		t.Errorf("%d pending queries, and the customer's fingerprint is %q; want at most half the capacity, including the customer", len(prefetcher.pending), prefetcher.pending[keyQuery{From: acme}])
 	}
-	if prefetcher.applyChanges(feedPage("1", 2, items[0])); prefetcher.pending[keyQuery{From: items[0].From}] == "" {
+	prefetcher.applyChanges(feedPage("1", 2, items[0]))
+	if prefetcher.pending[keyQuery{From: items[0].From}] == "" {
 		t.Error("a pending query was dropped when its feed item was repeated, want it to stay pending")
 	}
 }

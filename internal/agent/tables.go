@@ -90,7 +90,8 @@ func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
 			item.NoKey = api.NoKeyDelay
 		}
 		items = append(items, item)
-		if item.From, _ = idna.Lookup.ToUnicode(name); item.From != name {
+		item.From, _ = idna.Lookup.ToUnicode(name)
+		if item.From != name {
 			items = append(items, item)
 		}
 	}
@@ -106,7 +107,8 @@ func tableItems(from map[string]tableDomain) (items []api.FromDomainKeys) {
 // so that mail is deferred too.
 func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(domain, selector string) string) []lookupTable {
 	const noKeyName = "no-key"
-	keyTable, signingTable := lookupTable{name: "KeyTable", lines: map[string]string{}, isReferenced: true}, lookupTable{name: "SigningTable", lines: map[string]string{}}
+	keyTable := lookupTable{name: "KeyTable", lines: map[string]string{}, isReferenced: true}
+	signingTable := lookupTable{name: "SigningTable", lines: map[string]string{}}
 	keyTable.lines[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKeyName, noKeyName))
 	addSigningLine := func(pattern, name string) {
 		line := pattern + " " + name
@@ -151,7 +153,8 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath func(do
 // other maps a From: domain to its signing domains, or to "refuse" or "delay". Exim derives the
 // key's path from the domain and selector.
 func eximTables(items []api.FromDomainKeys, fallback string, _ func(domain, selector string) string) []lookupTable {
-	selectors, domains := lookupTable{name: "selectors", lines: map[string]string{}, isReferenced: true}, lookupTable{name: "domains", lines: map[string]string{}}
+	selectors := lookupTable{name: "selectors", lines: map[string]string{}, isReferenced: true}
+	domains := lookupTable{name: "domains", lines: map[string]string{}}
 	for _, from := range items {
 		selectorsByDomain := map[string][]string{}
 		var order []string

@@ -114,7 +114,8 @@ func TestOpenDKIMTablesDistinguishRefuseFromDelay(t *testing.T) {
 	f, clock, want := newWriterWithMixedDomains(t, "opendkim")
 	openDKIMOutcome := func(from string) string {
 		t.Helper()
-		message, config := filepath.Join(t.TempDir(), "message"), filepath.Join(t.TempDir(), "opendkim.conf")
+		message := filepath.Join(t.TempDir(), "message")
+		config := filepath.Join(t.TempDir(), "opendkim.conf")
 		for path, text := range map[string]string{
 			message: "From: a@" + from + "\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n",
 			config:  fmt.Sprintf("Mode sv\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", f.Dir, f.Dir),

@@ -238,7 +238,8 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 		r.Header.Del("X-Vault-Token")
 		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
-		if s.ServeHTTP(w, r); w.Code != tt.want {
+		s.ServeHTTP(w, r)
+		if w.Code != tt.want {
 			t.Errorf("status with %s: %q = %d, want %d", tt.name, tt.value, w.Code, tt.want)
 		}
 	}
@@ -285,7 +286,8 @@ func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	r.Host = "agent"
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
-	if s.ServeHTTP(w, r); w.Code != http.StatusOK {
+	s.ServeHTTP(w, r)
+	if w.Code != http.StatusOK {
 		t.Errorf("GET over a Unix socket = %d %s, want 200", w.Code, w.Body)
 	}
 }
@@ -293,7 +295,8 @@ func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 func TestVaultListMethodNotAllowed(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	w := httptest.NewRecorder()
-	if s.ServeHTTP(w, newVaultRequest("LIST", "/v1/dkim")); w.Code != http.StatusMethodNotAllowed {
+	s.ServeHTTP(w, newVaultRequest("LIST", "/v1/dkim"))
+	if w.Code != http.StatusMethodNotAllowed {
 		t.Errorf("LIST = %d, want 405", w.Code)
 	}
 }

@@ -136,7 +136,9 @@ var (
 // an effect, it checks which victims the adversary can now impersonate.
 func (a *attack) callWith(credential, method, path string, body object) servertest.Response {
 	a.AdvanceTime(time.Second) // stay below the rate limits
-	index, signers, held := a.State().Index(), len(a.signers), len(a.replica.held)
+	index := a.State().Index()
+	signers := len(a.signers)
+	held := len(a.replica.held)
 	reply := a.send(credential, method, path, body)
 	a.calls++
 	a.collectKeys(reply.Body.String())

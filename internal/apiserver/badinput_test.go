@@ -31,7 +31,8 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	}
 	patchPool := func(body string) [3]string { return [3]string{"PATCH", "/v1/pools/new", body} }
 	const validA = `{"ttl":300,"values":["192.0.2.1"]}`
-	long, label := strings.Repeat("a.", 127), strings.Repeat("a", 64)
+	long := strings.Repeat("a.", 127)
+	label := strings.Repeat("a", 64)
 	for name, c := range map[string]struct {
 		request [3]string
 		status  int
@@ -205,7 +206,8 @@ func TestUnexpectedBodyIsRejected(t *testing.T) {
 		if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "takes no body") || env.State().Index() != before {
 			t.Errorf("%s %s %s = %d %s, want 422 and no change", c.method, c.path, c.body, resp.Code, resp.Body)
 		}
-		if resp = env.Do(c.method, c.path, " {}\n"); resp.Code/100 != 2 {
+		resp = env.Do(c.method, c.path, " {}\n")
+		if resp.Code/100 != 2 {
 			t.Errorf("%s %s with an empty object = %d %s, want success", c.method, c.path, resp.Code, resp.Body)
 		}
 	}

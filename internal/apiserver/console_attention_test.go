@@ -28,7 +28,8 @@ func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*
 	if env.LastCheckByDomain == nil {
 		env.LastCheckByDomain = map[state.ID]leader.DNSCheckStatus{}
 	}
-	if env.LastCheckByDomain[d.ID] = s; unconfirmed {
+	env.LastCheckByDomain[d.ID] = s
+	if unconfirmed {
 		env.SuspectDomainIDs = append(env.SuspectDomainIDs, d.ID)
 	}
 }
@@ -37,17 +38,22 @@ func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*
 // servers, and one has a mistyped record that its state does not reflect.
 func (env *testEnv) addDomainsWithDNSProblems() {
 	env.Helper()
-	healthy, unreachable, typo := env.AddDomain("acme", "well.example", "cname"), env.AddDomain("acme", "silent.example", "cname"), env.AddDomain("acme", "typo.example", "cname")
+	healthy := env.AddDomain("acme", "well.example", "cname")
+	unreachable := env.AddDomain("acme", "silent.example", "cname")
+	typo := env.AddDomain("acme", "typo.example", "cname")
 	env.SetVerification(true)
 	env.AddMailServers()
 	env.ObserveRecords(healthy, state.StatusFound)
 	env.ObserveRecords(unreachable, state.StatusFound)
 	env.ObserveRecords(typo, state.StatusFound, state.StatusUnknown, state.StatusFound)
 	env.setLastDNSCheck("silent.example", true, func(s *leader.DNSCheckStatus) {
-		s.Records, s.UnreachableSince, s.UnreachableServers = nil, env.Now.Unix()-240, []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
+		s.Records = nil
+		s.UnreachableSince = env.Now.Unix() - 240
+		s.UnreachableServers = []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
 	})
 	env.setLastDNSCheck("typo.example", true, func(s *leader.DNSCheckStatus) {
-		s.Records[1].Fix, s.Records[1].Advice = dnscheck.FixValue, i18n.NewMessage("value-unreachable", "value", "k2.p-dns.test")
+		s.Records[1].Fix = dnscheck.FixValue
+		s.Records[1].Advice = i18n.NewMessage("value-unreachable", "value", "k2.p-dns.test")
 	})
 }
 
@@ -58,7 +64,8 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 	b.signIn(env.Tokens["support"])
 	unreachable := "name servers have not answered since " + env.Now.Add(-4*60e9).UTC().Format("15:04")
 	const typo = "k2._domainkey: This record points to a name that does not work."
-	overview, list := b.open("GET", "/", nil), b.open("GET", "/domains?state=troubled", nil)
+	overview := b.open("GET", "/", nil)
+	list := b.open("GET", "/domains?state=troubled", nil)
 	for _, p := range []htmlPage{overview, list} {
 		for _, want := range []string{"silent.example", unreachable, "No answer", "typo.example", typo, "Record wrong"} {
 			if !strings.Contains(p.text, want) {

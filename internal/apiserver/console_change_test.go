@@ -87,7 +87,8 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	p = submitForm("/new/rotation", url.Values{"tenant": {"acme"}, "reason": {"an exercise"}}, "The rotation has started")
 	pagePath, _, _ = strings.Cut(p.path, "?")
 	for _, step := range []struct{ verb, want string }{{"/pause", "starts no further domains"}, {"/resume", "The rotation continues"}} {
-		if p = b.submit(p, pagePath+step.verb, nil); !strings.Contains(p.text, step.want) {
+		p = b.submit(p, pagePath+step.verb, nil)
+		if !strings.Contains(p.text, step.want) {
 			t.Errorf("submit %s = %d, want text %q: %s", step.verb, p.status, step.want, p.text)
 		}
 	}
@@ -111,7 +112,9 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	}
 	env.ConfirmStandbys(d.ID)
 	submit()
-	if before, after := servertest.SelectorsByStage(d)["active"], servertest.SelectorsByStage(env.GetDomainWithKeys(d))["active"]; before[0] == after[0] {
+	before := servertest.SelectorsByStage(d)["active"]
+	after := servertest.SelectorsByStage(env.GetDomainWithKeys(d))["active"]
+	if before[0] == after[0] {
 		t.Errorf("active selectors after the replacement = %s, want a new one", after)
 	}
 	seqBefore, _ := env.State().AuditLog().Head()
@@ -155,7 +158,8 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 			numDomains++
 			p = wantConfirmation(p, c.path, nil, "11 domains of 1 tenant")
 		}
-		if p = b.submit(p, c.path, nil); !strings.Contains(p.text, c.wantText) {
+		p = b.submit(p, c.path, nil)
+		if !strings.Contains(p.text, c.wantText) {
 			t.Errorf("confirm %s = %d, want text %q: %s", c.path, p.status, c.wantText, p.text)
 		}
 	}

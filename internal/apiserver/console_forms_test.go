@@ -62,7 +62,8 @@ func (p htmlPage) forms() (list []htmlForm) {
 			f.action = p.path
 		}
 		for n := range node.Descendants() {
-			name, value := attribute(n, "name"), attribute(n, "value")
+			name := attribute(n, "name")
+			value := attribute(n, "value")
 			if n.Type != html.ElementNode || name == "" {
 				continue
 			}
@@ -89,7 +90,8 @@ func (p htmlPage) forms() (list []htmlForm) {
 			case inputType != "file":
 				f.textFields = append(f.textFields, name)
 				if value == "" && hasAttr("required") {
-					if value = requiredFieldValues[name]; value == "" {
+					value = requiredFieldValues[name]
+					if value == "" {
 						value = "acme"
 					}
 				}
@@ -104,7 +106,8 @@ func (p htmlPage) forms() (list []htmlForm) {
 // withValue returns a copy of values with name set to value, or removed if value is empty.
 func withValue(values url.Values, name, value string) url.Values {
 	clone := maps.Clone(values)
-	if clone.Set(name, value); value == "" {
+	clone.Set(name, value)
+	if value == "" {
 		clone.Del(name)
 	}
 	return clone
@@ -150,7 +153,9 @@ func TestConsoleIgnoresNoFormField(t *testing.T) {
 	}
 
 	idPattern := regexp.MustCompile(`[a-z2-7]{26}|[0-9]+`)
-	pagesSeen, formsSeen, fields := map[string]bool{"/": true}, map[string]bool{}, 0
+	pagesSeen := map[string]bool{"/": true}
+	formsSeen := map[string]bool{}
+	fields := 0
 	for queue := []string{"/"}; len(queue) > 0; queue = queue[1:] {
 		p := b.open("GET", queue[0], nil)
 		for _, a := range p.elements("a") {

@@ -98,7 +98,8 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		t.Errorf("list of misconfigured domains = %s, want only wrong.example", list.text)
 	}
 	env.setLastDNSCheck("wrong.example", false, func(s *leader.DNSCheckStatus) {
-		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.NewMessage("type-text", "type", "CNAME")
+		s.Records[0].Fix = dnscheck.FixType
+		s.Records[0].Advice = i18n.NewMessage("type-text", "type", "CNAME")
 	})
 	export := b.open("GET", "/domains.csv?state=mistaken", nil).source
 	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "

@@ -45,7 +45,8 @@ func (env *testEnv) addManyDomains(numDomains int) {
 			c.Tenant = "acme"
 		}
 		for k := range uint32(2) {
-			c.Active, c.Standby = c.Standby, []keys.Material{{Algorithm: keys.RSA2048, ID: k + 1, Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=AAAA%s%d", id, k), Sealed: []byte("sealed " + id.String())}}
+			c.Active = c.Standby
+			c.Standby = []keys.Material{{Algorithm: keys.RSA2048, ID: k + 1, Payload: fmt.Sprintf("v=DKIM1; k=rsa; p=AAAA%s%d", id, k), Sealed: []byte("sealed " + id.String())}}
 		}
 		adds = append(adds, c)
 		if n%10 != 9 {

@@ -21,7 +21,8 @@ func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 	old := servertest.SelectorsByStage(d)["active"][0]
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	late, switched := keyusage.Signer{Token: "mta", Name: "mx-late"}, keyusage.Signer{Token: "mta", Name: "mx-done"}
+	late := keyusage.Signer{Token: "mta", Name: "mx-late"}
+	switched := keyusage.Signer{Token: "mta", Name: "mx-done"}
 	env.KeyReports = map[uint32]keyusage.KeyReport{
 		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 60}, {Signer: switched, FetchedAt: env.ClusterTime - 90, SwitchedAt: env.ClusterTime - 30}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 60}}},
 		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: env.ClusterTime - 50}, {Signer: switched, FetchedAt: env.ClusterTime - 50}, {Signer: kumoSigner, FetchedAt: env.ClusterTime - 20}}},

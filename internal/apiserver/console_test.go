@@ -85,12 +85,15 @@ func (b *browser) open(method, path string, form url.Values) htmlPage {
 		w := httptest.NewRecorder()
 		b.handler.ServeHTTP(w, r)
 		for _, c := range w.Result().Cookies() {
-			if b.cookies[c.Name] = c; c.MaxAge < 0 {
+			b.cookies[c.Name] = c
+			if c.MaxAge < 0 {
 				delete(b.cookies, c.Name)
 			}
 		}
 		if w.Code == http.StatusSeeOther {
-			method, path, form = "GET", w.Header().Get("Location"), nil
+			method = "GET"
+			path = w.Header().Get("Location")
+			form = nil
 			continue
 		}
 		return b.parsePage(w, path)
@@ -210,7 +213,8 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 			d, _ := env.addSampleData()
 			b := newBrowser(env)
 			b.signIn(env.Tokens[scope])
-			seen, queue := map[string]bool{"/": true}, []string{"/"}
+			seen := map[string]bool{"/": true}
+			queue := []string{"/"}
 			for len(queue) > 0 && len(seen) < 400 {
 				path := queue[0]
 				queue = queue[1:]
@@ -282,7 +286,8 @@ func TestConsoleSession(t *testing.T) {
 	b := newBrowser(env)
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
-	if p = b.submit(p, "/login", url.Values{"token": {env.Tokens["admin"]}}); p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
+	p = b.submit(p, "/login", url.Values{"token": {env.Tokens["admin"]}})
+	if p.path != page+"?in=1" || !strings.Contains(p.text, "send.initech.example") {
 		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.text)
 	}
 	cookie := *b.cookies["__Host-authd"]
@@ -366,7 +371,8 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()
-		if b.handler.ServeHTTP(w, r); w.Code != http.StatusForbidden {
+		b.handler.ServeHTTP(w, r)
+		if w.Code != http.StatusForbidden {
 			t.Errorf("POST with Sec-Fetch-Site: %s = %d, want 403", site, w.Code)
 		}
 	}

@@ -31,7 +31,8 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := newTestEnv(t)
-			env.ProposeErr, env.ApplyBeforeErr = c.err, c.applied
+			env.ProposeErr = c.err
+			env.ApplyBeforeErr = c.applied
 			before := env.Snapshot()
 			resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 			if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != c.code || (resp.Header().Get("Retry-After") != "") != c.retryable {

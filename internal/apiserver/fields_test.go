@@ -111,7 +111,8 @@ func fieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) (list
 		if f.Anonymous || name == "" {
 			continue
 		}
-		jsonPrefix, jsonSuffix := jsonPrefix+`{"`+name+`":`, "}"+jsonSuffix
+		jsonPrefix := jsonPrefix + `{"` + name + `":`
+		jsonSuffix := "}" + jsonSuffix
 		var values []any
 		switch fieldType.Kind() {
 		case reflect.Struct:
@@ -155,7 +156,8 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(s
 		for _, req := range field.requests {
 			resp := send(req)
 			changed := resp.Code == http.StatusOK && get() != original
-			if env.CurrentState = before; changed {
+			env.CurrentState = before
+			if changed {
 				list = append(list, req)
 				break
 			}
@@ -202,13 +204,15 @@ func TestConcurrentFieldChangesAreMerged(t *testing.T) {
 				pairs++
 				for _, req := range []string{first, second} {
 					current := get()
-					if send(req); get() != current {
+					send(req)
+					if get() != current {
 						t.Errorf("%s: after concurrent changes %s and %s, %s was lost", path, first, second, req)
 					}
 				}
 			}
 		}
-		if t.Logf("%s: %d fields, %d pairs", c.path, len(changes), pairs); pairs == 0 {
+		t.Logf("%s: %d fields, %d pairs", c.path, len(changes), pairs)
+		if pairs == 0 {
 			t.Errorf("%s: no pair of concurrent changes succeeded, want at least one", c.path)
 		}
 	}

@@ -93,7 +93,8 @@ func (h *healthChecker) serveReady(w http.ResponseWriter, r *http.Request) {
 		code = http.StatusServiceUnavailable
 	}
 	if !request.FromContext(r.Context()).Caller.IsStaff() {
-		if out = (api.Health{Status: "ok", Problems: out.Problems}); code != http.StatusOK {
+		out = (api.Health{Status: "ok", Problems: out.Problems})
+		if code != http.StatusOK {
 			out.Status = "not ready"
 		}
 	}
@@ -112,7 +113,8 @@ func (h *healthChecker) report(mask trafficMask) api.Health {
 	}
 	for _, issue := range out.Issues {
 		if issueKinds[issue.Code].blocks&mask != 0 && issue.Subject == h.nodeID {
-			out.Status, out.Problems = "not ready", append(out.Problems, issue.Code)
+			out.Status = "not ready"
+			out.Problems = append(out.Problems, issue.Code)
 		}
 	}
 	return out

@@ -62,7 +62,8 @@ func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
 func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	env := newTestEnv(t)
 	dir := t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	certFile := filepath.Join(dir, "cert.pem")
+	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	l := listen.DefaultLimits()
 	l.CertReloadInterval = 0

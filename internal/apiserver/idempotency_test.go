@@ -108,7 +108,8 @@ func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 // treated as already done.
 func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 	env := newTestEnv(t)
-	d, toDelete := env.AddDelegatedDomain("acme", "send.customer.example"), env.AddDelegatedDomain("acme", "send.left.example")
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	toDelete := env.AddDelegatedDomain("acme", "send.left.example")
 	for name, c := range map[string]struct{ first, other [2]string }{
 		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
 		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
@@ -134,7 +135,8 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	env := newTestEnv(t)
 	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
-	env.ProposeErr, env.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
+	env.ProposeErr = cluster.ErrOutcomeUnknown
+	env.ApplyBeforeErr = true
 	first := env.doWithIdempotencyKey("k", "POST", path, body)
 	if first.Code != 503 || first.Problem.Code != api.CodeOutcomeUnknown {
 		t.Fatalf("first request = %d %s, want 503 outcome_unknown", first.Code, first.Body)

@@ -37,7 +37,11 @@ func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		ctx = context.WithValue(ctx, http.LocalAddrContextKey, &net.UnixAddr{Net: "unix"})
 	}
 	req := r.Clone(ctx)
-	req.RemoteAddr, req.RequestURI, req.Proto, req.ProtoMajor, req.ProtoMinor = t.clientAddr, r.URL.RequestURI(), "HTTP/1.1", 1, 1
+	req.RemoteAddr = t.clientAddr
+	req.RequestURI = r.URL.RequestURI()
+	req.Proto = "HTTP/1.1"
+	req.ProtoMajor = 1
+	req.ProtoMinor = 1
 	req.URL = &url.URL{Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
 	if req.Body == nil {
 		req.Body = http.NoBody

@@ -90,7 +90,8 @@ func (d *apiDocument) generateBodies(s *fieldSchema, names map[string]string) (l
 		text, _ := json.Marshal(v) // cannot fail for strings and numbers
 		list = append(list, string(text))
 	}
-	minimal, full := d.generateValue(s, "", names, false).(map[string]any), d.generateValue(s, "", names, true).(map[string]any)
+	minimal := d.generateValue(s, "", names, false).(map[string]any)
+	full := d.generateValue(s, "", names, true).(map[string]any)
 	add(minimal)
 	add(full)
 	for _, field := range slices.Sorted(maps.Keys(full)) {
@@ -145,7 +146,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return env.GetDomainWithKeys(servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
 			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"ses-other","labels":{"a":%q}}`, tenant, domain, secret))))
 	}
-	other, platform := add("other", "send.other.example"), add("house", "mail.platform.example")
+	other := add("other", "send.other.example")
+	platform := add("house", "mail.platform.example")
 	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
@@ -207,7 +209,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	for caller, token := range limited {
 		env.Tokens[caller] = env.AddToken(token)
 	}
-	env.Tokens["a customer"], limited["a customer"] = env.AddSetupLink(own.ID), accounts.AccessToken{}
+	env.Tokens["a customer"] = env.AddSetupLink(own.ID)
+	limited["a customer"] = accounts.AccessToken{}
 	// sendAndFindLeak sends a request, and returns the first string in the response that should be
 	// hidden from the caller.
 	sendAndFindLeak := func(caller, method, target, body string) (leaked string, resp servertest.Response) {
@@ -241,7 +244,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		requests = append(requests, doc.generateRequests(nameSets)...)
 	}
 	slices.SortFunc(requests, func(a, b [3]string) int { return slices.Compare(a[:], b[:]) })
-	before, index := dumpOtherTenants(), env.State().Index()
+	before := dumpOtherTenants()
+	index := env.State().Index()
 	for _, r := range requests {
 		for _, caller := range slices.Sorted(maps.Keys(limited)) {
 			leaked, resp := sendAndFindLeak(caller, r[0], r[1], r[2])
@@ -249,7 +253,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 				t.Errorf("%s read the hidden value %q with request %s: %d %s", caller, leaked, r, resp.Code, resp.Body)
 			}
 			if current := env.State().Index(); current != index {
-				if index = current; dumpOtherTenants() != before {
+				index = current
+				if dumpOtherTenants() != before {
 					t.Fatalf("%s changed another tenant's data with request %s: %d %s", caller, r, resp.Code, resp.Body)
 				}
 			}

@@ -121,7 +121,8 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	cases := derivedIssueCases()
-	sections, runbook := apiserver.RunbookSections(), readFiles(t, "../../docs/runbook.md")
+	sections := apiserver.RunbookSections()
+	runbook := readFiles(t, "../../docs/runbook.md")
 	tests := readFiles(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
 	for code, section := range sections {
 		if !strings.Contains(runbook, "# "+section+"\n") {
@@ -148,7 +149,8 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.code, func(t *testing.T) {
 			env := shared
-			if env.T = t; c.urgency != "" {
+			env.T = t
+			if c.urgency != "" {
 				env = newTestEnv(t)
 			}
 			c.trigger(env)

@@ -74,7 +74,8 @@ const (
 // formatCountWithNames formats a count followed by the first few names, such as "12 domains
 // (a.example, b.example, c.example, …)".
 func formatCountWithNames(n int, noun string, names []string) string {
-	if names = slices.Clone(names[:min(len(names), maxNamesPerIssue)]); len(names) == 0 {
+	names = slices.Clone(names[:min(len(names), maxNamesPerIssue)])
+	if len(names) == 0 {
 		return i18n.FormatCount(n, noun)
 	} else if n > len(names) {
 		names = append(names, "…")
@@ -90,7 +91,8 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 		if match(d) {
 			names = append(names, d.Name.Host())
 		}
-		if scanned++; len(names) == min(n, maxNamesPerIssue) || scanned == maxScanForNames {
+		scanned++
+		if len(names) == min(n, maxNamesPerIssue) || scanned == maxScanForNames {
 			break
 		}
 	}
@@ -119,7 +121,8 @@ func (tr *issueTracker) nodeIssues() (list []api.Issue) {
 // listAll returns all issues, the most urgent first, and caches the result. It queries every node,
 // which takes at most a second.
 func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
-	st, members := tr.replica.State(), tr.members.Status(ctx)
+	st := tr.replica.State()
+	members := tr.members.Status(ctx)
 	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), signing.VendorAccountIssues(st, tr.now().Unix()), suspendedTenantIssues(st), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()), backgroundJobIssues(st, tr.now().Unix()), redundancyIssues(st, members, tr.now()), tr.mailServerIssues(ctx, st))
 	seen := map[[2]string]bool{}
 	list = slices.DeleteFunc(list, func(issue api.Issue) bool {
@@ -230,7 +233,10 @@ func memberIssues(st state.State, members []cluster.MemberStatus, leader string)
 // quorumAdvice returns a sentence about how the absence of the given node affects the quorum. It
 // returns "" if the node is not a voter or there is nothing to advise.
 func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID string) string {
-	voters, healthyVoters, isVoter, successor := 0, 0, false, ""
+	voters := 0
+	healthyVoters := 0
+	isVoter := false
+	successor := ""
 	for _, s := range members {
 		if s.Voter {
 			voters++
@@ -349,7 +355,8 @@ func backgroundJobIssues(st state.State, now int64) (list []api.Issue) {
 
 // rotationIssues returns the issues that hold up the bulk rotation r.
 func rotationIssues(st state.State, r *state.BulkRotation, now int64) (list []api.Issue) {
-	id, sample := r.ID.String(), st.SampleRotationDomains(r, maxScanForNames)
+	id := r.ID.String()
+	sample := st.SampleRotationDomains(r, maxScanForNames)
 	isWaiting := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPageDelay {
 		list = append(list, newIssuef("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", describeDomains(int(r.Waiting), sample, isWaiting)))

@@ -165,7 +165,8 @@ func (sink metricSink) addDNSStats(s zone.Stats) {
 // newCumulativeHistogram converts the per-bucket counts of d to the cumulative counts that
 // Prometheus expects.
 func newCumulativeHistogram(desc *prometheus.Desc, d zone.DurationHistogram, labels ...string) prometheus.Metric {
-	total, buckets := uint64(0), make(map[float64]uint64, len(d.Bounds))
+	total := uint64(0)
+	buckets := make(map[float64]uint64, len(d.Bounds))
 	for i, n := range d.Counts {
 		total += n
 		if i < len(d.Bounds) {

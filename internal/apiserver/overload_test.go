@@ -34,7 +34,8 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	env.Handler.Routes().AdmissionControl.Requests = fairqueue.NewSemaphore(capacity)
 	second := env.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
 	env.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
-	started, release := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	release := make(chan struct{})
 	env.OnPropose = func() { started <- struct{}{}; <-release }
 	add := func(secret, tenant, domain string) servertest.Response {
 		r := httptest.NewRequest("POST", "/v1/domains", strings.NewReader(fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"cname","pool":"default"}`, tenant, domain)))
@@ -96,7 +97,8 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	env := newTestEnv(t)
 	env.Handler.Routes().AdmissionControl.Bodies = fairqueue.NewSemaphore(4 * api.MaxBodySize)
-	started, release := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	release := make(chan struct{})
 	env.OnPropose = func() { started <- struct{}{}; <-release }
 	post := func(id string, length int64) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)

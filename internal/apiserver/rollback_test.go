@@ -18,7 +18,8 @@ func TestRollbackWithinWindow(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDomain("acme", "send.customer.example", mode)
-			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)["active"][0]
+			next := servertest.SelectorsByStage(d)["standby"][0]
 			env.ConfirmStandbys(d.ID)
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+old+`"}`)
 			body := `{"back":true,"from":"` + next + `","reason":"signers were not ready"}`
@@ -46,7 +47,8 @@ func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDomain("acme", "send.customer.example", mode)
-			old, standby := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)["active"][0]
+			standby := servertest.SelectorsByStage(d)["standby"][0]
 			env.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"compromised":"store","old":"revoke","from":"` + old + `","reason":"a backup was public"}`
 			r := env.EmergencyRotate(d.ID, body)

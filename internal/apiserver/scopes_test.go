@@ -211,7 +211,9 @@ func TestEveryRouteEnforcesScopes(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.Tokens["link"] = env.AddSetupLink(env.AddDelegatedDomain("globex", "send.globex.example").ID) // separate domain, since the calls delete the first
 	routes := allRoutes()
-	if served, listed := slices.Sorted(maps.Keys(env.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(routes)); !slices.Equal(served, listed) {
+	served := slices.Sorted(maps.Keys(env.Handler.Routes().AccessByPattern()))
+	listed := slices.Sorted(maps.Keys(routes))
+	if !slices.Equal(served, listed) {
 		t.Fatalf("the API has the routes\n%s\nwant the same in allRoutes, which has\n%s", strings.Join(served, "\n"), strings.Join(listed, "\n"))
 	}
 	for pattern, c := range routes {

@@ -55,7 +55,8 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 		detail = "there is no such set-up link, or it was revoked, or it has expired"
 	}
 	if t, ok := st.Accounts().TokenByHash(sha256.Sum256([]byte(token))); ok {
-		detail, tokenID = "the token is not valid from this address", t.ID
+		detail = "the token is not valid from this address"
+		tokenID = t.ID
 		if t.ExpiresAt != 0 && h.now().Unix() >= t.ExpiresAt {
 			detail = "the token has expired"
 		}

@@ -58,7 +58,8 @@ func TestEveryFieldChangeCanBeUndone(t *testing.T) {
 		for _, req := range env.singleFieldChanges(c.path, c.body, send, get) {
 			env.CurrentState = initial
 			send(req)
-			if env.undoLastChange(path + " " + req); get() != before {
+			env.undoLastChange(path + " " + req)
+			if get() != before {
 				t.Errorf("%s: undoing %s did not restore the original: %s", path, req, firstDifference(before, get()))
 			}
 		}
@@ -93,7 +94,8 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 			t.Errorf("%s %s = %d %s, want a successful change", c.method, c.path, resp.Code, resp.Body)
 			continue
 		}
-		if env.undoLastChange(c.method + " " + c.path); env.getWithoutSerials(c.readPath) != before {
+		env.undoLastChange(c.method + " " + c.path)
+		if env.getWithoutSerials(c.readPath) != before {
 			t.Errorf("undoing %s %s did not restore the original: %s", c.method, c.path, firstDifference(before, env.getWithoutSerials(c.readPath)))
 		}
 	}

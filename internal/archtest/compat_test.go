@@ -238,7 +238,8 @@ func (d *apiDocument) flattenSchema(name string, s *apiSchema, required bool, fi
 		if slices.Contains(visitedRefs, ref) {
 			return
 		}
-		s, visitedRefs = d.Components.Schemas[ref], append(slices.Clone(visitedRefs), ref)
+		s = d.Components.Schemas[ref]
+		visitedRefs = append(slices.Clone(visitedRefs), ref)
 	}
 	*fields = append(*fields, fmt.Sprintf("%s %v", name, s.Type))
 	for _, value := range s.Enum {

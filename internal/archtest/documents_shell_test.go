@@ -73,7 +73,8 @@ func extractShellBlocks(text string) (blocks [][]string) {
 	}
 	for line := range strings.Lines(text) {
 		code, indented := strings.CutPrefix(line, "    ")
-		switch line = strings.TrimSpace(line); {
+		line = strings.TrimSpace(line)
+		switch {
 		case strings.HasPrefix(line, "```"):
 			fenced = !fenced
 			flush()

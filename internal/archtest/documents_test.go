@@ -120,7 +120,8 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 			pkg := pkgPattern.FindStringSubmatch(line)
 			for _, m := range selectorPattern.FindAllStringSubmatch(line, -1) {
 				for part := range strings.SplitSeq(m[1], "|") {
-					if found++; part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
+					found++
+					if part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
 						t.Errorf("%s: %s: %s has no test with %s in its name", path, line, pkg[1], part)
 					}
 				}

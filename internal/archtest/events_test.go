@@ -13,7 +13,8 @@ import (
 // Event names are strings, so the compiler cannot check them against [api.EventTypes].
 func TestEventNamesInCodeAreRegistered(t *testing.T) {
 	// The webhook messages are valid names, but are not in the audit log.
-	subjects, known := map[string]bool{}, map[string]bool{"webhook.test": true, "webhook.events_missed": true}
+	subjects := map[string]bool{}
+	known := map[string]bool{"webhook.test": true, "webhook.events_missed": true}
 	for _, k := range api.EventTypes() {
 		subject, _, _ := strings.Cut(k.Name, ".")
 		subjects[subject], known[k.Name] = true, true

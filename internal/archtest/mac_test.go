@@ -18,12 +18,14 @@ import (
 func TestProgramsTypeCheckForMacOS(t *testing.T) {
 	markLongTest(t)
 	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd", "../../cmd/authd-connector")
-	list.Env, list.Stderr = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0"), os.Stderr
+	list.Env = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0")
+	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	fset, checked := token.NewFileSet(), map[string]*types.Package{"unsafe": types.Unsafe}
+	fset := token.NewFileSet()
+	checked := map[string]*types.Package{"unsafe": types.Unsafe}
 	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); { // go list prints each package after its dependencies
 		var p struct {
 			ImportPath, Dir string

@@ -118,7 +118,9 @@ func linkedPackages(t *testing.T) (linked []linkedPackage) {
 			t.Fatal(err)
 		}
 		if p.Standard {
-			p.Module.Path, p.Module.Version, p.Module.Dir = "go.dev", "the standard library", goRoot(t)
+			p.Module.Path = "go.dev"
+			p.Module.Version = "the standard library"
+			p.Module.Dir = goRoot(t)
 			p.Dir = p.Module.Dir
 		}
 		if p.Module.Main || p.Standard && licensed["go.dev"] {

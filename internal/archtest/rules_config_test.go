@@ -33,7 +33,8 @@ var testOnlyConfigFields = map[string]string{
 var defaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange", "internal/dnsprobe.RateLimiter"}
 
 func TestProductSetsAllConfigFields(t *testing.T) {
-	fields, set := map[string]bool{}, map[string]bool{}
+	fields := map[string]bool{}
+	set := map[string]bool{}
 	for _, s := range parsedSources(t) {
 		if !s.isProduct() {
 			continue

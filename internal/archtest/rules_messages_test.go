@@ -262,7 +262,8 @@ func (g callGraph) addPackage(files []*ast.File) {
 // reachableFrom returns the set of functions that from may call, directly or indirectly, including
 // itself.
 func (g callGraph) reachableFrom(from types.Object) map[types.Object]bool {
-	seen, stack := map[types.Object]bool{}, []types.Object{from}
+	seen := map[types.Object]bool{}
+	stack := []types.Object{from}
 	for len(stack) > 0 {
 		fn := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
@@ -312,7 +313,8 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 				}
 				_, _, rest := checkMentionedCommands(k, text.value)
 				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
-					if checked++; !hasFlag(leaf, m[1]) && !slices.Contains(unreachableFlagMentions[leaf.FullPath()], m[1]) {
+					checked++
+					if !hasFlag(leaf, m[1]) && !slices.Contains(unreachableFlagMentions[leaf.FullPath()], m[1]) {
 						t.Errorf("%s: %q can be printed by %s, which has no flag --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
 					}
 				}

@@ -56,7 +56,8 @@ func TestEveryCommandIsRunByATest(t *testing.T) {
 		}
 	}
 	for _, leaf := range authdParser(t).Model.Leaves(true) {
-		command, ran := strings.Fields(leaf.FullPath())[1:], false
+		command := strings.Fields(leaf.FullPath())[1:]
+		ran := false
 		for path, text := range texts {
 			ran = ran || runsCommand(text, command, !strings.HasSuffix(path, ".go"))
 		}

@@ -210,7 +210,8 @@ func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 				continue
 			}
 			for _, name := range exportedNames(s.file) {
-				if numNames++; !used[name.Name] {
+				numNames++
+				if !used[name.Name] {
 					t.Errorf("%s: no code outside %s uses %s; unexport it", s.fset.Position(name.Pos()), pkg, name.Name)
 				}
 			}

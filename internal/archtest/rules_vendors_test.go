@@ -90,7 +90,8 @@ func splitIdentifier(name string) (list []string) {
 	for i, c := range name {
 		afterLower := i > 0 && unicode.IsLower(rune(name[i-1]))
 		if !unicode.IsLetter(c) || unicode.IsUpper(c) && afterLower {
-			list, word = append(list, strings.ToLower(word)), ""
+			list = append(list, strings.ToLower(word))
+			word = ""
 		}
 		if unicode.IsLetter(c) {
 			word += string(c)

@@ -48,11 +48,13 @@ func TestEveryLeaderWaitHasDeadline(t *testing.T) {
 			if !ok {
 				continue
 			}
-			name, called := qualifiedFuncName(f), calledSelectorNames(f)
+			name := qualifiedFuncName(f)
+			called := calledSelectorNames(f)
 			if slices.Contains(called, "waitExpired") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(delayingFuncs, c) }) {
 				continue
 			}
-			if found[name] = true; waitsWithoutDeadline[name] == "" {
+			found[name] = true
+			if waitsWithoutDeadline[name] == "" {
 				t.Errorf("%s: %s delays work; call term.waitExpired there, or add it to waitsWithoutDeadline with what ends and reports the wait", s.fset.Position(f.Pos()), name)
 			}
 		}

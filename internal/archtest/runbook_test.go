@@ -117,7 +117,8 @@ func TestRunbookQuotesAppearInSource(t *testing.T) {
 			if i%2 == 0 || !strings.Contains(quoted, " ") || notOutputPattern.MatchString(quoted) {
 				continue
 			}
-			if found++; !strings.Contains(program.String(), quoted) {
+			found++
+			if !strings.Contains(program.String(), quoted) {
 				t.Errorf("the runbook quotes %q, which is not in the source", quoted)
 			}
 		}
@@ -157,7 +158,8 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	source, text := readMetricsSource(t), string(rules)
+	source := readMetricsSource(t)
+	text := string(rules)
 	for _, m := range regexp.MustCompile(`expr:(?: >-\n)?[^:]*`).FindAllString(text, -1) {
 		for _, name := range regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(m, -1) {
 			if !definesMetric(source, name[1]) {

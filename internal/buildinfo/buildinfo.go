@@ -40,7 +40,8 @@ func describeBuild(info *debug.BuildInfo, release, commit, date string) string {
 		for _, s := range info.Settings {
 			recorded[s.Key] = s.Value
 		}
-		commit, date = recorded["vcs.revision"], recorded["vcs.time"]
+		commit = recorded["vcs.revision"]
+		date = recorded["vcs.time"]
 		if recorded["vcs.modified"] == "true" {
 			commit += "+changes"
 		}

@@ -39,7 +39,9 @@ Examples:
 func (c *domainAddCmd) Run(s *session) error {
 	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, OverrideSuffixCheck: c.Override}
 	if c.Override { // use the name as given, without deriving a subdomain
-		body.From, body.Domain, body.Mode = "", c.Domain, "delegated"
+		body.From = ""
+		body.Domain = c.Domain
+		body.Mode = "delegated"
 	}
 	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
 		body.Names = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}

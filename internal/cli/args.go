@@ -34,7 +34,8 @@ func reorderArgs(root *kong.Node, args []string) []string {
 		case node.Leaf():
 			values = append(values, arg)
 		default:
-			if node = findSubcommand(node, arg); node == nil {
+			node = findSubcommand(node, arg)
+			if node == nil {
 				return args
 			}
 			head = append(head, arg)

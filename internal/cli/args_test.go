@@ -81,13 +81,15 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 	}
 	var xorGroups []string // mutually exclusive groups that already have a flag
 	if target.Flag != nil {
-		args, xorGroups = append(args, "--"+target.Name, text), target.Flag.Xor
+		args = append(args, "--"+target.Name, text)
+		xorGroups = target.Flag.Xor
 	}
 	for _, f := range command.Flags {
 		if f.Value == target || !f.Required || slices.ContainsFunc(f.Xor, func(g string) bool { return slices.Contains(xorGroups, g) }) {
 			continue
 		}
-		args, xorGroups = append(args, "--"+f.Name), append(xorGroups, f.Xor...)
+		args = append(args, "--"+f.Name)
+		xorGroups = append(xorGroups, f.Xor...)
 		if !f.IsBool() {
 			args = append(args, sampleValue(t, f.Value))
 		}

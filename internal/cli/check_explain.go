@@ -15,7 +15,9 @@ import (
 // runExplain checks each step of the path from a sender address to the receivers of its mail, and
 // prints the first problem.
 func (c *checkCmd) runExplain(s *session) error {
-	address, tenant, keys := c.Address, c.Tenant, []string(nil)
+	address := c.Address
+	tenant := c.Tenant
+	keys := []string(nil)
 	var message *dkimdiag.Message
 	if address == "-" {
 		var err error
@@ -79,7 +81,9 @@ func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanat
 	}
 	valid, text, diagnosis := message.Check(explanation.KeyRecords)
 	if diagnosis != nil {
-		explanation.State, explanation.Problem, text = api.MailFailed, diagnosis, diagnosis.Message
+		explanation.State = api.MailFailed
+		explanation.Problem = diagnosis
+		text = diagnosis.Message
 	}
 	explanation.Steps = append(explanation.Steps, api.ExplanationStep{Step: "message", OK: diagnosis == nil, Message: text})
 	return valid

@@ -53,7 +53,8 @@ func TestExporterReportsDiagnosisAsMetrics(t *testing.T) {
 // The exporter has no authentication, so it must bound the work that clients can cause.
 func TestExporterLimitsAndCachesProbes(t *testing.T) {
 	var checks, running, maxRunning atomic.Int64
-	overloaded, release := make(chan struct{}), make(chan struct{})
+	overloaded := make(chan struct{})
+	release := make(chan struct{})
 	e := newProbeExporter(t.Context(), func(context.Context, zone.Name) (dnsdiag.Report, error) {
 		checks.Add(1)
 		if n := running.Add(1); n > maxRunning.Load() {
@@ -83,7 +84,8 @@ func TestExporterLimitsAndCachesProbes(t *testing.T) {
 	if status, _ := scrapeProbe(e, "customerz.test"); status != http.StatusOK {
 		t.Errorf("probe after the overload: status = %d, want 200", status)
 	}
-	if scrapeProbe(e, "customerz.test"); checks.Load() != before+1 {
+	scrapeProbe(e, "customerz.test")
+	if checks.Load() != before+1 {
 		t.Errorf("two probes of one domain ran %d checks, want 1", checks.Load()-before)
 	}
 }

@@ -193,7 +193,8 @@ func relativeHostNames(records []api.Record) (zoneName string, hosts []string) {
 	for _, r := range slices.Backward(records) {
 		// Take the zone from the last record. The key records come first, and may be in a zone that
 		// is delegated to a third party.
-		if zoneName = cmp.Or(zoneName, r.Zone); r.Zone == zoneName && !slices.Contains(hosts, r.Host) {
+		zoneName = cmp.Or(zoneName, r.Zone)
+		if r.Zone == zoneName && !slices.Contains(hosts, r.Host) {
 			hosts = append(hosts, r.Host)
 		}
 	}

@@ -49,7 +49,8 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) erro
 			return fmt.Errorf("line %d: %w", rows[i].Line, err)
 		}
 		for _, q := range list {
-			questions, questionRows = append(questions, q), append(questionRows, &rows[i])
+			questions = append(questions, q)
+			questionRows = append(questionRows, &rows[i])
 		}
 	}
 	if len(questions) == 0 {
@@ -130,7 +131,8 @@ func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
 // both have the same public key, regardless of formatting, or if old has no key, because authd may
 // already publish the next key there.
 func isCompatibleDKIMRecord(old, new string) bool {
-	oldKey, newKey := parseDKIMPublicKey(old), parseDKIMPublicKey(new)
+	oldKey := parseDKIMPublicKey(old)
+	newKey := parseDKIMPublicKey(new)
 	return oldKey != notDKIMRecord && newKey != notDKIMRecord && (oldKey == "" || oldKey == newKey)
 }
 

@@ -95,9 +95,12 @@ func formatTime(t *time.Time) string {
 
 // printEmergencyResult describes the completed and remaining steps of an emergency rotation.
 func printEmergencyResult(w io.Writer, e *api.EmergencyResult) {
-	active, old := strings.Join(e.Active, " and "), strings.Join(e.Old, " and ")
+	active := strings.Join(e.Active, " and ")
+	old := strings.Join(e.Old, " and ")
 	// The verbs may need the plural, because a domain has one key per algorithm.
-	signVerb, retireVerb, beVerb := "signs", "retires", "is"
+	signVerb := "signs"
+	retireVerb := "retires"
+	beVerb := "is"
 	if len(e.Active) > 1 {
 		signVerb = "sign"
 	}

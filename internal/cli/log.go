@@ -117,11 +117,15 @@ func (c *logCmd) auditFilter() api.AuditFilter {
 // first.
 func (c *logCmd) fetchEvents(s *session) ([]api.Event, error) {
 	const maxPageSize = 1000
-	f, items, after, before := c.auditFilter(), []api.Event{}, c.After, uint64(0)
+	f := c.auditFilter()
+	items := []api.Event{}
+	after := c.After
+	before := uint64(0)
 	for {
 		var page api.AuditPage
 		var err error
-		if limit := min(c.Limit-len(items), maxPageSize); c.After >= 0 {
+		limit := min(c.Limit-len(items), maxPageSize)
+		if c.After >= 0 {
 			page, err = s.api.Audit(s.Ctx, f, after, limit)
 		} else {
 			page, err = s.api.LatestAudit(s.Ctx, f, before, limit)

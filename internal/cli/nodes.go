@@ -64,7 +64,8 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		if n.ID == c.Leader && n.Healthy { // the other nodes may not have noticed yet that the leader is down
 			role = "leader"
 		}
-		healthy, serving := yesNo(n.Healthy), yesNo(n.Serving)
+		healthy := yesNo(n.Healthy)
+		serving := yesNo(n.Serving)
 		if n.Joining && !n.Healthy {
 			healthy = "not reached"
 		}

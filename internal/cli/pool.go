@@ -209,13 +209,16 @@ func (c *poolSetCmd) applyFlags(p *api.PoolSpec) error {
 		}
 	}
 	if c.ClickA != nil {
-		p.TrackingHosts.A, p.TrackingHosts.CNAME = dropEmpty(c.ClickA), ""
+		p.TrackingHosts.A = dropEmpty(c.ClickA)
+		p.TrackingHosts.CNAME = ""
 	}
 	if c.ClickAAAA != nil {
-		p.TrackingHosts.AAAA, p.TrackingHosts.CNAME = dropEmpty(c.ClickAAAA), ""
+		p.TrackingHosts.AAAA = dropEmpty(c.ClickAAAA)
+		p.TrackingHosts.CNAME = ""
 	}
 	if c.ClickCNAME != nil {
-		if p.TrackingHosts.CNAME = *c.ClickCNAME; p.TrackingHosts.CNAME != "" {
+		p.TrackingHosts.CNAME = *c.ClickCNAME
+		if p.TrackingHosts.CNAME != "" {
 			p.TrackingHosts.A, p.TrackingHosts.AAAA = nil, nil
 		}
 	}

@@ -51,7 +51,9 @@ func (c *poolMoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	moved, lastStatus, confirmed := 0, "", false
+	moved := 0
+	lastStatus := ""
+	confirmed := false
 	for {
 		plan, err := c.planMove(s, &from, &to, isRollback)
 		if err != nil {
@@ -226,7 +228,8 @@ func (c *poolMoveCmd) targetSenders(from, to *api.Pool, list *api.SignerList) ([
 func sendersForVendor(vendor string, list *api.SignerList) (names []string) {
 	connectors := map[string]bool{}
 	for _, v := range list.Vendors {
-		if connectors[v.Name] = true; v.Account.Kind == vendor {
+		connectors[v.Name] = true
+		if v.Account.Kind == vendor {
 			names = append(names, v.Name)
 		}
 	}

@@ -106,7 +106,8 @@ func (p *fakePoolAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		i, _ := strconv.Atoi(last)
 		var patch api.DomainPatch
 		if json.NewDecoder(r.Body).Decode(&patch) == nil {
-			p.domains[i].Pool, p.domains[i].Labels = *patch.Pool, *patch.Labels
+			p.domains[i].Pool = *patch.Pool
+			p.domains[i].Labels = *patch.Labels
 		}
 		out = p.domains[i]
 	}
@@ -159,7 +160,8 @@ func TestPoolMoveUndoesMovesInReverseOrder(t *testing.T) {
 // Two kinds of domain cannot move: those that lack the wildcard record, and one whose From address
 // the new vendor would reject.
 func TestPoolMoveListsEveryBlockedDomain(t *testing.T) {
-	p, ready := &fakePoolAPI{T: t}, api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
+	p := &fakePoolAPI{T: t}
+	ready := api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
 	p.addDomain("moves.example", "own", ready)
 	p.addDomain("send.zed.example", "own", ready)
 	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}

@@ -35,7 +35,8 @@ const (
 func newProgressBar(w io.Writer, label string, total int) *progressBar {
 	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now(), interval: progressLineInterval, width: defaultTerminalWidth}
 	if f, ok := cmdenv.UnderlyingFile(w); ok && term.IsTerminal(int(f.Fd())) {
-		p.isTerminal, p.interval = true, progressRedrawInterval
+		p.isTerminal = true
+		p.interval = progressRedrawInterval
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
 			p.width = width
 		}

@@ -56,7 +56,8 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			loc.relativeName = "@"
 		}
 		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), suffix) }) {
-			loc.RecordOwner, loc.isPlatformZone = api.ZoneRecords(suffix), true
+			loc.RecordOwner = api.ZoneRecords(suffix)
+			loc.isPlatformZone = true
 			loc.apex = suffix
 			return loc, nil
 		}

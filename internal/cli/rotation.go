@@ -148,7 +148,8 @@ func (s *session) showRotation(r *api.BulkRotation) error {
 				return err
 			}
 			unswitched = append(unswitched, o)
-			if found++; found == min(group.count, maxUnswitchedShown) {
+			found++
+			if found == min(group.count, maxUnswitchedShown) {
 				break
 			}
 		}

@@ -111,7 +111,8 @@ func (c *serverSetCmd) setPrimary(s *session) error {
 	if err != nil {
 		return err
 	}
-	reminder, changed := "", !sameAddresses(before.Addresses, after.Addresses)
+	reminder := ""
+	changed := !sameAddresses(before.Addresses, after.Addresses)
 	if cluster, err := s.api.Cluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenNodes != nil && *cluster.Settings.HiddenNodes {
 		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
 	} else if changed && len(after.Names) > 0 {
@@ -127,10 +128,12 @@ func sameAddresses(a, b []string) bool {
 // secondarySpec builds the API request from the flags. Settings whose flags were omitted remain
 // nil, so that the server keeps their values.
 func (c *serverSetCmd) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
-	secondarySpec.Addresses, secondarySpec.SignsZones = c.Addresses, c.Signs
+	secondarySpec.Addresses = c.Addresses
+	secondarySpec.SignsZones = c.Signs
 	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
 	if c.Delegated {
-		secondarySpec.ServesDelegated, wanted.Catalog = &c.Delegated, "needed"
+		secondarySpec.ServesDelegated = &c.Delegated
+		wanted.Catalog = "needed"
 	}
 	if c.For != "all" {
 		if err := wanted.CheckSoftware(c.For); err != nil {

@@ -312,7 +312,8 @@ func (ps *platformSetup) createDefaultPool() error {
 		return err
 	}
 	_, err := ps.api.ChangePool(ps.Ctx, "default", func(p *api.PoolSpec) error {
-		p.SPF, p.MX = spf, []api.MX{{Preference: 10, Host: "mx1." + ps.zoneName + "."}}
+		p.SPF = spf
+		p.MX = []api.MX{{Preference: 10, Host: "mx1." + ps.zoneName + "."}}
 		return nil
 	})
 	return err

@@ -84,7 +84,8 @@ func (st *clusterStatus) hasFailedComparison() bool {
 }
 
 func (st *clusterStatus) printTable(w io.Writer) {
-	now, soon := st.issuesWithUrgency(api.UrgencyNow), st.issuesWithUrgency(api.UrgencySoon)
+	now := st.issuesWithUrgency(api.UrgencyNow)
+	soon := st.issuesWithUrgency(api.UrgencySoon)
 	if len(now)+len(soon) == 0 && !st.hasFailedComparison() {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}

@@ -22,7 +22,8 @@ func TestStatusGroupsIssuesByUrgency(t *testing.T) {
 	}
 	b.Reset()
 	st.Issues = st.Issues[2:]
-	if st.printTable(&b); !strings.HasPrefix(b.String(), "Nothing is wrong.\n") {
+	st.printTable(&b)
+	if !strings.HasPrefix(b.String(), "Nothing is wrong.\n") {
 		t.Errorf("status output with only a non-urgent issue = %q, want prefix %q", b.String(), "Nothing is wrong.\n")
 	}
 }

@@ -25,7 +25,8 @@ type Env struct {
 func (e *Env) RunShell(command string, extraEnv ...string) error {
 	cmd := exec.CommandContext(e.Ctx, "sh", "-c", command)
 	cmd.Env = append(os.Environ(), extraEnv...)
-	cmd.Stdout, cmd.Stderr = RawWriter(e.Stderr), RawWriter(e.Stderr)
+	cmd.Stdout = RawWriter(e.Stderr)
+	cmd.Stderr = RawWriter(e.Stderr)
 	return cmd.Run()
 }
 
@@ -35,7 +36,8 @@ func (e *Env) Prompter() func(question string) (string, error) {
 	return func(question string) (string, error) {
 		fmt.Fprint(e.Stdout, question)
 		line, err := in.ReadString('\n')
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			err = nil // the last line may lack a newline
 		}
 		return line, err

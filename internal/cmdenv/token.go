@@ -26,7 +26,8 @@ func (e *Env) AccessToken(tokenFile string) (string, error) {
 		if text := os.Getenv(envToken); text != "" {
 			return text, nil
 		}
-		path, source = os.Getenv(envTokenFile), envTokenFile
+		path = os.Getenv(envTokenFile)
+		source = envTokenFile
 	}
 	if path == "" {
 		return "", nil

@@ -18,7 +18,8 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 		}
 		return path
 	}
-	own, other := writeFile("own", "authd_own\n", 0o600), writeFile("other", "authd_other\r\n", 0o600)
+	own := writeFile("own", "authd_own\n", 0o600)
+	other := writeFile("other", "authd_other\r\n", 0o600)
 	for name, tt := range map[string]struct {
 		flag, text, path string
 		want             string // the token, or "!" followed by part of the error

@@ -80,11 +80,14 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 		if a.outage == nil || a.outage.problem != problem.problem {
 			a.outage, a.outageSince = problem, now
 		}
-		a.statusKnown, a.nextCheck = true, now.Add(credentialRetryInterval)
+		a.statusKnown = true
+		a.nextCheck = now.Add(credentialRetryInterval)
 		return
 	case !answered:
 		if a.outage == nil || a.outage.problem != api.AccountUnreachable {
-			a.outage, a.outageSince, a.probeBackoff = &accountError{api.AccountUnreachable, rootCause(err)}, now, time.Second
+			a.outage = &accountError{api.AccountUnreachable, rootCause(err)}
+			a.outageSince = now
+			a.probeBackoff = time.Second
 		} else {
 			a.probeBackoff = min(2*a.probeBackoff, maxBackoff)
 		}
@@ -99,7 +102,8 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 		}
 		return
 	}
-	if a.statusKnown = true; !isAccountErr {
+	a.statusKnown = true
+	if !isAccountErr {
 		delete(a.blocked, call)
 	} else {
 		if prev, ok := a.blocked[call]; ok && prev.problem == problem.problem {
@@ -181,7 +185,8 @@ func (q *reconciler) handleAccountChange(report api.VendorAccount) {
 	if report.Problem == q.loggedProblem {
 		return
 	}
-	if q.loggedProblem = report.Problem; report.Problem == "" {
+	q.loggedProblem = report.Problem
+	if report.Problem == "" {
 		q.logger.Info("the account at the mail vendor works again")
 		return
 	}
@@ -228,17 +233,21 @@ func (q *reconciler) scanNextPage(ctx context.Context) {
 		return
 	}
 	if err != nil {
-		scan.cursor, scan.nextPageAt = "", time.Now().Add(accountRetryInterval)
+		scan.cursor = ""
+		scan.nextPageAt = time.Now().Add(accountRetryInterval)
 		return
 	}
 	if scan.cursor == "" {
-		scan.startedAt, scan.pages, scan.canSend = start, 0, map[string]bool{}
+		scan.startedAt = start
+		scan.pages = 0
+		scan.canSend = map[string]bool{}
 	}
 	for _, d := range page {
 		scan.canSend[d.name] = d.canSend
 	}
 	scan.pages++
-	if scan.cursor = next; next == "" {
+	scan.cursor = next
+	if next == "" {
 		scan.nextPageAt = time.Now().Add(time.Duration(scan.pages) * scanIntervalPerPage)
 		q.wakeChangedDomains()
 		scan.prevCanSend = scan.canSend
@@ -257,7 +266,8 @@ func (q *reconciler) wakeChangedDomains() {
 			// The domain is new in this account, regardless of what other connectors reported.
 			d.otherAccounts, q.changed[name] = nil, true
 		}
-		stopped, started := d.isReady() && !canSend, !d.isReady() && canSend && scan.prevCanSend != nil && !scan.prevCanSend[name]
+		stopped := d.isReady() && !canSend
+		started := !d.isReady() && canSend && scan.prevCanSend != nil && !scan.prevCanSend[name]
 		if d.listed && d.State != stateAnnounced && (stopped || started) && d.lastStepAt.Before(scan.startedAt) {
 			d.NextCheck, d.needsAttention = time.Time{}, true
 		}

@@ -183,7 +183,8 @@ func TestRecordMissingAtSESIsReported(t *testing.T) {
 		env.dns.set(env.dns.cname, "k1._domainkey."+testDomain, "nowhere.example")
 		for day := range 4 {
 			advanceTime(minReadyInterval + time.Minute)
-			if env.checkSigned(testDomain, ""); day == 0 {
+			env.checkSigned(testDomain, "")
+			if day == 0 {
 				env.checkReportedState("one", testDomain, api.VendorWaiting, "HOST_NOT_FOUND")
 			}
 			advanceTime(24 * time.Hour)

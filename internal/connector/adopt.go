@@ -27,10 +27,14 @@ func (q *reconciler) mayAdopt(ctx context.Context, d *domainRecord) (bool, error
 		if err != nil {
 			return false, err
 		}
-		if d.State = stateReady; !remote.isSigning {
+		d.State = stateReady
+		if !remote.isSigning {
 			d.State = stateFailed
 		}
-		d.Managed, d.WasReady, d.Reason, d.WaitingSince = true, true, remote.reason, time.Now()
+		d.Managed = true
+		d.WasReady = true
+		d.Reason = remote.reason
+		d.WaitingSince = time.Now()
 	}
 	if q.isOtherAdoptionPending(d.Domain) {
 		d.NextCheck = time.Now().Add(busyCheckDelay)

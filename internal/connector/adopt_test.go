@@ -34,14 +34,17 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains, numInactive = 300, 30
 		env := newTestEnv(t)
-		env.bouncePrefix, env.adopt = "", map[string]bool{}
+		env.bouncePrefix = ""
+		env.adopt = map[string]bool{}
 		for i := range domains {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}
 		defer env.startConnector("one", newStateDir(t, "ses"))()
 		advanceTime(time.Hour)
 		longestWait := env.trackLongestWait("one")
-		unsigned, sent, wouldBeUnsigned := 0, 0, 0
+		unsigned := 0
+		sent := 0
+		wouldBeUnsigned := 0
 		for step := range 6 * 60 * 6 {
 			minute, onMinute := step/6, step%6 == 0
 			if i := numInactive + minute; onMinute && minute%2 == 0 && i < domains {
@@ -91,7 +94,8 @@ func TestAdoptionSendsNoUnsignedMail(t *testing.T) {
 func TestAdoptionStartsWithOneCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newTestEnv(t)
-		env.bouncePrefix, env.adopt = "", map[string]bool{}
+		env.bouncePrefix = ""
+		env.adopt = map[string]bool{}
 		for i := range 20 {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}

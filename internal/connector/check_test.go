@@ -59,7 +59,8 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": true})
 	case permission == "ListEmailIdentities":
 		page := map[string]any{"EmailIdentities": make([]struct{}, min(f.identities, sesPageSize))}
-		if f.identities -= sesPageSize; f.identities > 0 {
+		f.identities -= sesPageSize
+		if f.identities > 0 {
 			page["NextToken"] = "more"
 		}
 		_ = json.NewEncoder(w).Encode(page)
@@ -118,7 +119,9 @@ func TestCheckReportsUnsupportedKeys(t *testing.T) {
 		}
 		return []api.FromDomainKeys{{From: testDomain, Selectors: append(keys, api.SigningSelector{Selector: "p.1", Domain: "platform.example", Algorithm: "ed25519"})}}
 	}
-	plain, dotted, ed25519Key := api.SigningSelector{Selector: "k1", Algorithm: "rsa"}, api.SigningSelector{Selector: "k1.eu", Algorithm: "rsa"}, api.SigningSelector{Selector: "k2", Algorithm: "ed25519"}
+	plain := api.SigningSelector{Selector: "k1", Algorithm: "rsa"}
+	dotted := api.SigningSelector{Selector: "k1.eu", Algorithm: "rsa"}
+	ed25519Key := api.SigningSelector{Selector: "k2", Algorithm: "ed25519"}
 	for _, tt := range []struct {
 		vendorName string
 		feed       []api.FromDomainKeys

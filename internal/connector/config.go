@@ -66,7 +66,8 @@ func (c *config) validate() error {
 	if len(c.Accounts) == 0 {
 		return errors.New("account: missing: want an [[account]] section for each account at a mail vendor, as in docs/vendors.md")
 	}
-	dirs, names := map[string]bool{}, map[string]bool{}
+	dirs := map[string]bool{}
+	names := map[string]bool{}
 	bounceRegion := ""
 	for i, a := range c.Accounts {
 		if err := a.validate(); err != nil {
@@ -78,7 +79,8 @@ func (c *config) validate() error {
 		if dirs[filepath.Clean(a.Dir)] {
 			return fmt.Errorf("account %s: dir: another account uses %s: give each its own directory", a.Name, a.Dir)
 		}
-		dirs[filepath.Clean(a.Dir)], names[a.Name] = true, true
+		dirs[filepath.Clean(a.Dir)] = true
+		names[a.Name] = true
 		if !mailvendor.HasOwnKeys(a.Vendor) && c.StateKeyFile == "" {
 			return errors.New("state_key_file: missing: the connector keeps a vendor's old key, encrypted, until the vendor signs with the new one. Want a path such as /run/authd-dns-connector/state.key")
 		}

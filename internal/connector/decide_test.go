@@ -13,7 +13,8 @@ func TestNextAction(t *testing.T) {
 	delivered := func(public string, at time.Time) deliveredKey {
 		return deliveredKey{Selector: "k1", PublicKey: public, DeliveredAt: at, Accepted: true, Verified: true}
 	}
-	fresh, overdue := delivered("new", ago(time.Minute)), delivered("new", ago(verificationTimeout+time.Minute))
+	fresh := delivered("new", ago(time.Minute))
+	overdue := delivered("new", ago(verificationTimeout+time.Minute))
 	unsent := fresh
 	unsent.Accepted = false
 	old := []deliveredKey{delivered("old", ago(48*time.Hour))}
@@ -52,7 +53,9 @@ func TestNextAction(t *testing.T) {
 		{"the vendor gave up again at once", domainRecord{Managed: true, Current: fresh, RestartedAt: ago(time.Minute)}, decisionInput{remote: managed(remoteDomain{gaveUp: true})}, actionFail},
 	} {
 		in := tt.input
-		in.domain, in.key, in.now = &tt.d, api.SigningKey{Selector: "k1", PublicKey: "new"}, now
+		in.domain = &tt.d
+		in.key = api.SigningKey{Selector: "k1", PublicKey: "new"}
+		in.now = now
 		if got := in.nextAction(); got != tt.want {
 			t.Errorf("%s: nextAction() = %s, want %s", tt.name, got, tt.want)
 		}

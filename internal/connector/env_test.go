@@ -275,9 +275,11 @@ func (env *testEnv) startConnector(name, dir string) (stop func()) {
 		for _, d := range in.Items {
 			if old, now := formatStatus(env.reports[name][d.Domain]), formatStatus(d); old != now {
 				key := name + " " + d.Domain
-				env.transitions[key], env.stateHistory[key] = append(env.transitions[key], now), append(env.stateHistory[key], reportedState{now, time.Now()})
+				env.transitions[key] = append(env.transitions[key], now)
+				env.stateHistory[key] = append(env.stateHistory[key], reportedState{now, time.Now()})
 			}
-			if env.reports[name][d.Domain] = d; env.onReport != nil {
+			env.reports[name][d.Domain] = d
+			if env.onReport != nil {
 				env.onReport(name, d)
 			}
 		}

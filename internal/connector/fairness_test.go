@@ -36,7 +36,8 @@ func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 				env.rotateKey("stolen.example", "k1", false, false)
 				advanceTime(20 * time.Minute)
 
-				stop, stopped := make(chan struct{}), make(chan struct{})
+				stop := make(chan struct{})
+				stopped := make(chan struct{})
 				go func() {
 					defer close(stopped)
 					for n := names; ; n++ {
@@ -49,7 +50,8 @@ func TestOneDomainCannotMonopolizeVendorCalls(t *testing.T) {
 					}
 				}()
 				advanceTime(time.Minute)
-				start, want := time.Now(), map[string]string{"new.example": "k1", "planned.example": "k2", "stolen.example": "k2"}
+				start := time.Now()
+				want := map[string]string{"new.example": "k1", "planned.example": "k2", "stolen.example": "k2"}
 				for name, key := range want {
 					env.rotateKey(name, key, name == "stolen.example", false)
 				}

@@ -143,7 +143,9 @@ func TestRejectedAdoptionAffectsOnlyCanary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 5
 		env := newTestEnv(t)
-		env.bouncePrefix, env.adopt, env.ses.keyRejection = "", map[string]bool{}, "no keys of your own"
+		env.bouncePrefix = ""
+		env.adopt = map[string]bool{}
+		env.ses.keyRejection = "no keys of your own"
 		for i := range domains {
 			env.addEasyDKIMCustomer(nthDomain(i))
 		}

@@ -61,7 +61,8 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	if r.listing != nil {
 		r.listing[item.From] = true
 	}
-	if d.imported = imported; imported {
+	d.imported = imported
+	if imported {
 		d.listed, d.otherAccounts = false, nil
 		r.changed[item.From] = true
 		return
@@ -78,9 +79,13 @@ func (r *reconciler) applyFeedItem(item api.FromDomainKeys) {
 	if d.version == 0 && !slices.ContainsFunc(item.VendorKeys, func(report api.VendorKeys) bool { return report.Name == r.name }) {
 		d.resetForRecheck()
 	}
-	d.listed, d.delegated, d.adoptable, r.changed[item.From] = true, item.Delegated, r.adoptDomains[item.From], true
+	d.listed = true
+	d.delegated = item.Delegated
+	d.adoptable = r.adoptDomains[item.From]
+	r.changed[item.From] = true
 	d.version++
-	d.needsAttention, d.feedFingerprint = true, keyclient.FeedFingerprint(item)
+	d.needsAttention = true
+	d.feedFingerprint = keyclient.FeedFingerprint(item)
 	switch {
 	case r.recordVendor != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Checksum == d.Current.checksum() }):
 		d.need = needNothing
@@ -102,7 +107,9 @@ func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) 
 		return
 	}
 	report := reports[i]
-	d.Reason, d.WaitingSince, d.WasReady = report.Reason, time.Now(), report.State == api.VendorReady
+	d.Reason = report.Reason
+	d.WaitingSince = time.Now()
+	d.WasReady = report.State == api.VendorReady
 	for _, k := range report.Keys {
 		d.Managed = true
 		d.setCurrentKey(deliveredKey{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(report.Keys) == 1, Verified: d.WasReady})
@@ -116,7 +123,9 @@ func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) 
 // DNS.
 func (d *domainEntry) resetForRecheck() {
 	d.markNotReady()
-	d.NextCheck, d.Current.Verified, d.Published = time.Time{}, false, false
+	d.NextCheck = time.Time{}
+	d.Current.Verified = false
+	d.Published = false
 }
 
 // An arrivalCounter counts the domains that were added within one minute.

@@ -131,7 +131,8 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 	if !remote.createdByAuthd || i < 0 {
 		return remote, nil
 	}
-	remote.selector, remote.keyConfirmed = k.Selector, keys[i].Record.Value != ""
+	remote.selector = k.Selector
+	remote.keyConfirmed = keys[i].Record.Value != ""
 	if !keys[i].Record.Active || d.Domain.State != "active" {
 		if err := m.doRequest(ctx, http.MethodPut, path+"/verify", nil, &d); err != nil {
 			return remote, err
@@ -170,7 +171,8 @@ func (m *mailgun) getDomain(ctx context.Context, domain string, k api.SigningKey
 	}
 	remote.isSigning = true
 	if d.Domain.State != "active" {
-		remote.sendingLimited, remote.reason = true, "Mailgun says that the domain is "+d.Domain.State
+		remote.sendingLimited = true
+		remote.reason = "Mailgun says that the domain is " + d.Domain.State
 		for _, r := range d.Records {
 			if r.Valid != "valid" && strings.HasPrefix(r.Value, "v=spf1") {
 				remote.reason += fmt.Sprintf(", and wants a TXT record %s with %s", r.Name, r.Value)

@@ -204,7 +204,8 @@ func (f *mailgunFake) listDomains(w http.ResponseWriter, r *http.Request) {
 
 // create adds a domain with a key that Mailgun generates.
 func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
-	name, selector := r.FormValue("name"), r.FormValue("dkim_selector")
+	name := r.FormValue("name")
+	selector := r.FormValue("dkim_selector")
 	if r.FormValue("force_dkim_authority") != "true" || r.FormValue("use_automatic_sender_security") != "false" {
 		f.Errorf("form for %s = %v, want force_dkim_authority on and automatic sender security off", name, r.Form)
 	}

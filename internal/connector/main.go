@@ -44,7 +44,8 @@ func newParser(flags *commandLine, options ...kong.Option) *kong.Kong {
 // 1 on failure, and 2 if the command line is invalid.
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	// The output quotes vendors' messages, which must not be able to control the terminal.
-	stdout, stderr = cmdenv.SanitizingWriter{W: stdout}, cmdenv.SanitizingWriter{W: stderr}
+	stdout = cmdenv.SanitizingWriter{W: stdout}
+	stderr = cmdenv.SanitizingWriter{W: stderr}
 	var flags commandLine
 	printedHelp := false
 	parsed, err := newParser(&flags, kong.Writers(stdout, stderr), kong.Exit(func(int) { printedHelp = true })).Parse(args)

@@ -101,7 +101,8 @@ func (m *migration) sendMail(duration time.Duration, intervalMinutes int) {
 				m.held[domain] = true
 				continue
 			}
-			if m.counts[via]++; signed == "" {
+			m.counts[via]++
+			if signed == "" {
 				m.Errorf("%s sent unsigned mail for %s, which was reported ready there", via, domain)
 			}
 		}

@@ -47,7 +47,8 @@ func (env *postmarkEnv) resetAccount() {
 		env.mu.Lock()
 		defer env.mu.Unlock()
 		value, ok := env.dns[name]
-		if _, parent, _ := strings.Cut(name, "."); !ok {
+		_, parent, _ := strings.Cut(name, ".")
+		if !ok {
 			value, ok = env.dns["*."+parent]
 		}
 		if ok && !env.dnsHidden {
@@ -125,7 +126,8 @@ func (env *postmarkEnv) handleReport(_ context.Context, in api.KeyUsageReport) e
 			env.reports[d.Domain] = *d.Vendor
 		}
 	}
-	if env.account = *in.Account; len(env.problems) == 0 || env.problems[len(env.problems)-1] != env.account.Problem {
+	env.account = *in.Account
+	if len(env.problems) == 0 || env.problems[len(env.problems)-1] != env.account.Problem {
 		env.problems = append(env.problems, env.account.Problem)
 	}
 	return nil
@@ -311,7 +313,8 @@ func TestUnverifiedPostmarkKeysStillReported(t *testing.T) {
 		stop()
 		defer env.startConnector(dir)()
 		advanceTime(time.Hour)
-		if env.checkReportedState(testDomain, api.VendorWaiting, "still in DNS"); len(env.publishedSelectors(testDomain)) == 0 {
+		env.checkReportedState(testDomain, api.VendorWaiting, "still in DNS")
+		if len(env.publishedSelectors(testDomain)) == 0 {
 			t.Error("no Postmark key is published, want one")
 		}
 	})

@@ -372,20 +372,24 @@ func (r *reconciler) reconcileDomain(ctx context.Context, name string) {
 	}
 	r.mu.Lock()
 	entry := r.domains[name]
-	entry.domainRecord, entry.lastStepAt = d, time.Now()
+	entry.domainRecord = d
+	entry.lastStepAt = time.Now()
 	if decided {
 		entry.otherAccounts = nil
 	}
 	if entry.version == before.version {
-		if entry.needsAttention = false; err == nil && d.State != stateAnnounced {
+		entry.needsAttention = false
+		if err == nil && d.State != stateAnnounced {
 			entry.need = needNothing
 		}
 	}
-	item, changed := entry.usageReport(), entry.needsReport()
+	item := entry.usageReport()
+	changed := entry.needsReport()
 	r.mu.Unlock()
 	if changed {
 		err := r.reportDomains(ctx, item)
-		if r.retryReportOnError(err); err != nil && d.State == stateAnnounced {
+		r.retryReportOnError(err)
+		if err != nil && d.State == stateAnnounced {
 			r.withdrawAnnouncement(name)
 		}
 	}

@@ -46,7 +46,9 @@ func (q *reconciler) syncVendorRecords(ctx context.Context, d *domainRecord, ent
 	}
 	switch {
 	case status.isSigning:
-		d.State, d.WasReady, d.Current.Verified = stateReady, true, true
+		d.State = stateReady
+		d.WasReady = true
+		d.Current.Verified = true
 	case time.Since(d.WaitingSince) > verificationTimeout:
 		d.State = stateFailed
 	default:

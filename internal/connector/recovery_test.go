@@ -34,7 +34,8 @@ func TestConnectorWithoutStateRedeliversNoKeys(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					const domains = 6
 					env := newTestEnv(t)
-					env.bouncePrefix, env.ses.hidesSelector = "", hidesSelector
+					env.bouncePrefix = ""
+					env.ses.hidesSelector = hidesSelector
 					stop := env.startConnector("one", newStateDir(t, "ses"))
 					for i := range domains {
 						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] {

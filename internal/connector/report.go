@@ -41,7 +41,8 @@ func (d *domainEntry) usageReport() api.DomainKeyUsage {
 	case d.need == needEmergencyKey:
 		usage.Vendor.Reason = "the vendor has a key that must not sign any more, and the next one is not there yet"
 	case d.isReady():
-		usage.Vendor.State, usage.Vendor.Reason = api.VendorReady, ""
+		usage.Vendor.State = api.VendorReady
+		usage.Vendor.Reason = ""
 	case d.State == stateFailed:
 		usage.Vendor.State = api.VendorFailed
 	case !d.Managed && d.Reason == "":
@@ -154,7 +155,8 @@ func (r *reconciler) reportStopped(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopReportTimeout)
 	defer cancel()
 	account := r.accountReport()
-	account.Problem, account.Message = api.ConnectorStopped, ""
+	account.Problem = api.ConnectorStopped
+	account.Message = ""
 	if err := r.reportUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{}, Account: &account}); err != nil {
 		r.logger.Warn("reporting shutdown to authd failed", "error", err)
 	}
@@ -168,7 +170,8 @@ func (r *reconciler) backlog() *api.VendorQueue {
 	if !r.listComplete {
 		return nil
 	}
-	out, calls := &api.VendorQueue{DoneAt: time.Now()}, 0
+	out := &api.VendorQueue{DoneAt: time.Now()}
+	calls := 0
 	for _, d := range r.domains {
 		if n := d.remainingCalls(); n > 0 {
 			out.Domains++

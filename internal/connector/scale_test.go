@@ -34,7 +34,8 @@ func nthDomain(i int) string { return fmt.Sprintf("c%05d.example", i) }
 func TestBulkRotationAtSES(t *testing.T) {
 	run, pause := synctest.Test, time.Hour
 	if os.Getenv("AUTHD_VENDOR_REAL_TIME") != "" {
-		run, pause = func(t *testing.T, f func(*testing.T)) { f(t) }, 0
+		run = func(t *testing.T, f func(*testing.T)) { f(t) }
+		pause = 0
 	}
 	for name, stolen := range map[string]bool{"planned": false, "stolen": true} {
 		t.Run(name, func(t *testing.T) {
@@ -47,7 +48,8 @@ func TestBulkRotationAtSES(t *testing.T) {
 func testBulkRotationAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	domains := scaleDomainCount(t)
 	env := newTestEnv(t)
-	env.bouncePrefix, env.ses.callLatency = "", 100*time.Millisecond
+	env.bouncePrefix = ""
+	env.ses.callLatency = 100 * time.Millisecond
 	defer env.startConnector("one", newStateDir(t, "ses"))()
 	for i := range domains {
 		env.rotateKey(nthDomain(i), "k1", false, false)
@@ -108,7 +110,8 @@ func (env *testEnv) waitForEmptyBacklog(connector string) (estimate time.Time) {
 // trackLongestWait returns a function that reports the longest time for which a domain was reported
 // as not ready.
 func (env *testEnv) trackLongestWait(connector string) func() time.Duration {
-	since, longest := map[string]time.Time{}, time.Duration(0)
+	since := map[string]time.Time{}
+	longest := time.Duration(0)
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.onReport = func(from string, in api.DomainKeyUsage) {

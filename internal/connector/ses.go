@@ -313,7 +313,8 @@ func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
 		}); err != nil {
 			return 0, err
 		}
-		if count += len(page); next == "" {
+		count += len(page)
+		if next == "" {
 			break
 		}
 	}

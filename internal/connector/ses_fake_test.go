@@ -261,7 +261,8 @@ func (f *sesFake) servePoll(w http.ResponseWriter, r *http.Request, in map[strin
 		canSend := status == "SUCCESS" || status == "TEMPORARY_FAILURE"
 		items = append(items, map[string]any{"IdentityName": name, "IdentityType": "DOMAIN", "SendingEnabled": canSend})
 	}
-	if page["EmailIdentities"] = items; end < len(names) {
+	page["EmailIdentities"] = items
+	if end < len(names) {
 		page["NextToken"] = strconv.Itoa(end)
 	}
 	_ = json.NewEncoder(w).Encode(page)
@@ -315,7 +316,12 @@ func (i *sesIdentity) setKey(attributes any) error {
 	if !ok || rsaKey.N.BitLen() != 1024 && rsaKey.N.BitLen() != 2048 {
 		return errors.New("want an RSA key of 1024 or 2048 bits")
 	}
-	i.selector, i.key, i.keySetAt, i.found, i.easyDKIM, i.recordLostAt = selector, rsaKey, time.Now(), false, false, time.Time{}
+	i.selector = selector
+	i.key = rsaKey
+	i.keySetAt = time.Now()
+	i.found = false
+	i.easyDKIM = false
+	i.recordLostAt = time.Time{}
 	return nil
 }
 
@@ -375,7 +381,8 @@ func (f *sesFake) writeIdentity(w http.ResponseWriter, id *sesIdentity) {
 	status, reason := f.status(f.nameOf(id), id)
 	dkim := map[string]any{"SigningAttributesOrigin": "EXTERNAL", "SigningEnabled": !id.dkimDisabled, "Status": status, "Tokens": []string{id.selector}}
 	if id.easyDKIM {
-		dkim["SigningAttributesOrigin"], dkim["Tokens"] = "AWS_SES", []string{"a", "b", "c"}
+		dkim["SigningAttributesOrigin"] = "AWS_SES"
+		dkim["Tokens"] = []string{"a", "b", "c"}
 	} else if f.hidesSelector {
 		dkim["Tokens"] = []string{}
 	}

@@ -70,7 +70,8 @@ func (r *reconciler) readRemote(ctx context.Context, in *decisionInput, otherAcc
 	if err != nil {
 		return err
 	}
-	if in.remote, in.now = &remote, time.Now(); in.nextAction() == actionRejectForeign {
+	in.remote, in.now = &remote, time.Now()
+	if in.nextAction() == actionRejectForeign {
 		return nil
 	}
 	d.Managed = true
@@ -88,7 +89,9 @@ func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionIn
 	case actionNone:
 		return nil
 	case actionRejectForeign:
-		d.Managed, d.Current, d.Previous = false, deliveredKey{}, nil
+		d.Managed = false
+		d.Current = deliveredKey{}
+		d.Previous = nil
 		d.markNotReady()
 		return fmt.Errorf("%w: somebody else made this domain at the vendor, so authd does not change it", errRejected)
 	case actionInstall:
@@ -120,10 +123,15 @@ func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionIn
 // markReady records that the vendor has found the key's record and signs with it. A domain whose
 // sending is limited is marked as failed instead.
 func (r *reconciler) markReady(ctx context.Context, d *domainRecord, remote *remoteDomain, signing api.SigningDocument) error {
-	if d.State, d.Reason = stateReady, remote.reason; remote.sendingLimited {
+	d.State, d.Reason = stateReady, remote.reason
+	if remote.sendingLimited {
 		d.State = stateFailed
 	}
-	d.WasReady, d.Current.Verified, d.Previous, d.NextCheck, d.RestartedAt = true, true, nil, time.Time{}, time.Time{}
+	d.WasReady = true
+	d.Current.Verified = true
+	d.Previous = nil
+	d.NextCheck = time.Time{}
+	d.RestartedAt = time.Time{}
 	return r.syncBounceHost(ctx, d, signing.BounceHost, remote.bounceHost)
 }
 
@@ -206,7 +214,10 @@ func (r *reconciler) deliverKey(ctx context.Context, d *domainRecord, k api.Sign
 		return err
 	}
 	if compromised := d.Current.Selector != "" && !d.Current.isIn(signing.Replaced); r.switchInterruptsSigning(d) && !compromised {
-		d.State, d.Reason, d.WaitingSince, d.NextCheck = stateAnnounced, reasonRecordNotFound, time.Now(), time.Now().Add(announcementPeriod)
+		d.State = stateAnnounced
+		d.Reason = reasonRecordNotFound
+		d.WaitingSince = time.Now()
+		d.NextCheck = time.Now().Add(announcementPeriod)
 		return nil
 	}
 	before := *d
@@ -238,8 +249,13 @@ func (r *reconciler) deliverKey(ctx context.Context, d *domainRecord, k api.Sign
 	if err != nil {
 		return err
 	}
-	d.Managed, d.Current.Accepted, d.Current.DeliveredAt, d.WaitingSince = true, true, time.Now(), time.Now()
-	d.KeyRejected, d.Reason, r.degraded = false, reasonRecordNotFound, false
+	d.Managed = true
+	d.Current.Accepted = true
+	d.Current.DeliveredAt = time.Now()
+	d.WaitingSince = time.Now()
+	d.KeyRejected = false
+	d.Reason = reasonRecordNotFound
+	r.degraded = false
 	if !d.isReady() {
 		d.State = stateWaiting
 	}
@@ -254,7 +270,8 @@ func (r *reconciler) rollBackKey(ctx context.Context, d *domainRecord, old deliv
 		return fmt.Errorf("%w: the vendor does not find the new key's record, and the old key cannot be read: %w", errRejected, err)
 	}
 	r.logger.Warn("the mail vendor did not find the new key's record: restoring the old key", "domain", d.Domain, "selector", d.Current.Selector, "old", old.Selector)
-	d.FailedKey, d.FailedKeyAt = d.Current.PublicKey, time.Now()
+	d.FailedKey = d.Current.PublicKey
+	d.FailedKeyAt = time.Now()
 	return r.deliverKey(ctx, d, k, signing, callInstall)
 }
 

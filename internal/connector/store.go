@@ -114,7 +114,8 @@ func (d *domainRecord) keyUsage() api.DomainKeyUsage {
 		if k.Selector == "" {
 			continue
 		}
-		if usage.Checksums = append(usage.Checksums, k.checksum()); !slices.Contains(usage.Selectors, k.Selector) {
+		usage.Checksums = append(usage.Checksums, k.checksum())
+		if !slices.Contains(usage.Selectors, k.Selector) {
 			usage.Selectors = append(usage.Selectors, k.Selector)
 		}
 	}
@@ -135,7 +136,8 @@ func (d *domainRecord) setCurrentKey(k deliveredKey) {
 // cancelAnnouncement withdraws an announced key switch, and reports whether the domain is ready
 // again. It is, unless it is unknown which key the vendor has.
 func (d *domainRecord) cancelAnnouncement() (ready bool) {
-	if d.State = stateWaiting; d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
+	d.State = stateWaiting
+	if d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
 		d.State = stateReady
 	}
 	return d.isReady()
@@ -164,7 +166,8 @@ func (d *domainRecord) staysRolledBack(replaced []string, key string) bool {
 func (d *domainRecord) scheduleNextCheck(err error, now time.Time, minDelay, readyInterval time.Duration) {
 	switch {
 	case err != nil:
-		d.Reason, d.NextCheck = strings.TrimPrefix(err.Error(), errRejected.Error()+": "), now.Add(rejectedRetryInterval)
+		d.Reason = strings.TrimPrefix(err.Error(), errRejected.Error()+": ")
+		d.NextCheck = now.Add(rejectedRetryInterval)
 		if d.State == stateAnnounced {
 			d.cancelAnnouncement()
 		}

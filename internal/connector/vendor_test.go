@@ -267,7 +267,10 @@ func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 		time.Sleep(time.Hour)
 		env.ses.mu.Lock()
 		id := env.ses.identities[testDomain]
-		id.selector, id.key, id.keySetAt, id.found = "k1", parsedKey(t, testDomain, "k1"), time.Now(), false
+		id.selector = "k1"
+		id.key = parsedKey(t, testDomain, "k1")
+		id.keySetAt = time.Now()
+		id.found = false
 		env.ses.mu.Unlock()
 		time.Sleep(maxReadyInterval + time.Hour)
 		env.checkSigned(testDomain, "k2")
@@ -285,7 +288,8 @@ func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env
 			stop := env.startConnector("one", dir)
 			withLock(func() {
 				*beforeCall = func() {
-					if calls++; calls == i/2+1 {
+					calls++
+					if calls == i/2+1 {
 						*lossMode = i%2 + 1
 					}
 				}

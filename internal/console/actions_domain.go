@@ -54,7 +54,9 @@ func (req *request) createSetupLink(d *api.Domain) (setupLinkPage, error) {
 
 func confirmRevokeLinks(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title, p.SubmitLabel, p.IsDangerous = "Revoke its set-up links?", "Revoke the links", true
+	p.Title = "Revoke its set-up links?"
+	p.SubmitLabel = "Revoke the links"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{textWithValues("All links to the set-up page of " + d.Domain + " that were made so far stop working."), textWithValues("The records that the customer added stay as they are."), textWithValues("You can make a new link at any time.")}
 	return p, err
 }
@@ -93,7 +95,8 @@ func confirmRotate(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Title, p.SubmitLabel = "Rotate its key now?", "Rotate the key"
+	p.Title = "Rotate its key now?"
+	p.SubmitLabel = "Rotate the key"
 	p.Related = pageLink{p.Back.Path + "/replace", "Has the key leaked? Then replace it, and revoke the old one"}
 	active, standby := activeAndStandbyKeys(d)
 	var ready time.Time
@@ -104,13 +107,16 @@ func confirmRotate(req *request) (confirmPage, error) {
 	}
 	switch {
 	case d.NeedsRecord != nil:
-		p.Title, p.SubmitLabel = "Its key cannot change yet", ""
+		p.Title = "Its key cannot change yet"
+		p.SubmitLabel = ""
 		p.Effects = [][]textPart{textWithValues("The customer has to add the record of ", strings.Join(d.NeedsRecord.Records, " or "), " first."), textWithValues("Until then, the key that signs stays.")}
 	case len(standby) == 0:
-		p.Title, p.SubmitLabel = "Its next key does not exist yet", ""
+		p.Title = "Its next key does not exist yet"
+		p.SubmitLabel = ""
 		p.Effects = [][]textPart{textWithValues("It is being created, or waits for a place in DNS. Try again in a few minutes.")}
 	case ready.IsZero() || ready.After(req.now):
-		p.Title, p.SubmitLabel = "Its next key is not ready yet", ""
+		p.Title = "Its next key is not ready yet"
+		p.SubmitLabel = ""
 		text := "Caches may still say that it does not exist."
 		if !ready.IsZero() {
 			text += " It is ready " + formatOnDay(req.now, ready) + ifElse(formatDay(req.now, ready) == "today", "", ", at "+formatTimeOfDay(req.now, ready)) + "."
@@ -143,7 +149,9 @@ func runRotate(req *request) error {
 func confirmEmergencyRotate(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	active, _ := activeAndStandbyKeys(d)
-	p.Title, p.SubmitLabel, p.IsDangerous = "Replace a stolen key?", "Replace the key", true
+	p.Title = "Replace a stolen key?"
+	p.SubmitLabel = "Replace the key"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{
 		textWithValues("The next key signs as soon as receivers can see it."),
 		textWithValues("The stolen key, ", joinSelectors(active), ", is revoked when all mail servers have the next one, or when the emergency_wait of the pool is over."),
@@ -172,7 +180,8 @@ func runEmergencyRotate(req *request) error {
 func confirmRollBackKey(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
 	active, _ := activeAndStandbyKeys(d)
-	p.Title, p.SubmitLabel = "Go back to the previous key?", "Go back"
+	p.Title = "Go back to the previous key?"
+	p.SubmitLabel = "Go back"
 	p.Effects = [][]textPart{textWithValues("The key before ", joinSelectors(active), " signs again."), textWithValues("The newer key is retired, and mail that it signed stays valid.")}
 	p.Fields = []formField{reasonField(false)}
 	return p, err
@@ -192,7 +201,9 @@ func confirmRevokeKey(req *request) (confirmPage, error) {
 	if err != nil {
 		return p, err
 	}
-	p.Title, p.SubmitLabel, p.IsDangerous = "Revoke the key "+k.Selector+"?", "Revoke the key", true
+	p.Title = "Revoke the key " + k.Selector + "?"
+	p.SubmitLabel = "Revoke the key"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{textWithValues("DNS says at once that ", k.Selector, " is invalid. Mail that it signed fails DKIM from now on."), textWithValues(ifElse(k.SafeToRevoke, "This breaks no mail, as far as authd knows: ", "This may break mail: ") + strings.TrimSuffix(localizeTimes(req.now, k.Reason), ".") + "."), textWithValues("This cannot be undone.")}
 	p.Fields = []formField{{Name: "key", Value: k.Selector}, reasonField(true)}
 	return p, nil
@@ -205,7 +216,9 @@ func runRevokeKey(req *request) error {
 
 func confirmTransfer(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title, p.SubmitLabel, p.IsDangerous = "Move it to another tenant?", "Move the domain", true
+	p.Title = "Move it to another tenant?"
+	p.SubmitLabel = "Move the domain"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{
 		textWithValues("The records in the customer’s own DNS stay, so the customer has nothing to do."), textWithValues("The links and the access of ", d.Tenant, " end."),
 		textWithValues("Its keys are replaced as after a theft, because " + d.Tenant + " may have read them."),
@@ -234,7 +247,9 @@ func runTransfer(req *request) error {
 
 func confirmRemoveDomain(req *request) (confirmPage, error) {
 	d, p, err := req.domainConfirmPage()
-	p.Title, p.SubmitLabel, p.IsDangerous = "Remove "+d.Domain+"?", "Remove it", true
+	p.Title = "Remove " + d.Domain + "?"
+	p.SubmitLabel = "Remove it"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{textWithValues("From now on, its mail is not signed."), textWithValues("For 16 days, DNS answers as before, and you can restore the domain."), textWithValues("Then it is permanently deleted. To add it again, the customer needs new records.")}
 	p.Fields = []formField{reasonField(false)}
 	return p, err

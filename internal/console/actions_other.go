@@ -104,7 +104,8 @@ func runAddDomain(req *request) error {
 	if err != nil {
 		return err
 	}
-	if tenant = cmp.Or(req.ownTenant(), tenant); tenant == "" {
+	tenant = cmp.Or(req.ownTenant(), tenant)
+	if tenant == "" {
 		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a tenant is missing"}
 	}
 	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, From: req.formValue("domain"), Mode: req.formValue("mode"), Pool: req.formValue("pool")})
@@ -186,7 +187,9 @@ func (req *request) rotationConfirmPage() (api.BulkRotation, confirmPage, error)
 
 func confirmAbortRotation(req *request) (confirmPage, error) {
 	r, p, err := req.rotationConfirmPage()
-	p.Title, p.SubmitLabel, p.IsDangerous = "Abort this rotation?", "Abort it", true
+	p.Title = "Abort this rotation?"
+	p.SubmitLabel = "Abort it"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{
 		textWithValues("No further domains are started. You can’t undo this, but you can start another rotation."),
 		textWithValues(i18n.FormatCount(r.Switched, "domain") + " with a new key keep it."), textWithValues("Domains that wait for their next key still switch."),
@@ -201,7 +204,9 @@ func runAbortRotation(req *request) error {
 
 func confirmRollBackRotation(req *request) (confirmPage, error) {
 	_, p, err := req.rotationConfirmPage()
-	p.Title, p.SubmitLabel, p.IsDangerous = "Let the previous keys sign again?", "Roll it back", true
+	p.Title = "Let the previous keys sign again?"
+	p.SubmitLabel = "Roll it back"
+	p.IsDangerous = true
 	p.Effects = [][]textPart{textWithValues("Each domain goes back to its previous key, if that is not revoked or too old."), textWithValues("The new keys are retired, and mail that they signed stays valid.")}
 	return p, err
 }

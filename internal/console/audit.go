@@ -84,7 +84,8 @@ func (req *request) serveAudit() error {
 	// urlWith returns the URL of this list with one parameter changed.
 	urlWith := func(name, value string) string {
 		params := auditFilterParams(query)
-		if params.Set(name, value); value == "" {
+		params.Set(name, value)
+		if value == "" {
 			params.Del(name)
 		}
 		return urlWithQuery("/audit", params)

@@ -271,7 +271,8 @@ func (req *request) renderError(err error) {
 	case api.CodeNotFound:
 		out.Title = "There is nothing here"
 	case api.CodeAmbiguous:
-		out.Title, out.Text = "Several domains have this name", "Several tenants have added this name. Choose a domain:"
+		out.Title = "Several domains have this name"
+		out.Text = "Several tenants have added this name. Choose a domain:"
 		for _, id := range p.Conflicts {
 			if d, err := req.Domain(req.ctx, id); err == nil {
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, domainBadge(d).Label)})

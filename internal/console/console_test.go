@@ -55,7 +55,9 @@ func newLoggedInRequest(t *testing.T, h *Handler, method, path string, body io.R
 func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string, form url.Values) *html.Node {
 	t.Helper()
 	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
-	h, body, method := newConsole(t, &webuitest.FakeAPI{Responses: responses}), &bytes.Buffer{}, "GET"
+	h := newConsole(t, &webuitest.FakeAPI{Responses: responses})
+	body := &bytes.Buffer{}
+	method := "GET"
 	if form != nil {
 		method = "POST"
 	}
@@ -142,7 +144,9 @@ func TestTenantFieldSuggestsPartialMatches(t *testing.T) {
 		}
 		// The matches must also be offered without JavaScript, after the form is submitted.
 		page := pageAsAdmin(t, responses, path, "", url.Values{"tenant": {"corne"}, "domain": {"initech.example"}, "note": {"x"}, "reason": {"x"}})
-		if got, text := offeredTenants(page, "input", "radio"), webuitest.Text(page); !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
+		got := offeredTenants(page, "input", "radio")
+		text := webuitest.Text(page)
+		if !slices.Equal(got, []string{"7731", "7732"}) || !strings.Contains(text, "There is no tenant corne") {
 			t.Errorf("POST %s with a partial name offers %v, want 7731 and 7732 and an error message:\n%s", path, got, text)
 		}
 	}

@@ -39,7 +39,8 @@ func (req *request) serveDNSFailures() error {
 		if err != nil {
 			return err
 		}
-		if events = append(events, list.Items...); list.Next == nil {
+		events = append(events, list.Items...)
+		if list.Next == nil {
 			p.Truncated = false
 			break
 		}
@@ -65,7 +66,8 @@ func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
 	}
 	for i := range rows {
 		if d := byID[rows[i].ID]; d != nil {
-			rows[i].Badge, rows[i].Message = domainBadge(*d), describeDomainProblem(d, req.now)
+			rows[i].Badge = domainBadge(*d)
+			rows[i].Message = describeDomainProblem(d, req.now)
 		} else {
 			rows[i].Badge = badge{"off", "Removed"}
 		}
@@ -76,7 +78,8 @@ func (req *request) addCurrentStatus(rows []dnsFailureRow) error {
 // findDNSFailures returns the latest DNS failure of each domain in events, which must be sorted
 // newest first.
 func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
-	listed, repaired := map[string]bool{}, map[string]*time.Time{}
+	listed := map[string]bool{}
+	repaired := map[string]*time.Time{}
 	for _, e := range events {
 		var d api.DomainEvent
 		if json.Unmarshal(e.Data, &d) != nil || listed[e.DomainID] {

@@ -97,7 +97,8 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	switch {
 	case observed == nil:
 	case unreachableSince(observed) == nil:
-		d.Records, d.Notes = observed.Records, observed.Notes
+		d.Records = observed.Records
+		d.Notes = observed.Notes
 	case unreachableSince(&d) == nil: // the leader has not seen the outage yet
 		d.DNSCheck = observed.DNSCheck
 	}
@@ -123,7 +124,8 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		}
 		row := newRecordRow(r)
 		if unreachableSince(&d) != nil {
-			row.Badge, row.Advice = badge{"wait", "Not known"}, ""
+			row.Badge = badge{"wait", "Not known"}
+			row.Advice = ""
 		} else if p.VerificationDisabled {
 			row.Badge = badge{"wait", "Not checked"}
 		}
@@ -303,7 +305,8 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 					row.Note = "It ends " + formatOnDay(req.now, *detail.DueAt)
 				}
 				if mayHaveNewerKey {
-					row.Badge, row.Note = badge{"wait", "Not known"}, "It may have a later key"
+					row.Badge = badge{"wait", "Not known"}
+					row.Note = "It may have a later key"
 				}
 			}
 			latest[s.Signer] = row

@@ -12,7 +12,9 @@ func TestDescribeDomainProblem(t *testing.T) {
 		return api.Record{Name: host + ".initech.example", Host: host, Type: rrType, Status: "missing", Fix: "add"}
 	}
 	unreachable := missing("links", "CNAME")
-	unreachable.Status, unreachable.Fix, unreachable.AdviceData = "unknown", "", &api.AdviceData{Code: "servers-silent"}
+	unreachable.Status = "unknown"
+	unreachable.Fix = ""
+	unreachable.AdviceData = &api.AdviceData{Code: "servers-silent"}
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
 		"The API says why.": {State: "degraded", Records: []api.Record{missing("send", "NS")}, Mail: failing},

@@ -59,7 +59,8 @@ func (req *request) serveExplain() error {
 	}
 	if p.Problem != nil {
 		p.Problem.Message = localizeTimes(req.now, p.Problem.Message)
-		p.Title, p.ResponsibleName = "Mail from "+from+" fails", responsibleNames[p.Problem.Responsible]
+		p.Title = "Mail from " + from + " fails"
+		p.ResponsibleName = responsibleNames[p.Problem.Responsible]
 		switch p.State {
 		case api.MailUnknown:
 			p.Title = "Nobody knows whether mail from " + from + " works"
@@ -67,7 +68,8 @@ func (req *request) serveExplain() error {
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
 		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == "customer" && req.canSupport()
-		p.OfferAddDomain, p.OfferAuditLink = p.ID == "" && req.canEdit(), p.ID == "" && req.canSupport()
+		p.OfferAddDomain = p.ID == "" && req.canEdit()
+		p.OfferAuditLink = p.ID == "" && req.canSupport()
 	}
 	return req.render("/domains", "explain", p)
 }

@@ -65,7 +65,8 @@ const (
 func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 	c := keyChart{canSign: canSign, Warning: keyWarning(t.Compromised, 0, now)}
 	lookback := min(max(parseDurationOrZero(t.Policy.Period)*7/6, minChartLookback), maxChartLookback)
-	c.From, c.To = now.Add(-lookback), now.Add(lookback)
+	c.From = now.Add(-lookback)
+	c.To = now.Add(lookback)
 	if first := firstKeyTime(t); first.After(c.From) {
 		// A new domain has little history, so show more of the plan.
 		c.From = first.Add(-lookback / 12).In(now.Location())
@@ -94,10 +95,12 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 			row.Algorithm = k.Algorithm
 		}
 		var at time.Time
-		switch row.NextStep, at = describeNextStep(k, t, now); {
+		row.NextStep, at = describeNextStep(k, t, now)
+		switch {
 		case canSign || k.Stage != "active" && k.NextStep != "activate":
 		case k.Stage == "active":
-			row.NextStep, at = "Signs when the domain can", time.Time{}
+			row.NextStep = "Signs when the domain can"
+			at = time.Time{}
 		default:
 			row.NextStep, at = "Waits", time.Time{}
 		}
@@ -251,7 +254,8 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 			*key = chartKey{selector: k.Selector, spans: []keySpan{{"standby", e.Time, e.Time}}}
 		case "key.activated", "key.retired", "key.revoked":
 			stage := map[string]string{"key.activated": "active", "key.retired": "retired", "key.revoked": "revoked"}[e.Type]
-			if last.to = e.Time; last.stage != stage {
+			last.to = e.Time
+			if last.stage != stage {
 				key.spans = append(key.spans, keySpan{stage, e.Time, e.Time})
 			}
 		case "key.removed":
@@ -268,7 +272,8 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
 	if k.stage == "gone" {
-		out.IsRemoved, out.NextStep = true, "Gone since "+formatDayOrTime(now, k.spans[len(k.spans)-1].to)
+		out.IsRemoved = true
+		out.NextStep = "Gone since " + formatDayOrTime(now, k.spans[len(k.spans)-1].to)
 	}
 	var texts []string
 	for _, s := range k.spans {
@@ -280,7 +285,9 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 		b := stageBar{Class: s.stage, X: formatPercent(from), Width: formatPercent(to - from), IsThin: s.stage == "revoked"}
 		current := s.stage == "active" && !s.from.After(now) && s.to.After(now)
 		if current {
-			b.Class, b.LabelClass, b.Label = "active now", "on-now", "Signs now"
+			b.Class = "active now"
+			b.LabelClass = "on-now"
+			b.Label = "Signs now"
 			if !c.canSign {
 				b.Label = "Does not sign yet"
 			}
@@ -324,7 +331,8 @@ func formatPercent(fraction float64) string { return fmt.Sprintf("%.1f%%", 100*f
 // axisTicks returns a tick for each month, week or day, depending on the chart's period.
 func (c *keyChart) axisTicks() (out []axisTick) {
 	at := startOfDay(c.From)
-	step, layout := func(t time.Time) time.Time { return t.AddDate(0, 0, 1) }, "2 Jan"
+	step := func(t time.Time) time.Time { return t.AddDate(0, 0, 1) }
+	layout := "2 Jan"
 	switch span := c.To.Sub(c.From); {
 	case span > 70*24*time.Hour:
 		at, layout = at.AddDate(0, 0, 1-at.Day()), "Jan"

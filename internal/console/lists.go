@@ -93,7 +93,8 @@ func (req *request) domainFilter() api.DomainFilter {
 
 func (req *request) serveDomains() error {
 	query := req.r.URL.Query()
-	filter, state := req.domainFilter(), query.Get("state")
+	filter := req.domainFilter()
+	state := query.Get("state")
 	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEdit()}
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
@@ -128,9 +129,11 @@ func (req *request) serveDomains() error {
 		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
-	if p.Rows = req.domainRows(list.Items); list.Next != "" {
+	p.Rows = req.domainRows(list.Items)
+	if list.Next != "" {
 		query.Set("cursor", list.Next)
-		p.NextURL, p.EmptyButHasMore = urlWithQuery("/domains", query), len(list.Items) == 0
+		p.NextURL = urlWithQuery("/domains", query)
+		p.EmptyButHasMore = len(list.Items) == 0
 	}
 	switch {
 	case p.Tenant != "":

@@ -121,7 +121,8 @@ func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token str
 		return err
 	}
 	c := sessionCookie(r)
-	c.Value, c.MaxAge = sealed, int(sessionTTL/time.Second)
+	c.Value = sealed
+	c.MaxAge = int(sessionTTL / time.Second)
 	http.SetCookie(w, &c)
 	return nil
 }

@@ -28,16 +28,21 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 	}
 	switch {
 	case n.MarkedDown != nil:
-		row.DNSBadge, row.DataBadge, row.Note = badge{"off", "Off"}, badge{"", "–"}, "No change waits for it: "+n.MarkedDown.Reason
+		row.DNSBadge = badge{"off", "Off"}
+		row.DataBadge = badge{"", "–"}
+		row.Note = "No change waits for it: " + n.MarkedDown.Reason
 	case n.Joining:
-		row.DNSBadge, row.DataBadge = badge{"wait", "Joins"}, badge{"wait", "Copies the data"}
+		row.DNSBadge = badge{"wait", "Joins"}
+		row.DataBadge = badge{"wait", "Copies the data"}
 	case n.AppliedIndex == 0 && !n.Healthy:
-		row.DNSBadge, row.DataBadge = badge{"bad", "No answer"}, badge{"", "Not known"}
+		row.DNSBadge = badge{"bad", "No answer"}
+		row.DataBadge = badge{"", "Not known"}
 	case !n.Serving:
 		row.DNSBadge = badge{"bad", "Does not answer"}
 	}
 	if n.AppliedIndex > 0 && newest > n.AppliedIndex+maxNormalLag {
-		row.DataBadge, row.Note = badge{"warn", "Behind"}, i18n.FormatCount(int(newest-n.AppliedIndex), "change")
+		row.DataBadge = badge{"warn", "Behind"}
+		row.Note = i18n.FormatCount(int(newest-n.AppliedIndex), "change")
 	}
 	return row
 }

@@ -88,9 +88,11 @@ func (req *request) serveOverview() error {
 		}
 		for _, vendor := range signers.Vendors {
 			row := vendorRow{Vendor: vendor}
-			row.Badge, row.Message = badge{"good", "Works"}, "The connector reports, and the vendor takes keys."
+			row.Badge = badge{"good", "Works"}
+			row.Message = "The connector reports, and the vendor takes keys."
 			if vendor.Failed > 0 {
-				row.Badge, row.Message = badge{"warn", "Some fail"}, i18n.FormatCount(vendor.Failed, "domain")+" cannot send there. The page of each says why."
+				row.Badge = badge{"warn", "Some fail"}
+				row.Message = i18n.FormatCount(vendor.Failed, "domain") + " cannot send there. The page of each says why."
 			}
 			row.Badge, row.Message = issueStatus(issues, vendor.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
@@ -140,7 +142,8 @@ func overviewHeadline(domains api.DomainCounts, others int) (title, text string)
 	case others > 0:
 		title = i18n.FormatCount(others, "thing") + need(others)
 	default:
-		title, text = "Nothing needs attention", "authd knows of no problem."
+		title = "Nothing needs attention"
+		text = "authd knows of no problem."
 	}
 	if n := domains.StalePending; n > 0 {
 		text += " " + i18n.FormatCount(n, "domain") + ifElse(n == 1, " has", " have") + " waited for the customer’s records for over a week."
@@ -159,7 +162,9 @@ type vendorRow struct {
 func (req *request) domainTodo(d api.Domain) todoItem {
 	t := todoItem{Badge: domainBadge(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
 	if req.canSupport() {
-		t.ActionLabel, t.ActionURL, t.IsPost = "Make a set-up link", t.ActionURL+"/link", true
+		t.ActionLabel = "Make a set-up link"
+		t.ActionURL = t.ActionURL + "/link"
+		t.IsPost = true
 	}
 	if d.NeedsRecord != nil {
 		t.Badge = badge{"warn", "Key waits"}
@@ -197,11 +202,13 @@ const maxMailServerRows = 100
 func newMailServerRow(s api.SignerStatus, issues []api.Issue, now time.Time) mailServerRow {
 	row := mailServerRow{SignerStatus: s, LastRequest: capitalize(formatDayOrTime(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
 	if s.SyncedAt != nil {
-		row.Badge, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+formatDayOrTime(now, *s.SyncedAt)+"."
+		row.Badge = badge{"", "Follows changes"}
+		row.Message = "It knows the changes of keys until " + formatDayOrTime(now, *s.SyncedAt) + "."
 	}
 	if s.OldKeys > 0 {
 		// Issues are reported only for the first few such servers.
-		row.Badge, row.Message = badge{"warn", "Old keys"}, "It may sign with "+i18n.FormatCount(s.OldKeys, "revoked key")+". Receivers refuse that mail."
+		row.Badge = badge{"warn", "Old keys"}
+		row.Message = "It may sign with " + i18n.FormatCount(s.OldKeys, "revoked key") + ". Receivers refuse that mail."
 	}
 	row.Badge, row.Message = issueStatus(issues, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
@@ -223,13 +230,17 @@ func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
 	case "new":
-		row.Badge, row.Message = badge{"wait", "New"}, "It has not answered all platform zones yet."
+		row.Badge = badge{"wait", "New"}
+		row.Message = "It has not answered all platform zones yet."
 	case "leaving":
-		row.Badge, row.Message = badge{"wait", "Leaving"}, "It must run until resolvers have forgotten it."
+		row.Badge = badge{"wait", "Leaving"}
+		row.Message = "It must run until resolvers have forgotten it."
 	case "off":
-		row.Badge, row.Message = badge{"off", "Off"}, "Nothing waits for it."
+		row.Badge = badge{"off", "Off"}
+		row.Message = "Nothing waits for it."
 	default:
-		row.Badge, row.Message = badge{"good", "Answers"}, "It has all changes."
+		row.Badge = badge{"good", "Answers"}
+		row.Message = "It has all changes."
 	}
 	row.Badge, row.Message = issueStatus(issues, s.Name, row.Badge, row.Message)
 	return row

@@ -80,7 +80,8 @@ func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Du
 	if now.Sub(f.last) > loginFailureTTL {
 		f = loginFailures{}
 	}
-	if wait = f.last.Add(f.backoff()).Sub(now); wait > 0 {
+	wait = f.last.Add(f.backoff()).Sub(now)
+	if wait > 0 {
 		return wait
 	}
 	if l.bySource == nil {
@@ -89,7 +90,8 @@ func (l *loginLimiter) recordAttempt(client string, now time.Time) (wait time.Du
 	if len(l.bySource) >= maxLoginSources {
 		for other, old := range l.bySource {
 			// Delete entries in random order, up to and including the first that has not expired.
-			if delete(l.bySource, other); now.Sub(old.last) <= loginFailureTTL {
+			delete(l.bySource, other)
+			if now.Sub(old.last) <= loginFailureTTL {
 				break
 			}
 		}
@@ -104,7 +106,8 @@ func (l *loginLimiter) recordSuccess(client string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f := l.bySource[source]
-	if f.count--; f.count <= 0 {
+	f.count--
+	if f.count <= 0 {
 		delete(l.bySource, source)
 		return
 	}
@@ -139,7 +142,8 @@ func (h *Handler) serveProviderLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	h.loginLimiter.recordSuccess(r.RemoteAddr)
 	c := providerCookie(r)
-	c.Value, c.MaxAge = state, int(providerLoginTTL/time.Second)
+	c.Value = state
+	c.MaxAge = int(providerLoginTTL / time.Second)
 	http.SetCookie(w, &c)
 	http.Redirect(w, r, authURL, http.StatusSeeOther)
 }

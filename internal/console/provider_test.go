@@ -28,8 +28,11 @@ func (p *denyingProvider) FinishLogin(context.Context, string, url.Values) (stri
 // Anyone can forge a callback from the identity provider, and that must not flood the log or the
 // provider.
 func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
-	h, log, provider := newConsole(t, &webuitest.FakeAPI{}), &bytes.Buffer{}, &denyingProvider{}
-	h.config.Logger, h.config.Provider = slog.New(slog.NewTextHandler(log, nil)), provider
+	h := newConsole(t, &webuitest.FakeAPI{})
+	log := &bytes.Buffer{}
+	provider := &denyingProvider{}
+	h.config.Logger = slog.New(slog.NewTextHandler(log, nil))
+	h.config.Provider = provider
 	server := webuitest.Handler(t, h)
 	for range 100 {
 		// Without a cookie, like requests for images on another site.
@@ -45,7 +48,8 @@ func TestForgedProviderLoginsAreRateLimited(t *testing.T) {
 		t.Fatalf("login after cross-site callbacks set the cookies %v, want one", cookies)
 	}
 	callback := func() *httptest.ResponseRecorder {
-		r, w := httptest.NewRequest(http.MethodGet, "https://setup.acme.example/login/return?code=invented", nil), httptest.NewRecorder()
+		r := httptest.NewRequest(http.MethodGet, "https://setup.acme.example/login/return?code=invented", nil)
+		w := httptest.NewRecorder()
 		r.AddCookie(cookies[0])
 		server.ServeHTTP(w, r)
 		return w

@@ -19,9 +19,11 @@ func (req *request) newWebhookRow(w api.Webhook) webhookRow {
 	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
 	switch {
 	case w.DisabledReason != "":
-		row.Badge, row.Message = badge{"bad", "Disabled"}, "It gets no more events: "+w.DisabledReason+"."
+		row.Badge = badge{"bad", "Disabled"}
+		row.Message = "It gets no more events: " + w.DisabledReason + "."
 	case w.FailingSince != nil:
-		row.Badge, row.Message = badge{"warn", "Fails"}, "The receiver has rejected events since "+formatDayOrTime(req.now, *w.FailingSince)+"."
+		row.Badge = badge{"warn", "Fails"}
+		row.Message = "The receiver has rejected events since " + formatDayOrTime(req.now, *w.FailingSince) + "."
 	}
 	return row
 }

@@ -173,7 +173,9 @@ func lockDirectory(dir string) (*os.File, error) {
 // resolveOptions determines the cluster's size, ports and mode. For a new cluster they come from
 // the flags. An existing cluster keeps its own, and conflicting flags are an error.
 func (d *localCluster) resolveOptions(c *Command) error {
-	d.nodes, d.dnsPort, d.apiPort = 3, 5301, 8301
+	d.nodes = 3
+	d.dnsPort = 5301
+	d.apiPort = 8301
 	configPath := d.path("node-1.toml")
 	if _, err := os.Stat(configPath); err == nil {
 		config, err := node.LoadConfig(configPath)
@@ -202,7 +204,9 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		}
 		return nil
 	}
-	d.useTLS, d.simulateDNS, d.examples = c.TLS, !c.Empty, c.Examples
+	d.useTLS = c.TLS
+	d.simulateDNS = !c.Empty
+	d.examples = c.Examples
 	if c.Nodes != nil {
 		d.nodes = *c.Nodes
 	}
@@ -375,9 +379,12 @@ func (d *localCluster) writeClusterFiles() error {
 	for i := 1; i <= d.nodes; i++ {
 		members = append(members, node.MemberConfig{ID: nodeID(i), Address: d.peerAddr(i)})
 	}
-	id, demoAddr, tenant := node.NewClusterID(), "", ""
+	id := node.NewClusterID()
+	demoAddr := ""
+	tenant := ""
 	if d.simulateDNS {
-		demoAddr, tenant = d.exampleDNSAddr(), state.AllTenants
+		demoAddr = d.exampleDNSAddr()
+		tenant = state.AllTenants
 	}
 	if d.examples {
 		tenant = demoTenant
@@ -431,11 +438,16 @@ func (d *localCluster) writeNodeFiles(i int, ca *node.CA, file node.ConfigFile) 
 		return err
 	}
 	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
-	file.DNS, file.API, file.Pages, file.PeerBind = []string{d.dnsAddr(i)}, []string{d.apiAddr(i)}, []string{d.pagesAddr(i)}, d.peerAddr(i)
+	file.DNS = []string{d.dnsAddr(i)}
+	file.API = []string{d.apiAddr(i)}
+	file.Pages = []string{d.pagesAddr(i)}
+	file.PeerBind = d.peerAddr(i)
 	file.PeerCA, file.KEK = "ca.pem", "kek"
-	file.PeerCert, file.PeerKey = filepath.Join(name, "cert.pem"), filepath.Join(name, "key.pem")
+	file.PeerCert = filepath.Join(name, "cert.pem")
+	file.PeerKey = filepath.Join(name, "key.pem")
 	if d.useTLS {
-		file.APICert, file.APIKey = file.PeerCert, file.PeerKey
+		file.APICert = file.PeerCert
+		file.APIKey = file.PeerKey
 	}
 	file.BufferedPairs = pregeneratedKeysPerNode
 	// Replace any existing file atomically. An interrupted first start may have left one with a

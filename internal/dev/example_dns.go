@@ -248,7 +248,8 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 // addRecord adds a record. Like most control panels, it treats every name as relative to the zone,
 // even a fully qualified one.
 func (e *exampleDNS) addRecord(r demoRecord) error {
-	if r.Name = strings.TrimSuffix(strings.ToLower(r.Name), "."); r.Name == "" {
+	r.Name = strings.TrimSuffix(strings.ToLower(r.Name), ".")
+	if r.Name == "" {
 		r.Name = "@"
 	}
 	if slices.Contains(e.listRecords(), r) {

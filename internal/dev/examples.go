@@ -71,7 +71,8 @@ func swapNamesAndValues(records, _ []api.Record) []api.Record {
 // instead of the CNAME records.
 func proxyRecords(records, _ []api.Record) []api.Record {
 	for i := range records {
-		records[i].Type, records[i].Value = "A", "192.0.2.91"
+		records[i].Type = "A"
+		records[i].Value = "192.0.2.91"
 	}
 	return records
 }
@@ -83,7 +84,8 @@ func pasteQuotedKey(records, _ []api.Record) []api.Record {
 	if i < 0 {
 		return nil
 	}
-	records[i].Type, records[i].Value = "TXT", `"`+records[i].TXTValue+`"`
+	records[i].Type = "TXT"
+	records[i].Value = `"` + records[i].TXTValue + `"`
 	return records[i : i+1]
 }
 

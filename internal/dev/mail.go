@@ -83,9 +83,11 @@ func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) e
 }
 
 func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
-	path, request := d.path("mail-server.token"), api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
+	path := d.path("mail-server.token")
+	request := api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
 	if d.useRemoteSigning {
-		path, request.KeyLocation = d.path("mail-server-without-keys.token"), "nodes"
+		path = d.path("mail-server-without-keys.token")
+		request.KeyLocation = "nodes"
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +104,8 @@ func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Clien
 	if err != nil {
 		return nil, err
 	}
-	c.Token, c.SignerName = strings.TrimSpace(string(text)), mailServerName
+	c.Token = strings.TrimSpace(string(text))
+	c.SignerName = mailServerName
 	return api.NewClient(c)
 }
 
@@ -126,12 +129,14 @@ func (s *mailServer) followKeyChanges(ctx context.Context) {
 
 // updateSender adds, updates or removes the sender for one From domain. The caller must hold s.mu.
 func (s *mailServer) updateSender(item api.FromDomainKeys) {
-	existing, i := s.senders[item.From], slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == signingAlgorithm })
+	existing := s.senders[item.From]
+	i := slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == signingAlgorithm })
 	switch {
 	case i < 0:
 		delete(s.senders, item.From)
 	case existing != nil:
-		existing.activeSelector, existing.key = item.Selectors[i].Selector, nil
+		existing.activeSelector = item.Selectors[i].Selector
+		existing.key = nil
 	case len(s.senders) < maxSenders:
 		s.senders[item.From] = &sender{from: item.From, activeSelector: item.Selectors[i].Selector}
 	}
@@ -202,7 +207,8 @@ func (s *mailServer) reportStatusChange(snd *sender, selector string, err error)
 	case err == nil && snd.failing:
 		s.screen.printEvent("%s: mail is verified again", snd.from)
 	}
-	if snd.failing = err != nil; err == nil {
+	snd.failing = err != nil
+	if err == nil {
 		snd.lastSelector = selector
 	}
 }

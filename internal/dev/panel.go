@@ -33,7 +33,8 @@ type controlPanel struct {
 // startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
 // endpoints /customer and /steal.
 func (d *localCluster) startControlPanel(client *api.Client) (*controlPanel, error) {
-	p, addr := &controlPanel{exampleDNS: d.provider, client: client}, d.panelAddr()
+	p := &controlPanel{exampleDNS: d.provider, client: client}
+	addr := d.panelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		p.renderPage(w, http.StatusOK, demoRecord{Zone: zoneFromRequest(r)}, "")

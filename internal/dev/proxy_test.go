@@ -19,7 +19,8 @@ func TestPagesProxyFailsOverToRunningNode(t *testing.T) {
 			_, _ = io.WriteString(w, name+" at "+r.Host)
 		}))
 		defer s.Close()
-		nodes, proxy.backends = append(nodes, s), append(proxy.backends, strings.TrimPrefix(s.URL, "http://"))
+		nodes = append(nodes, s)
+		proxy.backends = append(proxy.backends, strings.TrimPrefix(s.URL, "http://"))
 	}
 	var err error
 	if proxy.Listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {

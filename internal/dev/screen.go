@@ -76,7 +76,8 @@ func (s *statusDisplay) printEvent(format string, args ...any) {
 func (s *statusDisplay) finish() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.clearStatusLine(); s.counts.sent > 0 {
+	s.clearStatusLine()
+	if s.counts.sent > 0 {
 		fmt.Fprintln(s.out, s.counts)
 	}
 }

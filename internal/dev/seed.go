@@ -191,7 +191,8 @@ func (d *localCluster) waitForReplication(ctx context.Context) error {
 		}
 		low, high := ^uint64(0), uint64(0)
 		for _, n := range cluster.Nodes {
-			low, high = min(low, n.AppliedIndex), max(high, n.AppliedIndex)
+			low = min(low, n.AppliedIndex)
+			high = max(high, n.AppliedIndex)
 		}
 		if low == high {
 			return nil

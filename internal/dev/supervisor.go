@@ -76,7 +76,9 @@ func (s *supervisor) startNode(name string, extraArgs ...string) error {
 	const firstExtraFD = "3" // the descriptor of ExtraFiles[0]
 	args := append([]string{"serve", "--ask-fd", firstExtraFD, "--config", filepath.Join(s.dir, name+".toml")}, extraArgs...)
 	c := &nodeProcess{name: name, cmd: exec.Command(s.executable, args...), done: make(chan struct{})}
-	c.cmd.Stdout, c.cmd.Stderr, c.cmd.ExtraFiles = log, log, []*os.File{writePipe}
+	c.cmd.Stdout = log
+	c.cmd.Stderr = log
+	c.cmd.ExtraFiles = []*os.File{writePipe}
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	_, err = c.cmd.StdinPipe() // Wait closes it
 	if err == nil {

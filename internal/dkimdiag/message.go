@@ -229,7 +229,9 @@ func signedBodyLen(body []byte, tags map[string]string) int {
 	if err != nil {
 		return -1
 	}
-	hash, empty, end := sha256.New(), 0, 0
+	hash := sha256.New()
+	empty := 0
+	end := 0
 	relaxed := strings.HasSuffix(tags["c"], "/relaxed")
 	var buf []byte
 	for line := range bytes.Lines(body) {
@@ -245,7 +247,8 @@ func signedBodyLen(body []byte, tags map[string]string) int {
 		}
 		hash.Write(append(bytes.Repeat([]byte("\r\n"), empty), line...))
 		hash.Write([]byte("\r\n"))
-		if empty = 0; bytes.Equal(hash.Sum(nil), want) {
+		empty = 0
+		if bytes.Equal(hash.Sum(nil), want) {
 			return end
 		}
 	}

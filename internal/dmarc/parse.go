@@ -62,7 +62,8 @@ func parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
 	p := &parser{keys: map[api.ReportKey]*api.ReportKey{}}
 	for !p.done {
 		next, err := scanner.next()
-		if p.numTags++; p.numTags > maxTags {
+		p.numTags++
+		if p.numTags > maxTags {
 			return api.DMARCReport{}, fmt.Errorf("report has more than %d tags", maxTags)
 		}
 		if err == io.EOF {
@@ -199,7 +200,8 @@ func (p *parser) endRow() error {
 	if p.source == "" && (p.count == "" || p.count == "0") {
 		return nil // some receivers send an empty record when there was no mail
 	}
-	if p.numRows++; p.numRows > maxRows {
+	p.numRows++
+	if p.numRows > maxRows {
 		return fmt.Errorf("report has more than %d rows", maxRows)
 	}
 	source, addrErr := netip.ParseAddr(p.source)
@@ -207,7 +209,8 @@ func (p *parser) endRow() error {
 	if addrErr != nil || err != nil || count > maxMessageCount {
 		return nil //nolint:nilerr // the row is left out
 	}
-	p.row.Source, p.row.Count = source.Unmap().WithZone("").String(), count
+	p.row.Source = source.Unmap().WithZone("").String()
+	p.row.Count = count
 	p.report.Rows = append(p.report.Rows, p.row)
 	p.report.Messages += count
 	p.addRowToKeyTotals()
@@ -287,7 +290,8 @@ type utf8Reader struct {
 }
 
 func (u *utf8Reader) ReadByte() (byte, error) {
-	if u.tokenSize++; u.tokenSize > maxTokenSize {
+	u.tokenSize++
+	if u.tokenSize > maxTokenSize {
 		return 0, fmt.Errorf("more than %d KiB without a tag", maxTokenSize>>10)
 	}
 	for len(u.pending) == 0 {

@@ -50,7 +50,8 @@ func (s *tagScanner) scanTag() (tag, error) {
 		if err != nil {
 			return tag{}, err
 		}
-		comment, cdata := bytes.HasPrefix(s.buf, []byte("!--")), bytes.HasPrefix(s.buf, []byte("![CDATA["))
+		comment := bytes.HasPrefix(s.buf, []byte("!--"))
+		cdata := bytes.HasPrefix(s.buf, []byte("![CDATA["))
 		switch {
 		case b == '<' && !comment && !cdata: // the previous "<" did not start a tag
 			s.text = append(append(s.text, '<'), s.buf...)
@@ -80,7 +81,8 @@ func parseTag(text string) (t tag) {
 	text, isEndTag := strings.CutPrefix(text, "/")
 	text, selfClosing := strings.CutSuffix(text, "/")
 	name, attributes, _ := strings.Cut(strings.NewReplacer("\t", " ", "\n", " ").Replace(text), " ")
-	if attributes = strings.TrimSpace(attributes); attributes != "" && !strings.Contains(attributes, "=") {
+	attributes = strings.TrimSpace(attributes)
+	if attributes != "" && !strings.Contains(attributes, "=") {
 		return t
 	}
 	name = strings.ToLower(name[strings.IndexByte(name, ':')+1:])

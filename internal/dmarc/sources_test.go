@@ -6,7 +6,8 @@ import (
 )
 
 func TestClassifySourceBySPF(t *testing.T) {
-	literal, vendor := []string{"ip4:192.0.2.0/24", "ip6:2001:db8::1"}, []string{"include:vendor.example"}
+	literal := []string{"ip4:192.0.2.0/24", "ip6:2001:db8::1"}
+	vendor := []string{"include:vendor.example"}
 	for _, c := range []struct {
 		spf          [][]string
 		source, want string

@@ -86,7 +86,8 @@ func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bo
 				continue
 			}
 			if text := describeView(v); text != "" && !slices.Contains(parts, text) {
-				parts, wildcard = append(parts, text), wildcard || v.Synthesized
+				parts = append(parts, text)
+				wildcard = wildcard || v.Synthesized
 			}
 		}
 	}
@@ -237,7 +238,8 @@ func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 	for i := range others {
 		others[i] = strings.TrimSuffix(r.verdict.foreignServers[i], ".")
 	}
-	code, withZoneAppended := "ns-others", r.Value+c.report.Zone.String()
+	code := "ns-others"
+	withZoneAppended := r.Value + c.report.Zone.String()
 	if slices.Contains(r.verdict.ownServers, r.Target) {
 		code = "ns-beside"
 	} else if slices.Contains(r.verdict.foreignServers, withZoneAppended) {
@@ -255,7 +257,8 @@ func (c *checker) adviseForeignServers(r *Record) (FixKind, i18n.Message) {
 // third-party servers are listed, any remaining target will do, and each is matched with one
 // missing record.
 func (c *checker) findMistypedNS(r *Record) string {
-	unmatched, missing := slices.Clone(r.verdict.foreignServers), []string{}
+	unmatched := slices.Clone(r.verdict.foreignServers)
+	missing := []string{}
 	for _, o := range c.report.Records {
 		if slices.Contains(r.verdict.ownServers, o.Target) {
 			continue
@@ -279,7 +282,8 @@ func (c *checker) findMistypedNS(r *Record) string {
 
 // adviseNameInUse returns the advice for a record whose name has other records, or none at all.
 func (c *checker) adviseNameInUse(r *Record) (FixKind, i18n.Message) {
-	hasMX, delegated := strings.HasPrefix(r.Answer, "MX "), r.Purpose == state.PurposeDelegation
+	hasMX := strings.HasPrefix(r.Answer, "MX ")
+	delegated := r.Purpose == state.PurposeDelegation
 	switch {
 	case r.Answer == "" && c.usesTXTKeys() && r.Purpose == state.PurposeDKIM:
 		if text := c.pasteableKey(r); text != "" {
@@ -337,7 +341,8 @@ func QuoteTXT(text string) string {
 	}
 	var parts []string
 	for len(text) > maxTXTStringLen {
-		parts, text = append(parts, `"`+text[:maxTXTStringLen]+`"`), text[maxTXTStringLen:]
+		parts = append(parts, `"`+text[:maxTXTStringLen]+`"`)
+		text = text[maxTXTStringLen:]
 	}
 	return strings.Join(append(parts, `"`+text+`"`), " ")
 }

@@ -112,7 +112,8 @@ func (r *Report) Command() state.RecordDNSCheck {
 	if r.Zone != r.Domain.CustomerZone() {
 		c.ZoneLabels = uint8(r.Zone.NumLabels())
 	}
-	c.Misconfiguration, c.AggressiveNSECTTL = r.misconfiguration, uint32(r.nsecDenialTTL/time.Second)
+	c.Misconfiguration = r.misconfiguration
+	c.AggressiveNSECTTL = uint32(r.nsecDenialTTL / time.Second)
 	return c
 }
 
@@ -423,7 +424,8 @@ func (c *checker) checkDNSSEC(ctx context.Context) error {
 	}
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Observed.Status == state.StatusFound {
-			r.Observed.Status, r.verdict.misconfig = state.StatusWrong, misconfigBogusDNSSEC
+			r.Observed.Status = state.StatusWrong
+			r.verdict.misconfig = misconfigBogusDNSSEC
 		}
 	}
 	return nil

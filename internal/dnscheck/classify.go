@@ -71,7 +71,9 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 				continue
 			}
 			v := c.classifyView(r, view)
-			v.answer, v.CacheTTL, v.wildcard = describeView(view), view.TTL, view.Synthesized
+			v.answer = describeView(view)
+			v.CacheTTL = view.TTL
+			v.wildcard = view.Synthesized
 			if v.misconfig == misconfigSwappedTarget && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's *._domainkey record is answering for a missing selector
 				v = verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
 			}
@@ -83,7 +85,8 @@ func (c *checker) classifyRecord(r state.CustomerRecord) Record {
 	}
 	found := mergeVerdicts(all, previous)
 	if unresolved && found.Status == state.StatusFound && previous.Status != state.StatusFound { // an unresolved alias may lead elsewhere
-		found.ObservedRecord, found.misconfig = state.ObservedRecord{}, misconfigInconsistentServers
+		found.ObservedRecord = state.ObservedRecord{}
+		found.misconfig = misconfigInconsistentServers
 	}
 	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answer, verdict: found}
 }
@@ -99,7 +102,8 @@ func mergeVerdicts(all []verdict, previous state.ObservedRecord) verdict {
 		for _, o := range all {
 			if o.agreesWith(v) {
 				count++
-				v.Partial, v.wildcard = v.Partial || o.Partial, v.wildcard || o.wildcard
+				v.Partial = v.Partial || o.Partial
+				v.wildcard = v.wildcard || o.wildcard
 			}
 		}
 		if count > bestCount {
@@ -155,7 +159,8 @@ func (c *checker) classifyView(r state.CustomerRecord, view dnsprobe.ServerView)
 	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && !c.includesPoolSPF(r.Owner):
 		v.misconfig = misconfigMissingSPF
 	case c.matchesAliasTarget(r, view.Records):
-		v.Status, v.misconfig = state.StatusFound, misconfigNone
+		v.Status = state.StatusFound
+		v.misconfig = misconfigNone
 	}
 	return v
 }
@@ -175,7 +180,8 @@ func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 			var text dnsprobe.RR
 			for len(data) > 0 {
 				end := 1 + int(data[0])
-				text.Strings, data = append(text.Strings, string(data[1:end])), data[end:]
+				text.Strings = append(text.Strings, string(data[1:end]))
+				data = data[end:]
 			}
 			texts = append(texts, text)
 		}
@@ -188,7 +194,9 @@ func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end 
 	if end == r.Target {
 		// The target is unique to this domain: it contains the domain's ID or is bound to the
 		// domain.
-		v.Status, v.misconfig, v.ProvesOwnership = state.StatusFound, misconfigNone, r.Purpose == state.PurposeDKIM
+		v.Status = state.StatusFound
+		v.misconfig = misconfigNone
+		v.ProvesOwnership = r.Purpose == state.PurposeDKIM
 		return
 	}
 	switch other, ok := c.st.DomainOfTarget(end); {
@@ -197,7 +205,8 @@ func (c *checker) classifyPlatformAlias(v *verdict, r state.CustomerRecord, end 
 	case other.ID == c.d.ID:
 		v.misconfig = misconfigSwappedTarget
 	default:
-		v.misconfig, v.otherDomain = misconfigOtherDomain, other.ID
+		v.misconfig = misconfigOtherDomain
+		v.otherDomain = other.ID
 	}
 }
 
@@ -214,10 +223,12 @@ func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records
 		}
 	}
 	if len(others) > 0 && !(len(v.ownServers) == len(c.d.Servers) && c.areDeletedDomainServers(others)) {
-		v.misconfig, v.foreignServers = misconfigForeignNS, others
+		v.misconfig = misconfigForeignNS
+		v.foreignServers = others
 		for _, id := range c.st.IDsInNSRecords(names) {
 			if _, exists := c.st.Domain(id); exists && id != c.d.ID {
-				v.misconfig, v.otherDomain = misconfigOtherDomain, id
+				v.misconfig = misconfigOtherDomain
+				v.otherDomain = id
 			}
 		}
 		return
@@ -228,8 +239,11 @@ func (c *checker) classifyDelegation(v *verdict, r state.CustomerRecord, records
 			return
 		}
 	}
-	if v.Status = state.StatusMissing; slices.Contains(names, r.Target) {
-		v.Status, v.misconfig, v.ProvesOwnership = state.StatusFound, misconfigNone, true
+	v.Status = state.StatusMissing
+	if slices.Contains(names, r.Target) {
+		v.Status = state.StatusFound
+		v.misconfig = misconfigNone
+		v.ProvesOwnership = true
 	}
 }
 
@@ -257,7 +271,10 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 			switch {
 			case want == "":
 			case p == want && len(records) == 1: // the result for multiple records is undefined (RFC 6376, section 3.6.2.2)
-				v.Status, v.misconfig, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, misconfigNone, k.ID, keyChecksum(p)
+				v.Status = state.StatusFound
+				v.misconfig = misconfigNone
+				v.TXTKeyID = k.ID
+				v.TXTKeyChecksum = keyChecksum(p)
 				// Anyone can import a public key, so only a private key proves ownership. A tenant
 				// cannot import a private key that another tenant has. Only an operator can, when
 				// migrating many customers that share one key.
@@ -275,7 +292,10 @@ func (c *checker) classifyPastedKey(v *verdict, r state.CustomerRecord, records 
 			}
 		}
 		if previous := c.d.Observation(r); p != "" && previous.TXTKeyID != 0 && previous.TXTKeyChecksum == keyChecksum(p) { // a revoked key that is still published
-			v.Status, v.misconfig, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, misconfigNone, previous.TXTKeyID, previous.TXTKeyChecksum
+			v.Status = state.StatusFound
+			v.misconfig = misconfigNone
+			v.TXTKeyID = previous.TXTKeyID
+			v.TXTKeyChecksum = previous.TXTKeyChecksum
 		}
 	}
 }
@@ -297,7 +317,8 @@ func keyChecksum(p string) uint32 { return crc32.ChecksumIEEE([]byte(p)) }
 func publicKey(record string) (p string) {
 	for part := range strings.SplitSeq(record, ";") {
 		name, value, ok := strings.Cut(part, "=")
-		switch name = strings.TrimSpace(name); {
+		name = strings.TrimSpace(name)
+		switch {
 		case !ok && name != "", name == "v" && strings.TrimSpace(value) != "DKIM1":
 			return ""
 		case name == "p":

@@ -142,7 +142,9 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		tenant := "acme"
 		k := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), Sealed: []byte("sealed"), Imported: true}
 		if i == 0 {
-			tenant, k.PublicOnly, k.Sealed = "stranger", true, nil
+			tenant = "stranger"
+			k.PublicOnly = true
+			k.Sealed = nil
 		}
 		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
 		if !k.PublicOnly {

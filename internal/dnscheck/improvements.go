@@ -11,7 +11,10 @@ import (
 // confirms it.
 func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (improved state.RecordDNSCheck, ok bool) {
 	improved = EmptyResult(d)
-	improved.Servers, improved.Misconfiguration, improved.AggressiveNSECTTL, improved.ZoneLabels = found.Servers, found.Misconfiguration, found.AggressiveNSECTTL, found.ZoneLabels
+	improved.Servers = found.Servers
+	improved.Misconfiguration = found.Misconfiguration
+	improved.AggressiveNSECTTL = found.AggressiveNSECTTL
+	improved.ZoneLabels = found.ZoneLabels
 	proven := slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status == state.StatusFound && s.ProvesOwnership })
 	for i, current := range found.Records {
 		var previous state.ObservedRecord

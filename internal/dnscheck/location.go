@@ -100,7 +100,8 @@ func (c *checker) locateMissingRecords(ctx context.Context) {
 		if !r.needsFix() || r.verdict.misplacementCode != "" {
 			continue
 		}
-		if r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord)); r.location.Zone == r.Owner && r.Answer == "" { // a CNAME record cannot be added at a zone apex
+		r.location = c.locateQuestion(ctx, questionFor(r.CustomerRecord))
+		if r.location.Zone == r.Owner && r.Answer == "" { // a CNAME record cannot be added at a zone apex
 			r.Answer = "NS " + strings.Join(r.location.Servers, ", NS ")
 		}
 	}

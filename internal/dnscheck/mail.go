@@ -21,7 +21,8 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 	from, checkReplies := c.d.Name, true
 	switch {
 	case c.d.Mode == zone.ModeDelegated:
-		if from = c.report.SigningScope; from == "" || from == c.d.Name {
+		from = c.report.SigningScope
+		if from == "" || from == c.d.Name {
 			return // authd serves all of these records
 		}
 	case c.report.SigningScope != "" && c.proofName() != "":
@@ -80,7 +81,9 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 		names = append(names, c.d.Name)
 	}
 	for _, n := range names {
-		mx, a, aaaa := mxQuestion(n), zone.Question{Name: n, Type: zone.TypeA}, zone.Question{Name: n, Type: zone.TypeAAAA}
+		mx := mxQuestion(n)
+		a := zone.Question{Name: n, Type: zone.TypeA}
+		aaaa := zone.Question{Name: n, Type: zone.TypeAAAA}
 		if _, done := c.traces[mx]; !done {
 			if err := c.trace(ctx, 1, mx); err != nil {
 				return err
@@ -110,7 +113,9 @@ func (c *checker) checkReplyDelivery(ctx context.Context, highest zone.Name) err
 func (c *checker) markOfferedPolicyFound() {
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Purpose == state.PurposeDMARC && r.Answer == "" {
-			r.Observed.Status, r.Fix, r.Advice = state.StatusFound, "", i18n.Message{}
+			r.Observed.Status = state.StatusFound
+			r.Fix = ""
+			r.Advice = i18n.Message{}
 		}
 	}
 }

@@ -134,7 +134,9 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 		}
 		for _, s := range misplacements {
 			if moved, ok := c.misplacedRecord(r, s); ok && c.existsExactly(moved) && !c.mayBelongToOtherDomain(r, moved) {
-				r.verdict.misplacementCode, r.verdict.misplacedAt, found = s.code, moved.Owner, true
+				r.verdict.misplacementCode = s.code
+				r.verdict.misplacedAt = moved.Owner
+				found = true
 				break
 			}
 		}
@@ -193,7 +195,9 @@ func (c *checker) detectNSAtApex(r *Record) {
 		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.verdict.ownServers) == 0 && c.isOwnServer(server)
 	}
 	if slices.ContainsFunc(t.Failures, isOurs) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }) {
-		r.verdict.misconfig, r.verdict.misplacementCode, r.verdict.misplacedAt = misconfigOther, "name-too-short", t.Zone
+		r.verdict.misconfig = misconfigOther
+		r.verdict.misplacementCode = "name-too-short"
+		r.verdict.misplacedAt = t.Zone
 	}
 }
 

@@ -87,7 +87,8 @@ func LookupKeyRecord(ctx context.Context, prober Prober, st state.State, d *stat
 		text, _ := d.Answers.LookupTXT(name)
 		return text, nil
 	}
-	c, q := newChecker(prober, st, d), zone.Question{Name: name, Type: zone.TypeTXT}
+	c := newChecker(prober, st, d)
+	q := zone.Question{Name: name, Type: zone.TypeTXT}
 	if err := c.trace(ctx, 1, q); err != nil {
 		return "", err
 	}

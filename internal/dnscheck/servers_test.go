@@ -62,7 +62,8 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 		"current": {prefix: "198.51.100."}, "outdated": {prefix: "203.0.113."}, "lame": {prefix: "203.0.113.", used: 100},
 		"tcp": {prefix: "192.0.2.", used: 110}, "silent": {prefix: "192.0.2.", used: 200}, "liar": {prefix: "192.0.2.", used: 220},
 	}
-	current, outdated := map[string]string{}, map[string]string{}
+	current := map[string]string{}
+	outdated := map[string]string{}
 	var signed []string
 	for _, sc := range all {
 		for _, apex := range slices.Sorted(maps.Keys(sc.zones)) {

@@ -211,7 +211,8 @@ func (sim *simulation) placeholders() map[string]string {
 		}
 		for _, k := range d.Ring().Keys {
 			word := fmt.Sprint(prefix, "key", k.ID)
-			all["{"+word+"}"], all["{"+word+" cut}"] = quoteTXT(k.Payload), quoteTXT(k.Payload[:255])
+			all["{"+word+"}"] = quoteTXT(k.Payload)
+			all["{"+word+" cut}"] = quoteTXT(k.Payload[:255])
 			all["{"+word+" text}"], all["{"+word+" rest}"] = k.Payload, quoteTXT(k.Payload[255:])
 			all["{"+word+" with quotes}"] = `"\"" "` + k.Payload[:255] + `" "\" \"" "` + k.Payload[255:] + `" "\""`
 			all["{"+word+" with backslashes}"] = quoteTXT(strings.ReplaceAll(k.Payload, ";", `\\;`))
@@ -224,7 +225,8 @@ func (sim *simulation) placeholders() map[string]string {
 func quoteTXT(text string) string {
 	var parts []string
 	for len(text) > 255 {
-		parts, text = append(parts, `"`+text[:255]+`"`), text[255:]
+		parts = append(parts, `"`+text[:255]+`"`)
+		text = text[255:]
 	}
 	return strings.Join(append(parts, `"`+text+`"`), " ")
 }

@@ -30,7 +30,8 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 				v.Outcome = dnsprobe.OutcomeUnknown
 				continue
 			}
-			v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
+			v.Outcome = dnsprobe.OutcomeRecords
+			v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
 		}
 		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.ServerView{v}})
 	}

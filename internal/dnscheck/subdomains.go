@@ -39,7 +39,8 @@ func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) erro
 	name := c.d.Name
 	switch {
 	case c.isDelegated(name): // records in the customer's own zone have no effect there
-		if p.Subdomains = SubdomainsNone; len(p.Conflicts) > 0 {
+		p.Subdomains = SubdomainsNone
+		if len(p.Conflicts) > 0 {
 			p.Subdomains = SubdomainsUnknown // the child zone may have some
 		}
 		return nil
@@ -48,7 +49,8 @@ func (c *checker) detectSubdomains(ctx context.Context, p *PreflightResult) erro
 		return nil
 	}
 	randomLabel := strings.ToLower(rand.Text()[:16])
-	randomSibling, randomChild := childName(name.Parent(), randomLabel), childName(name, randomLabel)
+	randomSibling := childName(name.Parent(), randomLabel)
+	randomChild := childName(name, randomLabel)
 	if err := c.queryConflictingTypes(ctx, randomSibling, randomChild); err != nil {
 		return err
 	}

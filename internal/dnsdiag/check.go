@@ -144,7 +144,8 @@ func (c *checker) probeNetwork(ctx context.Context) *Diagnosis {
 	var intercepted string
 	c.runWithBudget(ctx, func(ctx context.Context) { c.transports, intercepted = c.prober.ProbeTransports(ctx) })
 	transports := c.transports
-	hasIPv4, hasIPv6 := transports[dnsprobe.Transport{}], transports[dnsprobe.Transport{IPv6: true}]
+	hasIPv4 := transports[dnsprobe.Transport{}]
+	hasIPv6 := transports[dnsprobe.Transport{IPv6: true}]
 	switch {
 	case !hasIPv4 && !hasIPv6 && intercepted != "" && c.privateRoot:
 		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", intercepted), ResponsibleUser, "", "Name another one.", false}
@@ -219,7 +220,8 @@ func (c *checker) checkZone(ctx context.Context, loc dnsprobe.Location) bool {
 	c.zones[loc.Zone] = false
 	z := &zoneChecker{apex: loc.Zone, unresponsive: loc.Failure != "", checker: c}
 	c.runWithBudget(ctx, func(ctx context.Context) {
-		if z.checkDelegation(ctx); len(z.serverAddrs) > 0 {
+		z.checkDelegation(ctx)
+		if len(z.serverAddrs) > 0 {
 			z.checkServers(ctx)
 		}
 	})
@@ -257,14 +259,17 @@ func (c *checker) buildReport(name zone.Name) Report {
 	if len(c.findings) == 0 {
 		switch {
 		case c.ctx.Err() != nil:
-			r.Result, r.Problem = ResultUnknown, &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
+			r.Result = ResultUnknown
+			r.Problem = &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", checkTimeout), ResponsibleNone, "", "Try again.", false}
 		case c.budgetExhausted:
-			r.Result, r.Problem = ResultUnknown, &Diagnosis{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
+			r.Result = ResultUnknown
+			r.Problem = &Diagnosis{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
 		}
 		return r
 	}
 	worst := slices.MinFunc(c.findings, func(a, b finding) int { return int(a.impact) - int(b.impact) })
-	r.Result, r.Problem = ResultFailed, &worst.Diagnosis
+	r.Result = ResultFailed
+	r.Problem = &worst.Diagnosis
 	r.Steps = append(r.Steps[:min(worst.numSteps, len(r.Steps))], Step{worst.Zone, false, worst.Message})
 	return r
 }

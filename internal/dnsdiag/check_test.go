@@ -36,11 +36,13 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 				})
 			},
 			"change still propagating": func(w *fakeInternet) {
-				old, start := w.servers["node2"].records, time.Now()
+				old := w.servers["node2"].records
+				start := time.Now()
 				w.replaceRecords(t, "p-dns.test. 7 1", "p-dns.test. 8 1", "node1", "node2")
 				updated := w.servers["node2"].records
 				w.servers["node2"].onQuery = func(s *fakeServer) {
-					if s.records = old; time.Since(start) > 3*time.Second {
+					s.records = old
+					if time.Since(start) > 3*time.Second {
 						s.records = updated
 					}
 				}
@@ -63,7 +65,11 @@ func TestCheckPassesHealthyZones(t *testing.T) {
 // given RCODE.
 func respondWithRcode(code int) func(string, *dns.Msg) {
 	return func(_ string, m *dns.Msg) {
-		m.Rcode, m.Answer, m.Ns, m.Extra, m.Authoritative = code, nil, nil, nil, false
+		m.Rcode = code
+		m.Answer = nil
+		m.Ns = nil
+		m.Extra = nil
+		m.Authoritative = false
 	}
 }
 
@@ -194,7 +200,8 @@ func TestRunbookListsAllDiagnosisCodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`(?:addFinding\(\w+, |Diagnosis\{|\t\t\{)"([a-z_0-9]+)", `).FindAllStringSubmatch(string(text), -1) {
-			if found[m[1]] = true; !strings.Contains(string(runbook), "`"+m[1]+"`") {
+			found[m[1]] = true
+			if !strings.Contains(string(runbook), "`"+m[1]+"`") {
 				t.Errorf("docs/runbook.md does not document the code %s", m[1])
 			}
 		}

@@ -137,7 +137,8 @@ func (w *fakeInternet) forEachServer(change func(*fakeServer)) {
 func (w *fakeInternet) replaceRecords(t *testing.T, old, replacement string, names ...string) {
 	t.Helper()
 	change := strings.NewReplacer("ID", domainID, "KEY", ed25519Record, "RSA", rsaRecord)
-	old, replacement = change.Replace(old), change.Replace(replacement)
+	old = change.Replace(old)
+	replacement = change.Replace(replacement)
 	for _, name := range names {
 		s := w.servers[name]
 		if !strings.Contains(s.records, old) {

@@ -33,13 +33,19 @@ func TestCheckBoundsQueriesToHostileZones(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				m.Authoritative, m.Rcode, m.Answer, m.Ns = true, 0, []dns.RR{alias}, nil
+				m.Authoritative = true
+				m.Rcode = 0
+				m.Answer = []dns.RR{alias}
+				m.Ns = nil
 			}
 			w.servers["host2"].edit = w.servers["host1"].edit
 		},
 		"endless delegations": func(w *fakeInternet) {
 			w.servers["host1"].edit = func(_ string, m *dns.Msg) {
-				m.Authoritative, m.Rcode, m.Answer, m.Ns = false, 0, nil, nil
+				m.Authoritative = false
+				m.Rcode = 0
+				m.Answer = nil
+				m.Ns = nil
 				for i := range 13 {
 					rr, err := dns.NewRR(fmt.Sprintf("%s 300 IN NS ns%d.x%d.customer.test.", m.Question[0].Name, i, counter.Add(1)))
 					if err != nil {

@@ -42,7 +42,10 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 	}
 	z.parent = view.Parent
 	before := len(z.findings)
-	undelegated, lame, answered, signed := []zone.ParentServer{}, []zone.ParentServer{}, 0, false
+	undelegated := []zone.ParentServer{}
+	lame := []zone.ParentServer{}
+	answered := 0
+	signed := false
 	for _, s := range view.Servers {
 		switch {
 		case s.QueryProblem != "":
@@ -53,7 +56,8 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 		}
 		answered++
 		signed = signed || len(s.DS) > 0
-		z.delegatedNS, z.glue = append(z.delegatedNS, s.NS...), append(z.glue, s.Glue...)
+		z.delegatedNS = append(z.delegatedNS, s.NS...)
+		z.glue = append(z.glue, s.Glue...)
 	}
 	slices.Sort(z.delegatedNS)
 	z.delegatedNS = slices.Compact(z.delegatedNS)
@@ -74,7 +78,8 @@ func (z *zoneChecker) checkDelegation(ctx context.Context) {
 				"The zone %s has a DS record for %s that fits none of its keys, so receivers that check DNSSEC refuse all answers.", z.parent.Host(), z.apex.Host())
 		}
 	}
-	if z.serverNames = z.delegatedNS; len(z.serverNames) == 0 {
+	z.serverNames = z.delegatedNS
+	if len(z.serverNames) == 0 {
 		z.serverNames = z.queryChildNS(ctx, view.Servers)
 	}
 	z.serverNames = z.serverNames[:min(len(z.serverNames), maxServers)]

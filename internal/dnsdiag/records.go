@@ -88,7 +88,8 @@ func (c *checker) checkRecords(ctx context.Context, loc dnsprobe.Location, chain
 		all, differ = c.queryAllServers(ctx, questions)
 	}
 	if child, ok := c.findChildZone(ctx, loc.Zone, name, all, differ); ok {
-		if loc.Zone = child; !c.checkZone(ctx, loc) {
+		loc.Zone = child
+		if !c.checkZone(ctx, loc) {
 			return "", false
 		}
 		all, _ = c.queryAllServers(ctx, questions)

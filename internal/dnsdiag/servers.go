@@ -120,7 +120,8 @@ func (z *zoneChecker) reportFault(f serverFault) {
 		level = impactLatent
 	}
 	text := strings.Replace(f.text, "%s", unexpectedResponse(affected[0]), 1)
-	addr, remedy := affected[0].Address.String(), f.remedy
+	addr := affected[0].Address.String()
+	remedy := f.remedy
 	if more := len(affected) - 1; more > 0 {
 		addr += fmt.Sprintf(", and %d more", more)
 	}
@@ -186,7 +187,8 @@ func (z *zoneChecker) compareNSRecords() {
 	note := "The zone %s lists name servers for %s that the zone itself does not: %s. Its owner should remove those that are old."
 	names := difference(z.delegatedNS, own)
 	if more := difference(own, z.delegatedNS); len(more) > 0 {
-		note, names = "The zone %s does not list all name servers of %s: %s is missing. Its owner should add the NS records.", more
+		note = "The zone %s does not list all name servers of %s: %s is missing. Its owner should add the NS records."
+		names = more
 	}
 	if len(names) > 0 {
 		z.notes = append(z.notes, fmt.Sprintf(note, z.parent.Host(), z.apex.Host(), formatNames(names)))

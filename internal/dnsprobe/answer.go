@@ -97,7 +97,8 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 	name := p.Name
 	for {
 		if found, ttl := p.matchingRecords(m.Answer, name); len(found) > 0 {
-			a.view.Outcome, a.view.Records = OutcomeRecords, found
+			a.view.Outcome = OutcomeRecords
+			a.view.Records = found
 			a.setNameTTL(ttl)
 			a.view.Synthesized = a.view.Synthesized || p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
 			return a
@@ -110,7 +111,8 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.TTL, a.view.Synthesized = ttl, synthesized
 		}
 		if isParentSideType(p.Type) { // an alias is not a delegation, whatever its target
-			a.view.Aliases, a.view.Outcome = []zone.Name{target}, OutcomeNoData
+			a.view.Aliases = []zone.Name{target}
+			a.view.Outcome = OutcomeNoData
 			return a
 		}
 		isLoop := target == p.Name || slices.Contains(p.visited, target) || slices.Contains(a.view.Aliases, target)
@@ -189,7 +191,10 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 		// This is the delegation that was queried. Its DS records, if any, come in a separate
 		// response.
 		found, ttl := p.matchingRecords(m.Ns, p.Name)
-		if a.view.Outcome, a.view.Records, a.view.TTL = OutcomeRecords, found, ttl; len(found) == 0 {
+		a.view.Outcome = OutcomeRecords
+		a.view.Records = found
+		a.view.TTL = ttl
+		if len(found) == 0 {
 			a.view.Outcome = OutcomeNoData
 		}
 		return a

@@ -63,7 +63,8 @@ func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, rele
 		return ctx, func() {}
 	}
 	optionalCtx, b := WithQueryBudget(ctx, PriorityLow)
-	queries, resolverQueries := max(0, parent.queriesLeft.Load()), max(0, parent.resolverQueriesLeft.Load())
+	queries := max(0, parent.queriesLeft.Load())
+	resolverQueries := max(0, parent.resolverQueriesLeft.Load())
 	b.queriesLeft.Store(queries)
 	b.resolverQueriesLeft.Store(resolverQueries)
 	return optionalCtx, func() {
@@ -115,7 +116,8 @@ func (b *QueryBudget) startQuery() (done func(), err error) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.inFlight++; b.inFlight == 1 {
+	b.inFlight++
+	if b.inFlight == 1 {
 		b.activeSince, b.timer = time.Now(), time.AfterFunc(b.timeLeft, func() { b.cancel(errBudgetExhausted) })
 	}
 	return b.finishQuery, nil
@@ -124,7 +126,8 @@ func (b *QueryBudget) startQuery() (done func(), err error) {
 func (b *QueryBudget) finishQuery() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.inFlight--; b.inFlight == 0 {
+	b.inFlight--
+	if b.inFlight == 0 {
 		b.timer.Stop()
 		b.timeLeft -= time.Since(b.activeSince)
 	}

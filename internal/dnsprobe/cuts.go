@@ -55,7 +55,8 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		if len(pending) == 0 {
 			break // the last zone's servers are not needed
 		}
-		if referrals++; referrals > maxCutSearchLabels+maxReferrals {
+		referrals++
+		if referrals > maxCutSearchLabels+maxReferrals {
 			return nil, fmt.Errorf("find zone cut at %s: too many referrals", at)
 		}
 		if z, err = p.resolveServers(ctx, child); err != nil {
@@ -82,7 +83,8 @@ func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServ
 		if s.child != nil {
 			return s.child, nil
 		}
-		errs, answered = append(errs, s.err), answered || s.err == nil
+		errs = append(errs, s.err)
+		answered = answered || s.err == nil
 	}
 	if answered {
 		return nil, nil
@@ -112,7 +114,8 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 		}
 		if isZoneApex(m, at) {
 			ns := nsTargets(m.Answer, at)
-			if slices.Sort(ns); len(ns) == 0 {
+			slices.Sort(ns)
+			if len(ns) == 0 {
 				ns = z.serverNames()
 			}
 			return &nextHop{name: at, zone: at, ns: slices.Compact(ns)}, nil

@@ -14,7 +14,8 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 	childServers := map[string]handler{
 		"no SOA record": func(m *dns.Msg, q dns.Question, tcp bool) { m.Authoritative = true },
 		"the parent's SOA record": func(m *dns.Msg, q dns.Question, tcp bool) {
-			m.Authoritative, m.Ns = true, []dns.RR{mustRR("customer.test." + soaSuffix)}
+			m.Authoritative = true
+			m.Ns = []dns.RR{mustRR("customer.test." + soaSuffix)}
 		},
 		"no response": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	}
@@ -67,7 +68,8 @@ func TestResolverFailureIsNotBogus(t *testing.T) {
 		"refuses":         {negativeHandler(dns.RcodeRefused), false},
 		"unresponsive":    {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, false},
 		"SERVFAIL once": {func(m *dns.Msg, q dns.Question, tcp bool) {
-			if queries++; queries == 1 {
+			queries++
+			if queries == 1 {
 				servfail(m, q, tcp)
 			}
 		}, true},

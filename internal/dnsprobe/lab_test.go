@@ -35,7 +35,8 @@ func newLab(t testing.TB, addresses ...string) *lab {
 	zonetest.RequirePrograms(t, "knotd", "unbound")
 	l := &lab{TB: t, dir: t.TempDir()}
 	for range 50 {
-		if l.port = freePort(addresses); l.port > 0 {
+		l.port = freePort(addresses)
+		if l.port > 0 {
 			return l
 		}
 	}

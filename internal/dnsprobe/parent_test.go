@@ -19,7 +19,8 @@ import (
 func delegationHandler(signed bool) handler {
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		if q.Qtype == dns.TypeDS {
-			if m.Authoritative = true; signed {
+			m.Authoritative = true
+			if signed {
 				m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN DS 1 13 2 "+strings.Repeat("ab", 32)))
 			}
 			return
@@ -54,8 +55,11 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
 		t.Fatalf("CheckDelegation() = %+v, %v, want parent customer.test with 3 servers and 2 hosts", v, err)
 	}
-	a, b, c := v.Servers[0], v.Servers[1], v.Servers[2]
-	ns1, ns2 := mustName("ns1.send.customer.test"), mustName("ns2.send.customer.test")
+	a := v.Servers[0]
+	b := v.Servers[1]
+	c := v.Servers[2]
+	ns1 := mustName("ns1.send.customer.test")
+	ns2 := mustName("ns2.send.customer.test")
 	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
 	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.ServesChildZone || a.QueryProblem != "" {
 		t.Errorf("referring server = %+v, want ns1 and ns2 with glue and one DS record", a)
@@ -156,7 +160,8 @@ func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 			resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A "+address)(m, q, tcp)
 		},
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
-			if delegationHandler(false)(m, q, tcp); moved.Load() {
+			delegationHandler(false)(m, q, tcp)
+			if moved.Load() {
 				m.Rcode = dns.RcodeRefused
 			}
 		},

@@ -256,7 +256,8 @@ type query struct {
 func (c query) message() *dns.Msg {
 	m := new(dns.Msg)
 	m.SetQuestion(c.name.String(), c.qtype)
-	m.RecursionDesired, m.CheckingDisabled = c.recursionDesired, c.checkingDisabled
+	m.RecursionDesired = c.recursionDesired
+	m.CheckingDisabled = c.checkingDisabled
 	m.AuthenticatedData = c.recursionDesired // request the AD bit (RFC 6840, section 5.7)
 	if !c.noEDNS {
 		m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)

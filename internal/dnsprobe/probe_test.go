@@ -77,14 +77,16 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 				address := fmt.Sprintf("127.0.0.%d", 2+i%addresses)
 				records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
 				handlers[address] = func(m *dns.Msg, q dns.Question, tcp bool) {
-					if good(m, q, tcp); !tcp {
+					good(m, q, tcp)
+					if !tcp {
 						serverQueries.Add(1)
 					}
 				}
 			}
 			resolver := resolverHandler(records...)
 			handlers["127.0.0.1"] = func(m *dns.Msg, q dns.Question, tcp bool) {
-				if resolver(m, q, tcp); !tcp {
+				resolver(m, q, tcp)
+				if !tcp {
 					resolverQueries.Add(1)
 					m.Truncate(dns.MinMsgSize)
 				}

@@ -119,7 +119,8 @@ func IsPublicAddr(a netip.Addr) bool {
 	if !a.IsValid() {
 		return false
 	}
-	if b := a.As16(); a.Is6() {
+	b := a.As16()
+	if a.Is6() {
 		switch {
 		case nat64.Contains(a):
 			return IsPublicAddr(netip.AddrFrom4([4]byte(b[12:])))

@@ -76,7 +76,9 @@ func TestFailuresHidePrivateServerNames(t *testing.T) {
 	if private, nonexistent := failures("there.test"), failures("nowhere.test"); !slices.Equal(private, nonexistent) || !slices.Equal(private, []string{errNotPublic.Error()}) {
 		t.Errorf("failures = %q for a private server and %q for a nonexistent one, want errNotPublic for both", private, nonexistent)
 	}
-	if private, nonexistent := failures("beside.test"), failures("alone.test"); !slices.Equal(private, nonexistent) || len(private) != 1 {
+	private := failures("beside.test")
+	nonexistent := failures("alone.test")
+	if !slices.Equal(private, nonexistent) || len(private) != 1 {
 		t.Errorf("next to a public server, failures = %q for a private server and %q for a nonexistent one, want the same single failure", private, nonexistent)
 	}
 }

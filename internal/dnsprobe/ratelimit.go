@@ -153,7 +153,8 @@ func (l *RateLimiter) dispatch(to netip.Addr) {
 	if q == nil {
 		return // the timer was reset while an earlier call was removing the queue
 	}
-	if priority := slotPriorities[q.next]; q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
+	priority := slotPriorities[q.next]
+	if q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
 		close(q.dequeue(priority))
 	}
 	if q.numWaiting == 0 && now.Sub(q.lastSentAt()) >= time.Second {
@@ -219,9 +220,13 @@ func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
 	if len(q.waiters[priority]) < maxWaitersPerPriority {
 		return false
 	}
-	buckets, tenants, domains := map[string]bool{}, map[string]bool{}, map[zone.Name]bool{}
+	buckets := map[string]bool{}
+	tenants := map[string]bool{}
+	domains := map[zone.Name]bool{}
 	for _, w := range q.waiters[priority] {
-		buckets[w.requester.Bucket], tenants[w.requester.Tenant], domains[w.requester.RegisteredDomain] = true, true, true
+		buckets[w.requester.Bucket] = true
+		tenants[w.requester.Tenant] = true
+		domains[w.requester.RegisteredDomain] = true
 	}
 	if !buckets[req.Bucket] {
 		return len(buckets) >= maxWaitersPerPriority
@@ -268,7 +273,8 @@ func (q *serverQueue) dequeue(priority Priority) chan struct{} {
 // the bucket that has waited longest. PriorityLow comes last, because otherwise the follow-up
 // checks of newly verified domains would delay all first checks.
 func (q *serverQueue) priorityForSpareSlot() Priority {
-	next, oldestSeq := PriorityLow, uint64(math.MaxUint64)
+	next := PriorityLow
+	oldestSeq := uint64(math.MaxUint64)
 	for priority := range PriorityLow {
 		for _, w := range q.waiters[priority] {
 			if w.bucketSeq < oldestSeq {

@@ -43,7 +43,8 @@ func (q *recordingLimiter) enqueueForCheck(ctx context.Context, budget *QueryBud
 			}
 			q.mu.Lock()
 			defer q.mu.Unlock()
-			q.tenants, q.times = append(q.tenants, p.Tenant), append(q.times, time.Now())
+			q.tenants = append(q.tenants, p.Tenant)
+			q.times = append(q.times, time.Now())
 		}()
 	}
 	synctest.Wait()
@@ -168,7 +169,8 @@ func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var q recordingLimiter
 		q.enqueue(ctx, "a", maxQueriesPerSecond+maxWaitersPerPriority)
-		late, admitted := &QueryBudget{priority: PriorityProven}, &QueryBudget{priority: PriorityProven}
+		late := &QueryBudget{priority: PriorityProven}
+		admitted := &QueryBudget{priority: PriorityProven}
 		if err := q.wait(ctx, busyServer, Requester{Tenant: "a"}, late); !errors.Is(err, errServerBusy) || !late.ServerBusy() {
 			t.Errorf("wait() on a full queue = %v, want errServerBusy and a budget marked busy", err)
 		}
@@ -214,7 +216,10 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 			return last
 		}
 		advanceTime(time.Minute)
-		if c, n, p := elapsed("customer"), elapsed("newcomer"), elapsed("patient"); c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
+		c := elapsed("customer")
+		n := elapsed("newcomer")
+		p := elapsed("patient")
+		if c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
 			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s", c, n, p)
 		}
 		if claimQueries := len(q.times) - 39; claimQueries != 200 {
@@ -228,7 +233,8 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "a", 200)
-		start, budget := time.Now(), &QueryBudget{priority: PriorityUnprovenInteractive}
+		start := time.Now()
+		budget := &QueryBudget{priority: PriorityUnprovenInteractive}
 		if err := q.wait(t.Context(), busyServer, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) || !budget.ServerBusy() || time.Since(start) > interactiveWaitTimeout {
 			t.Errorf("after %s, wait() = %v, want errServerBusy within %s", time.Since(start), err, interactiveWaitTimeout)
 		}

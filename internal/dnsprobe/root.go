@@ -163,7 +163,8 @@ func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 	z, a := p.resolveIteratively(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
 	loc := Location{Zone: z.apex}
 	if a.err != nil {
-		loc.Failure, loc.CyclicDependency = a.err.Error(), errors.Is(a.err, errCyclicDependency)
+		loc.Failure = a.err.Error()
+		loc.CyclicDependency = errors.Is(a.err, errCyclicDependency)
 		return loc
 	}
 	loc.NXDomain = a.view.Outcome == OutcomeNXDomain
@@ -203,7 +204,9 @@ func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 		a := f.answer
 		h.Zone = f.apex
 		if a.err != nil {
-			h.Incomplete, h.Failure, h.CyclicDependency = true, a.err.Error(), errors.Is(a.err, errCyclicDependency)
+			h.Incomplete = true
+			h.Failure = a.err.Error()
+			h.CyclicDependency = errors.Is(a.err, errCyclicDependency)
 			continue
 		}
 		h.NXDomain = a.view.Outcome == OutcomeNXDomain
@@ -218,7 +221,9 @@ func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
 		}
 	}
 	if len(h.Addresses) > 0 { // some servers fail for types that they have no records of
-		h.NXDomain, h.Failure, h.CyclicDependency = false, "", false
+		h.NXDomain = false
+		h.Failure = ""
+		h.CyclicDependency = false
 	}
 	return h
 }

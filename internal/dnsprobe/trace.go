@@ -222,7 +222,8 @@ func (tr *tracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, 
 			return tr.traceAt(ctx, z, q, visited, referrals+1)
 		}
 	}
-	answered, public := slices.ContainsFunc(answers, answer.isUsable), slices.ContainsFunc(answers, answer.hasPublicServer)
+	answered := slices.ContainsFunc(answers, answer.isUsable)
+	public := slices.ContainsFunc(answers, answer.hasPublicServer)
 	followedHops := map[string][]ServerView{} // so that a hop shared by several servers is followed once
 	for _, a := range answers {
 		if !a.isUsable() {
@@ -382,7 +383,8 @@ func (tr *tracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q
 		return b // the sibling name would be too long
 	}
 	var m *dns.Msg
-	if m, b.queryErr = tr.exchange(ctx, s, q); b.queryErr == nil {
+	m, b.queryErr = tr.exchange(ctx, s, q)
+	if b.queryErr == nil {
 		b.answer = responseParser{q, apex, nil, tr.OwnZones, tr.p}.parse(m)
 	}
 	return b

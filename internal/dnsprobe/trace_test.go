@@ -98,7 +98,8 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
 		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
 		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {
-			m.Authoritative, m.Ns = true, []dns.RR{mustRR("." + soaSuffix)}
+			m.Authoritative = true
+			m.Ns = []dns.RR{mustRR("." + soaSuffix)}
 		}, "answers for . instead of customer.test."},
 		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query; TCP: response does not match the query"},
 		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
@@ -241,7 +242,8 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 			if !tcp { // on a loaded host, late queries are retried over TCP
 				resolved.Add(1)
 			}
-			if resolver(m, q, tcp); strings.Contains(q.Name, "deep") {
+			resolver(m, q, tcp)
+			if strings.Contains(q.Name, "deep") {
 				m.Ns = nil // force a zone lookup at every label
 			}
 		},

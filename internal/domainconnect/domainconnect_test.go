@@ -309,7 +309,8 @@ func TestTemplatesFollowRepositoryRules(t *testing.T) {
 		rule(x.SharedProviderName && x.Shared, "the template is marked as shared, also for older providers")
 		rule(len(x.Records) > 0, "there are records")
 		for i, r := range x.Records {
-			host, points := r["host"].(string), r["pointsTo"].(string)
+			host := r["host"].(string)
+			points := r["pointsTo"].(string)
 			rule(r["type"] == "NS" || r["type"] == "CNAME", "records are NS or CNAME")
 			rule(host != "" && host != "@" && !strings.HasPrefix(host, "%"), "hosts are subdomains that start with fixed text")
 			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) && strings.Count(points, "%") == 2, "targets have exactly one variable")
@@ -368,7 +369,9 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		"record is not a URL":   {"a b\x00", "", 200, false, false},
 		"a record with a query": {host + "/?x=", good, 200, false, false},
 	} {
-		answer, reply, status = []string{c.record}, c.reply, c.status
+		answer = []string{c.record}
+		reply = c.reply
+		status = c.status
 		if c.record == "" {
 			answer = nil
 		}

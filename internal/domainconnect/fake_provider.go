@@ -69,7 +69,9 @@ func (p *FakeProvider) serveApply(w http.ResponseWriter, r *http.Request) {
 		p.render(w, http.StatusBadRequest, page)
 		return
 	}
-	page.Platform, page.Service, page.Records = t.ProviderName, t.ServiceName, records
+	page.Platform = t.ProviderName
+	page.Service = t.ServiceName
+	page.Records = records
 	if t.SharedProviderName {
 		page.Account = r.URL.Query().Get(accountParam)
 	}

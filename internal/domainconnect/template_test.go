@@ -48,7 +48,8 @@ func TestTemplateFollowsLinterRules(t *testing.T) {
 
 // Providers need only one template for pools with and without the wildcard.
 func TestTemplateOmitsWildcard(t *testing.T) {
-	got, want := mustNewApplication(t, withWildcard(cnameDomain("initech.example"))), mustNewApplication(t, cnameDomain("initech.example"))
+	got := mustNewApplication(t, withWildcard(cnameDomain("initech.example")))
+	want := mustNewApplication(t, cnameDomain("initech.example"))
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("NewApplyRequest(with wildcard) = %+v, want %+v", got, want)
 	}

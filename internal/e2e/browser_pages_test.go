@@ -192,7 +192,9 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, phone, link := env.browser.newPage(t, env.pagesURL(2)), env.browser.newPage(t, env.pagesURL(3)), env.newSetupLinkPath(t, api.NewSetupLink{})
+	p := env.browser.newPage(t, env.pagesURL(2))
+	phone := env.browser.newPage(t, env.pagesURL(3))
+	link := env.newSetupLinkPath(t, api.NewSetupLink{})
 	p.navigate(link)
 	if first := p.visibleText(); !strings.Contains(first, "Set it up at Example DNS") {
 		t.Errorf("initial page does not offer one-click setup:\n%s", first)
@@ -215,7 +217,9 @@ func (env *browserEnv) testAddRecords(t *testing.T) {
 	}).observe(document.body, {subtree: true, childList: true}), true)`)
 	p.click("Copy the value of record 1")
 	p.waitForJS("the status that the value was copied", `heard.some(text => text.startsWith("Copied: "))`)
-	if got, want := p.clipboardText(), strings.TrimSuffix(d.Records[0].Value, "."); strings.TrimSuffix(got, ".") != want {
+	got := p.clipboardText()
+	want := strings.TrimSuffix(d.Records[0].Value, ".")
+	if strings.TrimSuffix(got, ".") != want {
 		t.Errorf("clipboard = %q, want %q", got, want)
 	}
 	p.focusWithTabKey("Copy the name of record 2")
@@ -450,7 +454,8 @@ func (env *browserEnv) testInvalidTokens(t *testing.T) {
 	p.navigate("/login")
 	for i := range 10 {
 		p.fillField("Your token", "authd_wrong")
-		if p.waitForNavigation(p.pressEnter); !strings.Contains(p.visibleText(), "This token is not valid here") {
+		p.waitForNavigation(p.pressEnter)
+		if !strings.Contains(p.visibleText(), "This token is not valid here") {
 			t.Fatalf("page does not report an invalid token after %d attempts:\n%s", i+1, p.visibleText())
 		}
 	}

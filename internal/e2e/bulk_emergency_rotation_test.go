@@ -94,12 +94,14 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		}
 		return nil
 	})
-	switchDuration, busyP99 := time.Duration(0), time.Duration(0)
+	switchDuration := time.Duration(0)
+	busyP99 := time.Duration(0)
 	var idle, busy []time.Duration
 	for _, s := range samplers {
 		s.stop()
 		switchDuration = max(switchDuration, s.lastSwitchAt.Sub(start))
-		idle, busy = append(idle, s.idle...), append(busy, s.busy...)
+		idle = append(idle, s.idle...)
+		busy = append(busy, s.busy...)
 	}
 	c.eventually(bulkSettleTimeout, "the rotation to finish", func() error {
 		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
@@ -280,7 +282,8 @@ func startRevocationSampler(l *lab, server string, domainIDs []string) *revocati
 		if err != nil {
 			l.Fatal(err)
 		}
-		s.queries, s.unswitched[q.Id] = append(s.queries, wire), true
+		s.queries = append(s.queries, wire)
+		s.unswitched[q.Id] = true
 	}
 	for i := range numSourceSubnets {
 		d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.IPv4(127, 9, byte(i), 1)}}

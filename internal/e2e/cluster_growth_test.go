@@ -116,7 +116,8 @@ func (env *growthEnv) bootstrap() {
 func (env *growthEnv) startNode(n int) {
 	env.Helper()
 	cmd := env.command(n)
-	cmd.Path, cmd.Args = filepath.Join(env.dir, "systemctl"), []string{"systemctl"}
+	cmd.Path = filepath.Join(env.dir, "systemctl")
+	cmd.Args = []string{"systemctl"}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		text, _ := os.ReadFile(filepath.Join(env.nodeDir(n), "log"))
 		env.Fatalf("%s: %v\n%s%s", nodeName(n), err, out, text)

@@ -241,7 +241,8 @@ func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writ
 	errStale := errors.New("node has not applied the previous write")
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		_, err = c.ChangePool(ctx, contendedPool, func(p *api.PoolSpec) error {
-			if base = counterInPool(p, writer); base < prev && time.Now().Before(deadline) {
+			base = counterInPool(p, writer)
+			if base < prev && time.Now().Before(deadline) {
 				return errStale
 			}
 			p.SPF = slices.DeleteFunc(p.SPF, func(term string) bool { return strings.HasPrefix(term, spfPrefix(writer)) })
@@ -271,7 +272,8 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 		} else if !api.HasCode(err, api.CodeNotFound) {
 			return 0, err
 		}
-		if base = 0; len(r.Values) > 0 {
+		base = 0
+		if len(r.Values) > 0 {
 			if _, err := fmt.Sscanf(r.Values[0], `"%d"`, &base); err != nil {
 				return 0, err
 			}

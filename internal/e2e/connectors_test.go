@@ -69,13 +69,16 @@ func (env *connectorEnv) startConnector() (connector *exec.Cmd) {
 	}
 	defer log.Close()
 	connector = exec.Command(env.connectorBinary, "--config", filepath.Join(env.dir, "connector.toml"))
-	connector.Stdout, connector.Stderr, connector.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	connector.Stdout = log
+	connector.Stderr = log
+	connector.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := connector.Start(); err != nil {
 		env.Fatal(err)
 	}
 	env.Cleanup(func() {
 		stopProcess(connector)
-		if text, _ := os.ReadFile(log.Name()); env.Failed() {
+		text, _ := os.ReadFile(log.Name())
+		if env.Failed() {
 			env.Logf("connector log:\n%s", text)
 		}
 	})

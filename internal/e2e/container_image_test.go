@@ -66,7 +66,8 @@ func TestContainerSurvivesReloadFenceAndUpgrade(t *testing.T) {
 // must follow immediately.
 func (c *container) fenceByFillingDisk() {
 	c.Helper()
-	filler, written := filepath.Join(c.dir, "data/filler"), 0
+	filler := filepath.Join(c.dir, "data/filler")
+	written := 0
 	write := func() error {
 		written++
 		_, err := c.tryExec("/usr/bin/authd", "tenant", "set", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
@@ -112,7 +113,8 @@ func newContainer(l *lab) *container {
 	c.readJSON(filepath.Join(image, "manifest.json"), &manifests)
 	c.readJSON(filepath.Join(image, manifests[0].Config), &imageConfig)
 	l.runProgram("tar", "-xzf", filepath.Join(image, manifests[0].Layers[0]), "-C", c.root)
-	c.user, c.command = imageConfig.Config.User, append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
+	c.user = imageConfig.Config.User
+	c.command = append(imageConfig.Config.Entrypoint, imageConfig.Config.Cmd...)
 
 	l.runProgram(binary, "start", "--files", filepath.Join(l.dir, "cluster"), "--node", "node-1=127.0.0.1:7301", "--dns", "127.0.0.1:53")
 	// Without a reserve, the node notices a full disk only when a write fails.

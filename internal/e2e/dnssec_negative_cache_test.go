@@ -35,7 +35,8 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 
-	trusted, plain := env.addDomain("send.shop.test", "delegated"), env.addDomain("send.plain.test", "delegated")
+	trusted := env.addDomain("send.shop.test", "delegated")
+	plain := env.addDomain("send.plain.test", "delegated")
 	for zone, d := range map[string]domainResponse{"shop.test.": trusted, "plain.test.": plain} {
 		if err := customers.UpdateZone(zone, signedCustomerRecords+d.customerRecords()); err != nil {
 			t.Fatal(err)

@@ -20,7 +20,8 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 		return
 	}
 	old := env.publishDS()
-	signer, replica := env.secondaries[0], env.secondaries[1]
+	signer := env.secondaries[0]
+	replica := env.secondaries[1]
 	signer.Stop()
 	env.checkValidated("after losing the signing secondary")
 

@@ -218,7 +218,8 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	if err != nil || len(r.Answer) == 0 {
 		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
-	probeFile, anchor := filepath.Join(env.lab.dir, "dnsviz.json"), env.writeFile("anchor", r.Answer[0].String()+"\n")
+	probeFile := filepath.Join(env.lab.dir, "dnsviz.json")
+	anchor := env.writeFile("anchor", r.Answer[0].String()+"\n")
 	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x", "test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
 	// "dnsviz grok" would produce machine-readable output, but it fails to start on Debian 12.
 	output := env.runProgram("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
@@ -240,7 +241,8 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 // docs/dnssec.md. It takes the RDATA of the old DS record and returns that of the new one.
 func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	env.Helper()
-	signer, keyTag := env.secondaries[0], strings.Fields(old)[0]
+	signer := env.secondaries[0]
+	keyTag := strings.Fields(old)[0]
 	control := func(command ...string) {
 		env.Helper()
 		if err := signer.Control(command...); err != nil {
@@ -293,7 +295,8 @@ func (env *dnssecEnv) checkDayWithoutSigner() {
 // another server" in docs/dnssec.md.
 func (env *dnssecEnv) moveSigner(ds string) {
 	env.Helper()
-	signer, replica := env.secondaries[0], env.secondaries[1]
+	signer := env.secondaries[0]
+	replica := env.secondaries[1]
 	old := signer.Secondary
 	env.signerAddr = "192.0.2.63"
 	serverPath := func(address, name string) string {
@@ -324,7 +327,8 @@ func (env *dnssecEnv) moveSigner(ds string) {
 // signers.
 func (env *dnssecEnv) waitForIdenticalCopy() {
 	env.Helper()
-	signer, replica := env.secondaries[0], env.secondaries[1]
+	signer := env.secondaries[0]
+	replica := env.secondaries[1]
 	env.eventually(labSettleTimeout, "an identical copy of the signed zone", func() error {
 		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.key, signer.secret)
 		if err != nil {

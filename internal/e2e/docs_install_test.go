@@ -208,8 +208,11 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 	env.Helper()
 	out, published := &syncBuffer{}, false
 	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader("y\n"), out, out
-	start, providerTime := time.Now(), time.Duration(0)
+	cmd.Stdin = strings.NewReader("y\n")
+	cmd.Stdout = out
+	cmd.Stderr = out
+	start := time.Now()
+	providerTime := time.Duration(0)
 	if err := cmd.Start(); err != nil {
 		env.Fatal(err)
 	}

@@ -213,7 +213,10 @@ func newCookieClient(t *testing.T) *http.Client {
 // because the command may leave a background process running.
 func (s *tourSession) shellCommand(command string, out *os.File) *exec.Cmd {
 	cmd := exec.Command("sh", "-c", command)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.dir, s.env, out, out
+	cmd.Dir = s.dir
+	cmd.Env = s.env
+	cmd.Stdout = out
+	cmd.Stderr = out
 	return cmd
 }
 

@@ -131,7 +131,8 @@ func TestResolverResolvesBothModes(t *testing.T) {
 		return
 	}
 	env := startInternetEnv(l.startDev(l.buildAuthd("lab")))
-	delegated, cname := env.addDomain(delegatedDomain, "delegated"), env.addDomain(cnameDomain, "cname")
+	delegated := env.addDomain(delegatedDomain, "delegated")
+	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
 	env.mustRequest(1, "PUT", "/v1/domains/"+delegatedDomain+"/records/a.b.deep/TXT?wait=served", map[string]any{"ttl": 300, "values": []string{"extra"}}, nil)

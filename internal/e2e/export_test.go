@@ -138,7 +138,8 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
 			queries[dnsQuestion{fields[0], dns.StringToType[fields[3]]}] = true
-			queries[dnsQuestion{fields[0], dns.TypeSRV}], queries[dnsQuestion{"made-up." + fields[0], dns.TypeTXT}] = true, true
+			queries[dnsQuestion{fields[0], dns.TypeSRV}] = true
+			queries[dnsQuestion{"made-up." + fields[0], dns.TypeTXT}] = true
 		}
 	}
 	if len(queries) < 50 {

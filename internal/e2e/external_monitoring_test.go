@@ -46,7 +46,8 @@ func TestOutsideCheckDiagnosesDelegation(t *testing.T) {
 		return
 	}
 	env := startInternetEnv(l.startDev(l.buildAuthd("")))
-	delegated, cname := env.addDomain(delegatedDomain, "delegated"), env.addDomain(cnameDomain, "cname")
+	delegated := env.addDomain(delegatedDomain, "delegated")
+	cname := env.addDomain(cnameDomain, "cname")
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	key := strings.TrimSuffix(env.activeKeyName(delegatedDomain), ".")
 	env.waitForReplication(1, 2, 3)

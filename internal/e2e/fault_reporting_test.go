@@ -215,7 +215,8 @@ func (env *faultEnv) createExpiringToken() {
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultClockSpeed + twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Access api.Token }
-		if env.mustRequest(1, "POST", "/v1/tokens", api.NewToken{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created); expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
+		env.mustRequest(1, "POST", "/v1/tokens", api.NewToken{Scope: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
+		if expiresAt.Sub(created.Access.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}
 		return nil
@@ -255,7 +256,8 @@ func (env *faultEnv) findIssue(code string) (api.Issue, error) {
 	env.mustRequest(1, "GET", "/v1/wrong", nil, &list)
 	var codes []string
 	for _, issue := range list.Items {
-		if codes = append(codes, issue.Code); issue.Code == code {
+		codes = append(codes, issue.Code)
+		if issue.Code == code {
 			return issue, nil
 		}
 	}

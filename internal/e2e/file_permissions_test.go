@@ -16,7 +16,8 @@ import (
 func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	markLongParallel(t)
 	dir := t.TempDir()
-	binary, zeroUmaskAuthd := buildAuthd(t), filepath.Join(dir, "loose")
+	binary := buildAuthd(t)
+	zeroUmaskAuthd := filepath.Join(dir, "loose")
 	if err := os.WriteFile(zeroUmaskAuthd, []byte("#!/bin/sh\numask 0\nexec "+binary+" \"$@\"\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -132,7 +132,9 @@ func TestNoFlagIsIgnored(t *testing.T) {
 		}
 		if r.Method == http.MethodPatch || r.Method == http.MethodPut {
 			// Reply with the current resource, as if the update had changed nothing.
-			r.Method, r.Body, r.ContentLength = http.MethodGet, http.NoBody, 0
+			r.Method = http.MethodGet
+			r.Body = http.NoBody
+			r.ContentLength = 0
 			r.Header.Del("If-Match")
 			apiProxy.ServeHTTP(rw, r)
 			return

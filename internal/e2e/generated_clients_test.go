@@ -122,7 +122,8 @@ func TestGeneratedClientsWork(t *testing.T) {
 	}
 	missing := map[string]bool{}
 	for _, receiver := range []string{"/hey", "/go", "/python"} {
-		missing[receiver+" domain.added"], missing[receiver+" key.activated"] = true, true
+		missing[receiver+" domain.added"] = true
+		missing[receiver+" key.activated"] = true
 	}
 	for timeout := time.After(scriptTimeout); len(missing) > 0; {
 		select {

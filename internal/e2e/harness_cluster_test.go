@@ -59,7 +59,8 @@ func (l *lab) buildAuthd(tags string) string {
 // buildProgram is like buildAuthd, but builds the program in cmd/name.
 func (l *lab) buildProgram(name, tags string) string {
 	l.Helper()
-	binary, sharedPath := filepath.Join(l.dir, name+"-"+tags), filepath.Join(filepath.Dir(os.Args[0]), name+"-"+tags+os.Getenv("CGO_ENABLED"))
+	binary := filepath.Join(l.dir, name+"-"+tags)
+	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), name+"-"+tags+os.Getenv("CGO_ENABLED"))
 	// The flag -buildvcs=false is needed because, in a user namespace, the repository may appear to
 	// belong to another user.
 	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" "../../cmd/$4"; cp "$2" "$3"`, "sh", tags, sharedPath, binary, name)

@@ -76,8 +76,10 @@ func (f *fakeDNSProvider) addRequiredRecords(t *testing.T, d *api.Domain) {
 
 func (f *fakeDNSProvider) serveQuery(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg).SetReply(q)
-	m.Authoritative, m.RecursionAvailable = !q.RecursionDesired, q.RecursionDesired
-	name, qtype := strings.ToLower(q.Question[0].Name), q.Question[0].Qtype
+	m.Authoritative = !q.RecursionDesired
+	m.RecursionAvailable = q.RecursionDesired
+	name := strings.ToLower(q.Question[0].Name)
+	qtype := q.Question[0].Qtype
 	labels := dns.SplitDomainName(name)
 	apex := dns.Fqdn(strings.Join(labels[max(0, len(labels)-2):], "."))
 	f.mu.Lock()

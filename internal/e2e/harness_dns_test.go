@@ -58,7 +58,8 @@ func (log *queryLog) record(server string, tcp bool, message []byte) {
 	q := loggedQuery{server: server, tcp: tcp, name: "?"}
 	var m dns.Msg
 	if err := m.Unpack(message); err == nil && len(m.Question) == 1 {
-		q.name, q.qtype = strings.ToLower(m.Question[0].Name), m.Question[0].Qtype
+		q.name = strings.ToLower(m.Question[0].Name)
+		q.qtype = m.Question[0].Qtype
 	}
 	log.mu.Lock()
 	defer log.mu.Unlock()

@@ -163,7 +163,8 @@ func (g *glewlwydProvider) mustRequest(c *http.Client, method, path string, body
 		g.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if respBody, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusOK {
+	respBody, _ := io.ReadAll(resp.Body)
+	if resp.StatusCode != http.StatusOK {
 		g.Fatalf("%s %s: status %s, want 200: %s", method, path, resp.Status, respBody)
 	}
 }

@@ -135,7 +135,8 @@ func headerValues(text []byte, name string) (values []string) {
 func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
 	r := &receivedMessage{arrivedAt: time.Now(), text: text, mailFrom: mailFrom}
 	for _, signature := range headerValues(text, "DKIM-Signature") {
-		selector, domain := signatureTagPatterns["s"].FindStringSubmatch(signature), signatureTagPatterns["d"].FindStringSubmatch(signature)
+		selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
+		domain := signatureTagPatterns["d"].FindStringSubmatch(signature)
 		if selector != nil && domain != nil {
 			r.keys = append(r.keys, selector[1]+"."+domain[1])
 		}
@@ -147,7 +148,8 @@ func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
 		err := in.verify(text, strings.Join(headerValues(text, "From"), " "))
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		if r.err = err; err == nil && len(text) > maxRetainedMessageSize {
+		r.err = err
+		if err == nil && len(text) > maxRetainedMessageSize {
 			r.text = nil
 		}
 	})

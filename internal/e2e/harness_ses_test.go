@@ -117,7 +117,9 @@ func (env *sesEnv) startFakeSES() {
 func (env *sesEnv) startProcess(name string, cmd *exec.Cmd) {
 	env.Helper()
 	var output bytes.Buffer
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &output, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	cmd.Stdout = &output
+	cmd.Stderr = &output
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
 		env.Fatal(err)
 	}
@@ -269,7 +271,8 @@ func (env *sesEnv) addVerifiedDomain(domain string) {
 	if err != nil {
 		env.Fatal(err)
 	}
-	env.setupClients[domain], env.setupSecrets[domain] = env.newAPIClient(string(link.Secret)), string(link.Secret)
+	env.setupClients[domain] = env.newAPIClient(string(link.Secret))
+	env.setupSecrets[domain] = string(link.Secret)
 	env.postToDNSPanel("all", url.Values{"domain": {domain}})
 	env.runDNSCheck(domain)
 }

@@ -20,7 +20,8 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		return
 	}
 	w := startInternetEnv(l.startDev(l.buildAuthd("")))
-	delegated, cnames := w.addDomain(delegatedDomain, "delegated"), w.addDomain(cnameDomain, "cname")
+	delegated := w.addDomain(delegatedDomain, "delegated")
+	cnames := w.addDomain(cnameDomain, "cname")
 	w.startDefaultCustomerZones(delegated.customerRecords(), cnames.customerRecords())
 	f := &secondaryLab{cluster: w.cluster}
 	for i, name := range []string{"face1", "face2"} {
@@ -127,7 +128,8 @@ func (w *internetEnv) startResolverLoad() *resolverLoad {
 		l.questions = l.questions[:1]
 		for _, domain := range []string{delegatedDomain, cnameDomain} {
 			for _, k := range w.getDomain(1, domain).Keys {
-				if name := k.Selector + "._domainkey." + domain; k.Stage == "active" {
+				name := k.Selector + "._domainkey." + domain
+				if k.Stage == "active" {
 					if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
 						return fmt.Errorf("TXT lookup of %s = %v, %v, want one record", name, texts, err)
 					}

@@ -119,7 +119,8 @@ func (c *cluster) listItems(node int, path string) (listItems []json.RawMessage)
 		}
 		c.mustRequest(node, "GET", path+"?limit=500&cursor="+url.QueryEscape(cursor), nil, &page)
 		listItems = append(listItems, page.Items...)
-		if cursor = page.Next; cursor == "" {
+		cursor = page.Next
+		if cursor == "" {
 			return listItems
 		}
 	}
@@ -323,7 +324,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 			Items []json.RawMessage `json:"items"`
 		}
 		c.mustRequest(survivors[1], "GET", "/v1/domains?limit=1000", nil, &page)
-		if numImported = len(page.Items); numImported > 0 {
+		numImported = len(page.Items)
+		if numImported > 0 {
 			return nil
 		}
 		if !importer.IsRunning() {

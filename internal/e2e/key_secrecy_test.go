@@ -37,7 +37,8 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 			for name, encoding := range map[string]*base64.Encoding{"base64": base64.StdEncoding, "base64url": base64.URLEncoding} {
 				text := encoding.EncodeToString(append(make([]byte, shift), part...))
 				// Omit the characters that depend on the surrounding bytes.
-				first, last := (shift*8+5)/6, (shift+secretFragmentSize)*8/6
+				first := (shift*8 + 5) / 6
+				last := (shift + secretFragmentSize) * 8 / 6
 				fragments = append(fragments, secretFragment{fmt.Sprintf("%s in %s", desc, name), []byte(text[first:last])})
 			}
 		}

@@ -81,7 +81,8 @@ func useProductionKeyStock(t *testing.T, path string) {
 	found := false
 	for line := range strings.Lines(string(text)) {
 		if strings.HasPrefix(line, "stock") {
-			line, found = fmt.Sprintf("stock = %d\n", productionKeyStock), true
+			line = fmt.Sprintf("stock = %d\n", productionKeyStock)
+			found = true
 		}
 		lines = append(lines, line)
 	}

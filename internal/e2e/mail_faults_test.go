@@ -110,7 +110,8 @@ func (m *mailLab) checkTenantSuspension() {
 		if err := s.sendViaSendmail(m.nestedDomain); err != nil {
 			return err
 		}
-		s.mustNotArrive, s.sent = append(s.mustNotArrive, s.sent[len(s.sent)-1]), s.sent[:len(s.sent)-1]
+		s.mustNotArrive = append(s.mustNotArrive, s.sent[len(s.sent)-1])
+		s.sent = s.sent[:len(s.sent)-1]
 		return nil
 	})
 }

@@ -136,7 +136,8 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 		return
 	}
 	w := startInternetEnv(l.startDev(l.buildAuthd("")))
-	delegated, cname := w.addDomainWithStandby(delegatedDomain, "delegated", "default"), w.addDomainWithStandby(cnameDomain, "cname", "default")
+	delegated := w.addDomainWithStandby(delegatedDomain, "delegated", "default")
+	cname := w.addDomainWithStandby(cnameDomain, "cname", "default")
 	w.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	type mail struct {
 		desc    string

@@ -49,7 +49,9 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		}
 		return "bounce." + domain
 	}
-	delegated, cname, nested := "b@"+bounceHost("send.shop0.test"), "b@"+bounceHost("shop1.test"), "b@"+bounceHost(m.nestedDomain)
+	delegated := "b@" + bounceHost("send.shop0.test")
+	cname := "b@" + bounceHost("shop1.test")
+	nested := "b@" + bounceHost(m.nestedDomain)
 
 	count := 0
 	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC.

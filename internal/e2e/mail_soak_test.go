@@ -51,7 +51,8 @@ func TestMailSigningSoak(t *testing.T) {
 	v := l.startDKIMPyVerifier()
 	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }
 
-	streams, deadline := m.newMailStreams(), time.Now().Add(duration)
+	streams := m.newMailStreams()
+	deadline := time.Now().Add(duration)
 	var sending sync.WaitGroup
 	for _, s := range streams {
 		sending.Go(func() { s.sendUntil(deadline) })
@@ -75,11 +76,14 @@ const (
 func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 	m.Helper()
 	m.makeStandbysReady(soakRoundDuration)
-	rotated, rounds, start := 0, 0, time.Now()
+	rotated := 0
+	rounds := 0
+	start := time.Now()
 	for ; rounds == 0 || time.Now().Before(deadline); rounds++ {
 		time.Sleep(time.Until(start.Add(deadline.Sub(start) * time.Duration(rounds) / maxSoakRounds)))
 		m.setClockOffset(time.Duration(rounds+1) * soakRoundDuration)
-		killed, other := 1+rounds%numLabNodes, 1+(rounds+1)%numLabNodes
+		killed := 1 + rounds%numLabNodes
+		other := 1 + (rounds+1)%numLabNodes
 		m.inbox.unavailable.Store(true) // signed mail stays queued while its key is rotated
 		for i, c := range m.customers {
 			if i == len(m.customers)/2 {
@@ -207,8 +211,10 @@ func (s *mailStream) nextMessage() (sent sentMail, text string) {
 	if n%10 == 9 && c != s.customers[0] {
 		texts, sent.forged = forgedMessages, true
 	}
-	text, convert := texts[(n+n/len(s.customers))%len(texts)], lineEndingVariants[n/len(sloppyMessages)%len(lineEndingVariants)]
-	sent.id, sent.customer = fmt.Sprintf("<%d.%s@%s>", n, s.name, c.from), c
+	text = texts[(n+n/len(s.customers))%len(texts)]
+	convert := lineEndingVariants[n/len(sloppyMessages)%len(lineEndingVariants)]
+	sent.id = fmt.Sprintf("<%d.%s@%s>", n, s.name, c.from)
+	sent.customer = c
 	return sent, convert(strings.NewReplacer("FROM", c.from, "<ID>", sent.id).Replace(text))
 }
 
@@ -328,7 +334,11 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 	var table strings.Builder
 	table.WriteString("| Stream | Messages | Unsigned | Invalid | Signed for another tenant | Deferred | Longest wait | Forged |\n|---|---|---|---|---|---|---|---|\n")
 	for _, s := range streams {
-		arrived, numForged, unsigned, invalid, wrongSigner := 0, 0, 0, 0, 0
+		arrived := 0
+		numForged := 0
+		unsigned := 0
+		invalid := 0
+		wrongSigner := 0
 		for _, sent := range s.sent {
 			r, ok := m.inbox.lookupMessage(sent.id)
 			if sent.forged {

@@ -82,7 +82,9 @@ func formatGiB(kib int) string { return fmt.Sprintf("%.2f GiB", float64(kib)/(1<
 // populate writes a snapshot with all domains for nodes 1 and 2. Node 3 keeps a state without them.
 func (b *scaleBench) populate() {
 	b.Helper()
-	b.numDomains, b.procs, b.procDirs = millionDomains, map[int]*zonetest.Process{}, map[*zonetest.Process]string{}
+	b.numDomains = millionDomains
+	b.procs = map[int]*zonetest.Process{}
+	b.procDirs = map[*zonetest.Process]string{}
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
 		b.numDomains = n
 	}
@@ -105,7 +107,8 @@ func (b *scaleBench) populate() {
 	}
 	for line := range strings.Lines(string(text)) {
 		name, id, _ := strings.Cut(strings.TrimSpace(line), " ")
-		b.queryNames, b.domainIDs = append(b.queryNames, name), append(b.domainIDs, id)
+		b.queryNames = append(b.queryNames, name)
+		b.domainIDs = append(b.domainIDs, id)
 	}
 }
 
@@ -175,7 +178,8 @@ func (b *scaleBench) dropSnapshotCache(i int) {
 		if b.procs[i] == nil { // later starts use a warm cache
 			err = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 		}
-		if f.Close(); err != nil {
+		f.Close()
+		if err != nil {
 			b.Fatal(err)
 		}
 	}

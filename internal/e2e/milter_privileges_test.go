@@ -111,7 +111,8 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	// authd start does not wait for the delegation of a node that has ended.
 	h.runShell(fmt.Sprintf(signalNode, "TERM"))
 	waitLogged(p, "the node has stopped", 1)
-	if <-p.Done; p.Err == nil {
+	<-p.Done
+	if p.Err == nil {
 		t.Error("authd start succeeded after its node had stopped, want an error")
 	}
 	waitMilterGone()

@@ -41,7 +41,8 @@ func TestMilterSigningCPUCost(t *testing.T) {
 	from := m.customers[0].from
 	m.verifyDomain(m.customers[0].id, "verified")
 	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply(from, func(err error) bool { return err == nil }) })
-	baseline, took := time.Duration(0), map[*mailSender]time.Duration{}
+	baseline := time.Duration(0)
+	took := map[*mailSender]time.Duration{}
 	for range rounds {
 		baseline += bareRSASigningTime(l, perRound)
 		for _, s := range m.senders {
@@ -114,7 +115,8 @@ func (h *mailHost) signerCPUTime() (used time.Duration) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	parents, times := map[int]int{}, map[int]time.Duration{}
+	parents := map[int]int{}
+	times := map[int]time.Duration{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {

@@ -57,7 +57,9 @@ func TestNodeSigningCost(t *testing.T) {
 		wg.Go(func() { s.runSigningLoad(duration, 0) })
 		busy := measureQPS()
 		wg.Wait()
-		signRatio, p50, p99 = append(signRatio, maxRate/bare), append(p50, milliseconds(took[len(took)/2])), append(p99, milliseconds(took[len(took)*99/100]))
+		signRatio = append(signRatio, maxRate/bare)
+		p50 = append(p50, milliseconds(took[len(took)/2]))
+		p99 = append(p99, milliseconds(took[len(took)*99/100]))
 		qpsRatio = append(qpsRatio, busy/idle)
 		l.Logf("%.0f signatures/s, %.2f of bare Go's %.0f; at half that rate: p50 %.2f ms, p99 %.2f ms; %.0f queries/s, and %.3f of that while signing",
 			maxRate, signRatio[len(signRatio)-1], bare, p50[len(p50)-1], p99[len(p99)-1], idle, qpsRatio[len(qpsRatio)-1])
@@ -127,7 +129,8 @@ func (s *signatureClient) runSigningLoad(duration time.Duration, rate float64) (
 				}
 				err := s.requestSignature()
 				mu.Lock()
-				if took = append(took, time.Since(due)); firstErr == nil {
+				took = append(took, time.Since(due))
+				if firstErr == nil {
 					firstErr = err
 				}
 				mu.Unlock()

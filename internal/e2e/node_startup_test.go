@@ -251,7 +251,9 @@ func (f *startupFixture) startNode(dir, mounts string) (stop func()) {
 	if mounts != "" {
 		c = exec.Command("unshare", "--mount", "--propagation", "private", "bash", "-ec", mounts+"\n"+serve)
 	}
-	c.Dir, c.Stdout, c.Stderr = dir, log, log
+	c.Dir = dir
+	c.Stdout = log
+	c.Stderr = log
 	c.Env = append(os.Environ(), "STATE_DIRECTORY="+filepath.Join(dir, "data"))
 	if err := c.Start(); err != nil {
 		f.Fatal(err)
@@ -326,7 +328,8 @@ func (f *startupFixture) waitForHealth(dir, ip string, problem func(api.Health) 
 	f.Helper()
 	reason := ""
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
-		if reason = f.dnsProblem(ip); reason != "" {
+		reason = f.dnsProblem(ip)
+		if reason != "" {
 			continue
 		}
 		h, err := f.fetchHealth()

@@ -137,11 +137,13 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 	sent := stopFlood()
 	probing.Store(false)
 	clients.Wait()
-	before, droppedBefore := queries.totals(), c.droppedDatagrams(1)
+	before := queries.totals()
+	droppedBefore := c.droppedDatagrams(1)
 	// No other client sends queries from here on, so each one must be either answered or counted as
 	// dropped by the kernel.
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(floodProbeInterval) {
-		after, dropped := queries.totals().minus(before), c.droppedDatagrams(1)-droppedBefore
+		after := queries.totals().minus(before)
+		dropped := c.droppedDatagrams(1) - droppedBefore
 		if after.answered >= minAnswersAfterFlood && after.answered+dropped >= after.sent {
 			break
 		}

@@ -46,12 +46,14 @@ var (
 func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, numChecked int) {
 	for _, block := range typeScriptBlockPattern.FindAllStringSubmatch(document, -1) {
 		for _, m := range apiCallPattern.FindAllStringSubmatch(block[1], -1) {
-			if numChecked++; d.Paths[m[2]][strings.ToLower(m[1])] == nil {
+			numChecked++
+			if d.Paths[m[2]][strings.ToLower(m[1])] == nil {
 				invalid = append(invalid, m[1]+" "+m[2])
 			}
 		}
 		for _, m := range schemaTypePattern.FindAllStringSubmatch(block[1], -1) {
-			if numChecked++; d.Components.Schemas[m[1]].Properties == nil {
+			numChecked++
+			if d.Components.Schemas[m[1]].Properties == nil {
 				invalid = append(invalid, m[1])
 			}
 		}

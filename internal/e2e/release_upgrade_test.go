@@ -34,7 +34,8 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 			u := startUpgradeCluster(t, release, func(path string) { buildCommit(t, path, commit) },
 				"today", func(path string) { buildWithEdits(t, path, speedupEdits) })
 			u.storageVersionRequest(`{"pin":true}`)
-			l, stopWriting := u.startQueryLoad(), u.startWriter()
+			l := u.startQueryLoad()
+			stopWriting := u.startWriter()
 			u.reloadWithBinary(u.newBinary, 1)
 			u.checkWithEachLeader()
 			u.checkClientsWork(u.oldBinary, 1)

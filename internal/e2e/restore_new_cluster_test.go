@@ -71,7 +71,8 @@ func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 	}
 	_, section, found := strings.Cut(string(page), title)
 	section, _, _ = strings.Cut(section, "\n#")
-	if blocks = regexp.MustCompile(`(?m)(?:^    .*\n)+`).FindAllString(section, -1); !found || len(blocks) == 0 {
+	blocks = regexp.MustCompile(`(?m)(?:^    .*\n)+`).FindAllString(section, -1)
+	if !found || len(blocks) == 0 {
 		t.Fatalf("the runbook has no commands below %q", title)
 	}
 	return blocks
@@ -113,7 +114,8 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		}
 		return out
 	}
-	before, keysBefore := answers("192.0.2.11"), i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
+	before := answers("192.0.2.11")
+	keysBefore := i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
 
 	if out, err := i.runOperatorShell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
 		t.Fatalf("copying backup.env and the package: %v\n%s", err, out)

@@ -202,7 +202,8 @@ func (l *queryLoad) stopAndCount() int64 {
 func querySOA(network, addr string, id uint16) error {
 	query, skip := newSOAQuery(id), 0
 	if network == "tcp" {
-		query, skip = append([]byte{0, byte(len(query))}, query...), 2
+		query = append([]byte{0, byte(len(query))}, query...)
+		skip = 2
 	}
 	conn, err := net.DialTimeout(network, addr, scriptTimeout)
 	if err != nil {
@@ -269,7 +270,8 @@ func TestLeaderShutdownTransfersAndDrains(t *testing.T) {
 			if err := json.Unmarshal([]byte(text), &view); err != nil {
 				return err
 			}
-			if leader = view.Leader; leader == "" {
+			leader = view.Leader
+			if leader == "" {
 				return errors.New("no leader")
 			}
 			return nil
@@ -412,7 +414,8 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	must(syscall.Kill(pid, syscall.SIGKILL))
 	restarted := exec.Command(c.binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
 	restarted.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	restarted.Stdout, restarted.Stderr = t.Output(), t.Output()
+	restarted.Stdout = t.Output()
+	restarted.Stderr = t.Output()
 	c.waitFor("the killed process to exit", func() error {
 		if processExists(pid) {
 			return errors.New("the process is still running")

@@ -214,7 +214,8 @@ func (p *portPool) allocate() (dns, api int, err error) {
 	for range numPortBlocks {
 		block := p.next
 		p.next = (p.next + 1) % numPortBlocks
-		dns, api = firstPoolDNSPort+block*portsPerBlock, firstPoolAPIPort+block*portsPerBlock
+		dns = firstPoolDNSPort + block*portsPerBlock
+		api = firstPoolAPIPort + block*portsPerBlock
 		if p.claims[block] == nil {
 			if p.claims[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
 				continue

@@ -25,7 +25,8 @@ func (f *secondaryLab) compareSampledNames(node int, s *labSecondary, apex strin
 	questions := map[dnsQuestion]bool{}
 	addWithAncestors := func(n string) {
 		for ; dns.IsSubDomain(apex, n); n = n[strings.IndexByte(n, '.')+1:] {
-			questions[dnsQuestion{n, dns.TypeTXT}], questions[dnsQuestion{"made-up." + n, dns.TypeTXT}] = true, true
+			questions[dnsQuestion{n, dns.TypeTXT}] = true
+			questions[dnsQuestion{"made-up." + n, dns.TypeTXT}] = true
 		}
 	}
 	for _, label := range []string{"dkim", "bounce", "click", "dmarc", "spf", "ns9", "_report._dmarc"} {
@@ -34,7 +35,8 @@ func (f *secondaryLab) compareSampledNames(node int, s *labSecondary, apex strin
 	addWithAncestors("customer.test._report._dmarc." + dmarcReportHost + ".")
 	numOwners := 0
 	for r := range records {
-		if numOwners++; numOwners > maxSampledOwners {
+		numOwners++
+		if numOwners > maxSampledOwners {
 			break
 		}
 		addWithAncestors(r[:strings.IndexByte(r, '\t')])

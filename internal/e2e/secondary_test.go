@@ -123,7 +123,8 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	// address.
 	f.eventually(labSettleTimeout, "node 3 leading", func() error {
 		// On a busy machine, another node may win an election meanwhile.
-		if leader = f.waitForLeader(1, 2); leader == 3 {
+		leader = f.waitForLeader(1, 2)
+		if leader == 3 {
 			return nil
 		}
 		out, err := f.runCLI(1, "node", "lead", "node-3")

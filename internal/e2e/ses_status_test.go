@@ -127,7 +127,8 @@ func TestSESStatusAgreesAcrossViews(t *testing.T) {
 	skipIfShort(t)
 	a := startSESEnv(t)
 	for _, step := range sesSteps {
-		start, before := time.Now(), a.countRedundantKeyUploads()
+		start := time.Now()
+		before := a.countRedundantKeyUploads()
 		step.apply(a)
 		for _, domain := range slices.Sorted(maps.Keys(step.wantMail)) {
 			a.checkViewsAgree(&step, domain)
@@ -210,7 +211,8 @@ func (a *sesEnv) checkSetupPageView(domain string, want mailStatus) error {
 	if err != nil {
 		return err
 	}
-	ready, needsRecords := want.state == api.MailReady, want.code == "record_missing"
+	ready := want.state == api.MailReady
+	needsRecords := want.code == "record_missing"
 	if page.CanSend != ready || page.Domain.SetupDone == needsRecords {
 		return fmt.Errorf("setup page has CanSend = %v, SetupDone = %v, want %v, %v", page.CanSend, page.Domain.SetupDone, ready, !needsRecords)
 	}
@@ -236,7 +238,8 @@ func (a *sesEnv) checkConsoleView(d *api.Domain) error {
 	if err != nil {
 		return err
 	}
-	message, live := "", strings.Contains(text, "</h1> <p>Live ")
+	message := ""
+	live := strings.Contains(text, "</h1> <p>Live ")
 	if d.Mail.Problem != nil {
 		message = d.Mail.Problem.Message
 	}

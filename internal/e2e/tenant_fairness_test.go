@@ -64,7 +64,8 @@ func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 	t.Logf("requests of %d attackers, by operation and status: %v", accounts, stopAttack())
 	var totals [2]time.Duration
 	for _, op := range c.opOrder {
-		baseline, attacked := median(before[op]), median(during[op])
+		baseline := median(before[op])
+		attacked := median(during[op])
 		totals[0], totals[1] = totals[0]+baseline, totals[1]+attacked
 		t.Logf("%-45s %8s, then %8s: %.1f times as long (%d and %d times; the longest %s, then %s)", op, baseline.Round(time.Millisecond), attacked.Round(time.Millisecond),
 			float64(attacked)/float64(baseline), len(before[op]), len(during[op]), slices.Max(before[op]).Round(time.Millisecond), slices.Max(during[op]).Round(time.Millisecond))
@@ -192,7 +193,9 @@ func (f *fairnessFixture) startProcess(name string, c *exec.Cmd) {
 		f.Fatal(err)
 	}
 	defer log.Close()
-	c.Stdout, c.Stderr, c.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	c.Stdout = log
+	c.Stderr = log
+	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := c.Start(); err != nil {
 		f.Fatal(err)
 	}
@@ -303,7 +306,8 @@ func (c *verifiedCustomer) runWorkload(duration time.Duration) map[string][]time
 func (c *verifiedCustomer) measure(op string, fn func()) {
 	start := time.Now()
 	fn()
-	if c.latencies[op] = append(c.latencies[op], time.Since(start)); !slices.Contains(c.opOrder, op) {
+	c.latencies[op] = append(c.latencies[op], time.Since(start))
+	if !slices.Contains(c.opOrder, op) {
 		c.opOrder = append(c.opOrder, op)
 	}
 }

@@ -56,7 +56,8 @@ func (c *devCluster) addTenantClient(tenant string) *tenantClient {
 	post("/v1/tokens", fmt.Sprintf(`{"scope":"tenant:%s"}`, tenant), &token)
 	var domain struct{ ID string }
 	post("/v1/domains", fmt.Sprintf(`{"tenant":%q,"domain":"send.%[1]s.example","mode":"delegated"}`, tenant), &domain)
-	tc.token, tc.recordPath = token.Token, "/v1/domains/"+domain.ID+"/records/www/TXT"
+	tc.token = token.Token
+	tc.recordPath = "/v1/domains/" + domain.ID + "/records/www/TXT"
 	return tc
 }
 
@@ -192,7 +193,8 @@ func (tc *tenantClient) openEventStreams() (finish func() map[int]int64) {
 func TestThrottledTenantDoesNotBlockAnother(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
-	greedy, modest := c.addTenantClient("greedy"), c.addTenantClient("modest")
+	greedy := c.addTenantClient("greedy")
+	modest := c.addTenantClient("modest")
 	if _, err := c.adminRequest(1, http.MethodPatch, "/v1/tenants/modest", `{"max_changes":3600000}`); err != nil {
 		t.Fatal(err) // the modest tenant must not hit a limit of its own
 	}

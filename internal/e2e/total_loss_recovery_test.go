@@ -19,7 +19,9 @@ import (
 //
 //	AUTHD_LAB_RECOVER=5000 go test ./internal/e2e -run RecoveryAfterTotalLoss -v -timeout 3h
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
-	count, impostors, tags := 30, 4, ""
+	count := 30
+	impostors := 4
+	tags := ""
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
 		count, impostors, tags = n, 20, "lab" // lab keys are cheap, but cannot sign
 	}
@@ -39,11 +41,13 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		fmt.Fprintf(&list, "t%d,%s\n", i%10, domainAndMode(i))
 	}
 	w.mustRunCLI("domain", "import", l.writeFile("customers.csv", list.String()))
-	zones, ids := map[string]string{}, map[string]string{}
+	zones := map[string]string{}
+	ids := map[string]string{}
 	for i := range count {
 		name, _, _ := strings.Cut(domainAndMode(i), ",")
 		d := w.getDomain(1, name)
-		zones[fmt.Sprintf("customer%d.test.", i)], ids[name] = d.customerRecords(), d.ID
+		zones[fmt.Sprintf("customer%d.test.", i)] = d.customerRecords()
+		ids[name] = d.ID
 	}
 	for i := range impostors {
 		apex := fmt.Sprintf("stranger%d.test.", i)

@@ -96,7 +96,8 @@ func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	if err != nil {
 		w.Fatal(err)
 	}
-	trusted, roots := x509.NewCertPool(), x509.NewCertPool()
+	trusted := x509.NewCertPool()
+	roots := x509.NewCertPool()
 	trusted.AppendCertsFromPEM(serverCert)
 	client := &http.Client{Timeout: labSettleTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}}
 	w.eventually(labSettleTimeout, "the CA's root certificate", func() error {
@@ -171,11 +172,13 @@ func (w *internetEnv) checkTLSAskDuringNodeKill(trackingHost string) {
 		}
 		host, want := trackingHost, http.StatusOK
 		if i%2 == 1 {
-			host, want = "www."+trackingHost, http.StatusForbidden
+			host = "www." + trackingHost
+			want = http.StatusForbidden
 		}
 		start := time.Now()
 		r, err := w.tryRequest(1, "GET", "/v1/tls/ask?domain="+host, nil)
-		if took[i] = time.Since(start); err != nil || r.status != want {
+		took[i] = time.Since(start)
+		if err != nil || r.status != want {
 			w.Fatalf("TLS ask %d for %s = %v, %v, want status %d", i, host, r, err, want)
 		}
 	}

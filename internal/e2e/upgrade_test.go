@@ -198,7 +198,8 @@ func firstLineDiff(a, b string) error {
 	if a == b {
 		return nil
 	}
-	linesA, linesB := strings.Split(a, "\n"), strings.Split(b, "\n")
+	linesA := strings.Split(a, "\n")
+	linesB := strings.Split(b, "\n")
 	i := 0
 	for i < min(len(linesA), len(linesB))-1 && linesA[i] == linesB[i] {
 		i++
@@ -565,7 +566,8 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
 	u.storageVersionRequest(`{"pin":true}`)
-	l, stopWriter := u.startQueryLoad(1, 2), u.startWriter()
+	l := u.startQueryLoad(1, 2)
+	stopWriter := u.startWriter()
 	u.reloadWithBinary(u.newBinary, 1)
 	u.checkWithEachLeader()
 	u.checkNewFeatures(false, 1)
@@ -645,8 +647,10 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		u.runRunbookBlock(i, "authd status")
 	}
 	u.logStep("upgraded as the runbook says")
-	before, link := u.saveBackup(1), u.createSetupLink(1)
-	l, stopWriter := u.startQueryLoad(1, 2), u.startWriter()
+	before := u.saveBackup(1)
+	link := u.createSetupLink(1)
+	l := u.startQueryLoad(1, 2)
+	stopWriter := u.startWriter()
 	u.waitFor("the next storage version", u.raiseVersionWithNode3Down)
 	u.logStep("the storage version has risen")
 	u.checkNewFeatures(true, 1, 2)

@@ -263,7 +263,8 @@ func (v *vendorLab) restartConnector() {
 // requires, and waits until every domain can send.
 func (v *vendorLab) onboardCustomers() {
 	v.Helper()
-	zones, ids := map[string]string{}, map[string]string{}
+	zones := map[string]string{}
+	ids := map[string]string{}
 	for _, domain := range v.domains {
 		if strings.HasPrefix(domain, "mail.") {
 			v.mustRunDocCommand("add mail.customer.example --tenant acme --pool postmark", "mail.customer.example", domain)
@@ -449,7 +450,8 @@ func (v *vendorLab) sendUntil(done <-chan struct{}) {
 		}
 		domain := v.domains[order[i%len(v.domains)]]
 		pool, err := v.sendThroughVendor(i, domain)
-		if v.sent[pool]++; err != nil {
+		v.sent[pool]++
+		if err != nil {
 			v.failed[pool]++
 			v.Errorf("%s: message %d of %s through %s: %v", time.Now().Format(time.TimeOnly), i, domain, pool, err)
 		}
@@ -486,7 +488,8 @@ func (v *vendorLab) reportMoves(took time.Duration) {
 	sent, failed := 0, 0
 	for _, pool := range slices.Sorted(maps.Keys(v.sent)) {
 		fmt.Fprintf(&table, "| %s | %d | %d |\n", pool, v.sent[pool], v.failed[pool])
-		sent, failed = sent+v.sent[pool], failed+v.failed[pool]
+		sent = sent + v.sent[pool]
+		failed = failed + v.failed[pool]
 	}
 	v.Logf("%d customers, %d messages, %d without an aligned signature, %d customers had to change their DNS, %s\n\n"+
 		"| Move | Time | Customers who have to change their DNS |\n|---|---|---|\n%s\n| Vendor | Messages | Without an aligned signature |\n|---|---|---|\n%s",

@@ -95,7 +95,8 @@ var columnAliases = map[string]string{
 // unknown cells. Cells that begin with # are ignored. A cell that looks like a misspelling of a
 // known column is an error.
 func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []string, err error) {
-	names, seen := make([]string, len(cells)), map[string]bool{}
+	names := make([]string, len(cells))
+	seen := map[string]bool{}
 	for i, cell := range cells {
 		names[i] = strings.NewReplacer(" ", "_", "-", "_").Replace(strings.ToLower(strings.TrimSpace(cell)))
 	}
@@ -113,7 +114,8 @@ func mapColumns(line int, cells, requiredColumns []string) (columns, unknown []s
 		columns[i], seen[name] = name, true
 	}
 	for i, cell := range cells {
-		if cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?")); columns[i] != "" || strings.HasPrefix(cell, "#") {
+		cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?"))
+		if columns[i] != "" || strings.HasPrefix(cell, "#") {
 			continue
 		}
 		for name := range columnParsers {

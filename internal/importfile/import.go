@@ -75,7 +75,8 @@ func ApplyDifferences(ctx context.Context, c *api.Client, diffs []Difference, pr
 			failed = append(failed, fmt.Errorf("line %d: %s can be set only when a domain is added", d.Line, d.Field))
 			continue
 		}
-		if _, err := c.ChangeDomain(ctx, d.id, p); ctx.Err() != nil {
+		_, err := c.ChangeDomain(ctx, d.id, p)
+		if ctx.Err() != nil {
 			return err
 		} else if err != nil {
 			failed = append(failed, fmt.Errorf("line %d: %w", d.Line, err))

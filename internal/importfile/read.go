@@ -245,7 +245,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	if cell == "" {
 		return nil, nil, nil
 	}
-	names, targets := &api.CNAMELabels{}, &api.NewTargets{}
+	names := &api.CNAMELabels{}
+	targets := &api.NewTargets{}
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
@@ -265,7 +266,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 		var err error
 		switch {
 		case !ok && !slices.Contains(names.DKIM, label):
-			names.DKIM, targets.Keys = append(names.DKIM, label), append(targets.Keys, "")
+			names.DKIM = append(names.DKIM, label)
+			targets.Keys = append(targets.Keys, "")
 		case purpose == "bounce":
 			err = setHost(&names.Bounce, &targets.Bounce)
 		case purpose == "click":
@@ -277,7 +279,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 		case slices.Contains(names.DKIM, label):
 			err = fmt.Errorf("%q appears twice", truncate(label))
 		default:
-			names.DKIM, targets.Keys = append(names.DKIM, label), append(targets.Keys, target)
+			names.DKIM = append(names.DKIM, label)
+			targets.Keys = append(targets.Keys, target)
 		}
 		if err != nil {
 			return nil, nil, err

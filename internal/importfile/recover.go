@@ -99,7 +99,8 @@ func assignIDs(items []api.ImportItem, found []api.RecoveredID, unproven bool) R
 // An ID that was generated for a line's tenant and domain belongs to that line alone.
 func candidateOwners(found []api.RecoveredID, unproven bool) map[string][]int {
 	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
-	best, owners := map[string]int{}, map[string][]int{}
+	best := map[string]int{}
+	owners := map[string][]int{}
 	for _, f := range found {
 		if f.Status == "found" {
 			best[f.ID] = max(best[f.ID], rank(f))

@@ -42,7 +42,8 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 				t.Fatal(err)
 			}
 			item.Line = i + 1
-			items, found = append(items, item), append(found, f)
+			items = append(items, item)
+			found = append(found, f)
 		}
 		r := assignIDs(items, found, c.unproven)
 		var got []string

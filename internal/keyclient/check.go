@@ -63,7 +63,8 @@ func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, 
 		if err != nil {
 			return nil, err
 		}
-		if all = append(all, page.Items...); page.Complete {
+		all = append(all, page.Items...)
+		if page.Complete {
 			return all, nil
 		}
 		after = page.Next

@@ -90,7 +90,8 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 			continue
 		}
 		target, err := os.Readlink(next)
-		if links++; err != nil || links > maxLinks {
+		links++
+		if err != nil || links > maxLinks {
 			return "", "", errors.Join(err, fmt.Errorf("%s has more than %d links", path, maxLinks))
 		}
 		if filepath.IsAbs(target) {

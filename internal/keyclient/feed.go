@@ -48,7 +48,8 @@ func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger
 			delay = min(2*delay, maxRetryDelay)
 		}
 		if err == nil {
-			if after = page.Next; lastError != "" {
+			after = page.Next
+			if lastError != "" {
 				logger.Info("following changes again")
 			}
 			lastError, delay = "", minRetryDelay

@@ -188,7 +188,9 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	if cert.NumFailures < 5 {
 		backoff = min(backoff, minCertBackoff<<(2*cert.NumFailures))
 	}
-	cert.NumFailures, cert.NextAttemptAt, cert.LastError = cert.NumFailures+1, now.Add(backoff).Unix(), "the attempt of "+now.UTC().Format(time.RFC3339)+" did not end"
+	cert.NumFailures = cert.NumFailures + 1
+	cert.NextAttemptAt = now.Add(backoff).Unix()
+	cert.LastError = "the attempt of " + now.UTC().Format(time.RFC3339) + " did not end"
 	if err := c.storeCertificate(cert); err != nil {
 		return err
 	}

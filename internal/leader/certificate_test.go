@@ -123,7 +123,8 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 		t.Errorf("zone records after renewal = %v, want the challenges removed", p.Records)
 	}
 	c.setDirectoryURL("https://other.example/directory")
-	if c.renewAfter(0); len(c.requestTimes) != 3 {
+	c.renewAfter(0)
+	if len(c.requestTimes) != 3 {
 		t.Errorf("got %d requests after changing the CA, want 3", len(c.requestTimes))
 	}
 	c.setDirectoryURL("")

@@ -218,7 +218,8 @@ func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 			continue
 		}
 		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
-			if needed--; needed == 0 {
+			needed--
+			if needed == 0 {
 				_, committed := c.commitObservation(c.term.ctx, improvement)
 				return committed
 			}
@@ -256,7 +257,8 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 		if rejection != "" {
 			return out // the next check reports the reason
 		}
-		if out.result = resultUnknown; committed {
+		out.result = resultUnknown
+		if committed {
 			out.result, out.partial = resultImproved, true
 		}
 		if d, ok = c.term.Node.State().Domain(d.ID); ok {
@@ -314,7 +316,9 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		}
 		helperImprovement, improved := dnscheck.KeepOnlyImprovements(d, helperObs)
 		if !improved {
-			out.result, out.unreachable, out.failure = resultUnknown, true, c.unreachableFailure(d, report, job.unreachableSince, now)
+			out.result = resultUnknown
+			out.unreachable = true
+			out.failure = c.unreachableFailure(d, report, job.unreachableSince, now)
 			if answered && len(c.term.Serving.List()) > 2 && !awaitsRecords(d) && d.IsChangedByCheck(helperObs, now) {
 				// A third node can confirm the failure.
 				out.failure = c.newPendingFailure(d, helperObs, now)

@@ -47,7 +47,8 @@ func (c *dnsChecker) ensureRecentCheck(d *state.Domain) bool {
 	case c.numBlockedSwitches >= maxBlockedSwitches:
 		return false
 	case e == nil:
-		if e = c.addEntry(d.ID, d.Tenant); e == nil {
+		e = c.addEntry(d.ID, d.Tenant)
+		if e == nil {
 			return true // the scheduler is full, so go ahead without a check
 		}
 		c.queue.schedule(e, now)
@@ -116,9 +117,11 @@ func (r *rotator) isReadyForStep(t state.DueTask) bool {
 	if !ok {
 		return true
 	}
-	reason, needsCheck := waitFinalCheck, d.State == state.DomainPending
+	reason := waitFinalCheck
+	needsCheck := d.State == state.DomainPending
 	if !t.Expire {
-		reason, needsCheck = waitAgreedCheck, t.Step.Kind == keys.StepActivate && st.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
+		reason = waitAgreedCheck
+		needsCheck = t.Step.Kind == keys.StepActivate && st.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
 	}
 	return !needsCheck || r.term.dnsChecker.ensureRecentCheck(d) || r.term.waitExpired(d.Name.Host(), reason, 0)
 }

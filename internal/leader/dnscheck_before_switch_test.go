@@ -84,7 +84,8 @@ func (tc *testCluster) removeNextKeyRecord(ids []state.ID) {
 // progress.
 func (tc *testCluster) startBulkRotation(spec state.RotationSpec) func() *state.BulkRotation {
 	id := state.ID{99}
-	spec.Scope.All, spec.Total = true, uint32(tc.State().DomainCount())
+	spec.Scope.All = true
+	spec.Total = uint32(tc.State().DomainCount())
 	tc.apply(state.StartRotation{ID: id, RotationSpec: spec})
 	return func() *state.BulkRotation {
 		r, _ := tc.State().Rotations().Get(id)

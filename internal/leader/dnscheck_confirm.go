@@ -23,7 +23,8 @@ func (c *dnsChecker) unreachableFailure(d *state.Domain, report *dnscheck.Report
 	servers := parseServerAddrs(report.Failures)
 	c.prober.trackServers(servers)
 	obs := dnscheck.EmptyResult(d)
-	if obs.UnreachableSince = d.UnreachableSince; obs.UnreachableSince == 0 {
+	obs.UnreachableSince = d.UnreachableSince
+	if obs.UnreachableSince == 0 {
 		obs.UnreachableSince = unreachableSince
 	}
 	if awaitsRecords(d) || obs.UnreachableSince == 0 || now-obs.UnreachableSince < int64(unreachableGracePeriod/time.Second) || !d.IsChangedByCheck(obs, now) {
@@ -109,7 +110,8 @@ func (c *dnsChecker) repeatCheck(ctx context.Context, job checkJob) (obs state.R
 // checkViaAnyHelper asks other nodes to check the domain until one gets an answer from its name
 // servers. It returns that node's observation and index. If none does, answered is false.
 func (c *dnsChecker) checkViaAnyHelper(ctx context.Context, job checkJob) (obs state.RecordDNSCheck, helperIndex int, answered bool) {
-	first, attempts := job.helperIndex, maxHelperAttempts
+	first := job.helperIndex
+	attempts := maxHelperAttempts
 	if job.failure != nil && job.failure.confirmer != 0 {
 		first, attempts = job.failure.confirmer, 1
 	}

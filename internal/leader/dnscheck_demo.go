@@ -18,12 +18,14 @@ const maxDemoDomains = 100
 // demoDomains returns the domains that are checked in development mode: those of the demo tenant
 // with the lowest IDs.
 func demoDomains(st state.State) (list []*state.Domain) {
-	domains, tenant := st.Domains(state.ID{}), st.Settings().DemoTenant
+	domains := st.Domains(state.ID{})
+	tenant := st.Settings().DemoTenant
 	if tenant != state.AllTenants {
 		domains = st.DomainsOfTenant(tenant, state.ID{})
 	}
 	for d := range domains {
-		if list = append(list, d); len(list) == maxDemoDomains {
+		list = append(list, d)
+		if len(list) == maxDemoDomains {
 			break
 		}
 	}

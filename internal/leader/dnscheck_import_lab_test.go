@@ -48,7 +48,8 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	})
 	must(t, err)
 	tc.leader.cfg.Prober = prober
-	start, timeout := time.Now(), 5*time.Minute+time.Duration(domains)*time.Second/5
+	start := time.Now()
+	timeout := 5*time.Minute + time.Duration(domains)*time.Second/5
 	tc.startTerm()
 	defer tc.endTerm()
 	var latencies []time.Duration
@@ -62,7 +63,8 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 			continue
 		}
 		took, complete := tc.interactiveCheck(prober, ids[pending])
-		if latencies = append(latencies, took); !complete {
+		latencies = append(latencies, took)
+		if !complete {
 			t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
 		}
 	}

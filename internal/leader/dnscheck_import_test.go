@@ -139,7 +139,8 @@ func TestImportAtOneProviderVerifiesWithinMinutes(t *testing.T) {
 						break
 					}
 					took, complete := tc.interactiveCheck(prober, ids[pending])
-					if slowest = max(slowest, took); !complete {
+					slowest = max(slowest, took)
+					if !complete {
 						t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
 					}
 				}

@@ -66,9 +66,12 @@ func TestDailyScanAgainstRealNameServers(t *testing.T) {
 	var memBefore, memAfter runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&memBefore)
-	entries, start, cpuBefore := tc.entryCount(), time.Now(), processCPUTime(t)
+	entries := tc.entryCount()
+	start := time.Now()
+	cpuBefore := processCPUTime(t)
 	checked := scanOneDay(checker, tc.State())
-	used, took := processCPUTime(t)-cpuBefore, time.Since(start)
+	used := processCPUTime(t) - cpuBefore
+	took := time.Since(start)
 	runtime.GC()
 	runtime.ReadMemStats(&memAfter)
 	counts := checker.currentCounts()

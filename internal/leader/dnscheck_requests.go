@@ -127,7 +127,8 @@ func (c *dnsChecker) boost(id state.ID) {
 		return
 	}
 	if e == nil {
-		if e = c.addEntry(id, d.Tenant); e == nil {
+		e = c.addEntry(id, d.Tenant)
+		if e == nil {
 			return
 		}
 		c.queue.schedule(e, now.Unix())

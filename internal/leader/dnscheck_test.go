@@ -59,7 +59,8 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		entries := tc.entryCount()
 		tc.startTerm()
 		random := rand.New(rand.NewPCG(7, 7))
-		removed, found := map[state.ID]time.Time{}, map[state.ID]time.Duration{}
+		removed := map[state.ID]time.Time{}
+		found := map[state.ID]time.Duration{}
 		order := random.Perm(domains)[:removals]
 		start := time.Now()
 		for elapsed := time.Duration(0); elapsed < duration+48*time.Hour; elapsed += time.Minute {
@@ -156,7 +157,8 @@ func TestNewDomainReportsItsFirstCheckTime(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		tc.startTerm()
 		time.Sleep(10*time.Second + 500*time.Millisecond)
-		id, now := tc.addDomains("acme", 1, false)[0], time.Now().Unix()
+		id := tc.addDomains("acme", 1, false)[0]
+		now := time.Now().Unix()
 		status, ok := tc.leader.LastDNSCheck(t.Context(), id)
 		if wait := status.NextCheckAt - now; !ok || wait < 1 || wait > int64(minCheckInterval/time.Second) {
 			t.Errorf("first check is due in %d s, want between 1 s and minCheckInterval", wait)
@@ -260,7 +262,8 @@ func TestOneFaultyNodeCannotDecideDomainState(t *testing.T) {
 	for name, faulty := range map[string]string{"leader sees no records": "leader", "one helper misses the removal": "helper"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				dns, emptyDNS := newFakeCustomerDNS(1), newFakeCustomerDNS(2)
+				dns := newFakeCustomerDNS(1)
+				emptyDNS := newFakeCustomerDNS(2)
 				emptyDNS.hideAllRecords = true
 				if faulty == "leader" {
 					tc := newTestCluster(t, emptyDNS, []dnscheck.Prober{dns, dns})
@@ -346,7 +349,8 @@ func TestSelfPreservationEndsAfterSixHours(t *testing.T) {
 // records are found.
 func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		flood, other := tc.addDomains("flood", 200, true), tc.addDomains("acme", 20, true)
+		flood := tc.addDomains("flood", 200, true)
+		other := tc.addDomains("acme", 20, true)
 		tc.activeDomains = slices.Concat(flood, other)
 		tc.startTerm()
 		for _, id := range flood {
@@ -358,7 +362,9 @@ func TestOneTenantCannotTriggerSelfPreservation(t *testing.T) {
 		if s := tc.stateOf(other[0]); s != state.DomainDegraded {
 			t.Errorf("state of the other tenant's domain = %s, want degraded", s)
 		}
-		if preserved, degraded := tc.leader.DNSCheckCounts().preserved, tc.State().StateCount(state.DomainDegraded); preserved != 0 || degraded != len(flood)+1 {
+		preserved := tc.leader.DNSCheckCounts().preserved
+		degraded := tc.State().StateCount(state.DomainDegraded)
+		if preserved != 0 || degraded != len(flood)+1 {
 			t.Errorf("%d domains are preserved and %d are degraded, want 0 and %d", preserved, degraded, len(flood)+1)
 		}
 	})
@@ -377,7 +383,8 @@ func TestSelfPreservationCountsRegisteredDomains(t *testing.T) {
 		}
 		tc.startTerm()
 		tc.dns.locked(func() {
-			tc.dns.recordsRemoved[parseName(t, "stranger0.test.")], tc.dns.recordsRemoved[parseName(t, "stranger1.test.")] = true, true
+			tc.dns.recordsRemoved[parseName(t, "stranger0.test.")] = true
+			tc.dns.recordsRemoved[parseName(t, "stranger1.test.")] = true
 		})
 		time.Sleep(2 * time.Hour)
 		tc.removeRecords(others[0])

@@ -114,9 +114,12 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 			}
 			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 			if to, ok := c.cnames[q.Name]; ok && !c.recordsRemoved[z] && !c.hideAllRecords && behavior != serverOutdated {
-				v.Outcome, v.Aliases, v.TTL = dnsprobe.OutcomeOwnZone, []zone.Name{to}, 3600
+				v.Outcome = dnsprobe.OutcomeOwnZone
+				v.Aliases = []zone.Name{to}
+				v.TTL = 3600
 			}
-			if t.Views = append(t.Views, v); len(t.Views) == r.ServersPerZone {
+			t.Views = append(t.Views, v)
+			if len(t.Views) == r.ServersPerZone {
 				break
 			}
 		}

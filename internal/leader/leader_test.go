@@ -153,7 +153,9 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 			return answers, nil
 		}
 	})
-	a, b, nothing := parseName(t, "a.test."), parseName(t, "b.test."), parseName(t, "nothing.test.")
+	a := parseName(t, "a.test.")
+	b := parseName(t, "b.test.")
+	nothing := parseName(t, "nothing.test.")
 	problems := l.term.Load().propagation.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedRecord{
 		{name: a, text: "key of a.test"}, {name: b, text: "key of b.test"}, {name: nothing, text: "x"}, {name: a, text: "another"}, {},
 	})
@@ -270,7 +272,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	unreached := ParentCheck{Zone: apex, Status: parentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
 	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: differenceGlue, Name: apex}}} {
-		checker.zones, unreached.Differences = map[zone.Name]*parentHistory{apex: {}}, differences
+		checker.zones = map[zone.Name]*parentHistory{apex: {}}
+		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
 		checker.recordCheck(unreached, now)
 		if got := issueCodes(checker.issues(now)); got != want {

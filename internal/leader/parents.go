@@ -124,10 +124,12 @@ func compareParent(st state.State, apex zone.Name, view zone.ParentView, now tim
 	}
 	switch {
 	case len(servers) == 0 && servesChild:
-		c.Status, c.Detail = parentStatusNone, "the servers of its parent "+view.Parent.Host()+" answer for the zone themselves: what they delegate cannot be seen"
+		c.Status = parentStatusNone
+		c.Detail = "the servers of its parent " + view.Parent.Host() + " answer for the zone themselves: what they delegate cannot be seen"
 		return c
 	case len(servers) == 0:
-		c.Status, c.Detail = parentStatusUnknown, "no server of "+view.Parent.Host()+" gave an answer that counts: "+strings.Join(unreachable, "; ")
+		c.Status = parentStatusUnknown
+		c.Detail = "no server of " + view.Parent.Host() + " gave an answer that counts: " + strings.Join(unreachable, "; ")
 		return c
 	}
 	c.Notes = unreachable
@@ -306,7 +308,8 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	defer cancel()
 	view, err := l.cfg.QueryParent(ctx, apex)
 	if err != nil {
-		c.Status, c.Detail = parentStatusUnknown, oneLine(err.Error())
+		c.Status = parentStatusUnknown
+		c.Detail = oneLine(err.Error())
 		return c
 	}
 	st := l.cfg.Node.State()

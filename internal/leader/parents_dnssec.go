@@ -77,7 +77,9 @@ func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) 
 // addDifference, and sets c.DS and the next step in c.Detail.
 func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind string, name zone.Name, n int, text, remedy string)) {
 	signer, isSigned := st.PlatformConfig().SigningSecondary()
-	numWithDS, numAllStale, numSomeStale := 0, 0, 0
+	numWithDS := 0
+	numAllStale := 0
+	numSomeStale := 0
 	var old []string
 	for _, s := range servers {
 		unmatched := staleDS(st, s, view)
@@ -108,7 +110,8 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	if len(view.MatchingDS) == 0 {
 		return // this node does not query DNSSEC keys
 	}
-	wantDS, notReady := wantedDS(servers, view), c.dsNotReadyReason(st, servers, view, now)
+	wantDS := wantedDS(servers, view)
+	notReady := c.dsNotReadyReason(st, servers, view, now)
 	replaceRemedy := "enter DS " + wantDS + " in its place"
 	if notReady != "" {
 		replaceRemedy = "remove it"

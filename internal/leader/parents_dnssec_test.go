@@ -35,10 +35,14 @@ type signedZoneCase struct {
 func (z signedZoneCase) compare(t *testing.T) ParentCheck {
 	t.Helper()
 	_, n := newTestLeader(t, func(*Config) {})
-	apex, delegation := parseName(t, "p-dns.test."), "face1=203.0.113.1 face2=203.0.113.2 "+z.extraNS
+	apex := parseName(t, "p-dns.test.")
+	delegation := "face1=203.0.113.1 face2=203.0.113.2 " + z.extraNS
 	for i, label := range []string{"face1", "face2"} {
 		add := putBackupSecondary().(platform.PutSecondary)
-		add.Name, add.Addresses, add.ServesDelegated, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, true, i == 0
+		add.Name = label
+		add.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}
+		add.ServesDelegated = true
+		add.SignsZones = i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
 		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
@@ -79,7 +83,8 @@ func (z signedZoneCase) compare(t *testing.T) ParentCheck {
 // A DS record that matches a key of the signing secondary is correct. Any other can make resolvers
 // reject all answers, and must be reported.
 func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
-	current, other := []string{currentDS}, []string{otherDS}
+	current := []string{currentDS}
+	other := []string{otherDS}
 	for name, c := range map[string]struct {
 		zone     signedZoneCase
 		status   string
@@ -146,7 +151,8 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 // If a secondary has an old copy of the zone, the DS record of a new key would make resolvers
 // reject its answers.
 func TestNewDSWaitsForAllSecondaries(t *testing.T) {
-	keys, requestedDS := map[string][]string{"203.0.113.1": {currentDS, otherDS}}, otherDS
+	keys := map[string][]string{"203.0.113.1": {currentDS, otherDS}}
+	requestedDS := otherDS
 	l, n := newTestLeader(t, func(c *Config) {
 		c.QueryDS = func(_ context.Context, addr netip.Addr, _ zone.Name) ([]string, string, error) {
 			return keys[addr.String()], requestedDS, nil
@@ -154,7 +160,9 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 	})
 	for i, label := range []string{"face1", "face2"} {
 		add := putBackupSecondary().(platform.PutSecondary)
-		add.Name, add.Addresses, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, i == 0
+		add.Name = label
+		add.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}
+		add.SignsZones = i == 0
 		add.Secret.Name = platform.SecondarySecretName(label)
 		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
@@ -167,7 +175,8 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		{[]string{otherDS}, "", "", "face2 has an old copy at 203.0.113.2"}, // Knot requests no DS record once the parent has it
 		{nil, otherDS, "", "face2 has an old copy at 203.0.113.2"},
 	} {
-		keys["203.0.113.2"], requestedDS = c.face2Keys, c.requested
+		keys["203.0.113.2"] = c.face2Keys
+		requestedDS = c.requested
 		var view zone.ParentView
 		l.querySigningSecondary(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
 		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 || !strings.Contains(view.ValidationProblem, c.reason) || c.reason == "" && view.ValidationProblem != "" {
@@ -226,7 +235,8 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newTestLeader(t, func(c *Config) { c.Now = time.Now })
-		apex, checker := parseName(t, "p-dns.test."), l.term.Load().parents
+		apex := parseName(t, "p-dns.test.")
+		checker := l.term.Load().parents
 		signer := putBackupSecondary().(platform.PutSecondary)
 		signer.SignsZones = true
 		n.apply(signer)

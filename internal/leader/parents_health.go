@@ -33,9 +33,15 @@ const (
 // checkResolvable determines whether resolvers can resolve the zone, and sets c.resolvable or
 // c.DownReason unless the result is inconclusive.
 func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
-	bogus, undelegated, validated, answered, signaturesExpired := true, true, true, false, false
+	bogus := true
+	undelegated := true
+	validated := true
+	answered := false
+	signaturesExpired := false
 	for _, s := range servers {
-		bogus, undelegated, validated = bogus && hasOnlyStaleDS(st, s, view), undelegated && len(s.NS) == 0, validated && len(s.DS) > 0
+		bogus = bogus && hasOnlyStaleDS(st, s, view)
+		undelegated = undelegated && len(s.NS) == 0
+		validated = validated && len(s.DS) > 0
 	}
 	for _, h := range view.Hosts {
 		switch {

@@ -36,7 +36,8 @@ func (f *fakeParents) queryParent(_ context.Context, apex zone.Name) (zone.Paren
 		return v, err
 	}
 	addr := netip.MustParseAddr("192.0.2.53")
-	v.Servers[0].NS, v.Servers[0].Glue = []zone.Name{ns}, []zone.Glue{{Name: ns, Address: addr}}
+	v.Servers[0].NS = []zone.Name{ns}
+	v.Servers[0].Glue = []zone.Glue{{Name: ns, Address: addr}}
 	v.Hosts = []zone.ParentHost{{Address: addr, Primary: ns}}
 	return v, nil
 }
@@ -53,7 +54,8 @@ func TestSigningMovesAwayFromUnresolvableZone(t *testing.T) {
 			d, _ := tc.State().Domain(id)
 			return d.Ring().Observed.Records[0][slot].Found
 		}
-		first, second := parseName(t, "p-dns.test."), parseName(t, "p-dns.example.")
+		first := parseName(t, "p-dns.test.")
+		second := parseName(t, "p-dns.example.")
 		time.Sleep(5 * time.Minute)
 		before := tc.entryCount()
 		f.setDown(first, true)

@@ -109,7 +109,8 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 // not answer is probably wrong.
 func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 	_, n := newTestLeader(t, func(*Config) {})
-	apex, primary := parseName(t, "p-dns.test."), parseName(t, "ns1.p-dns.test.")
+	apex := parseName(t, "p-dns.test.")
+	primary := parseName(t, "ns1.p-dns.test.")
 	hostAt := func(address string, answers bool) zone.ParentHost {
 		h := zone.ParentHost{Address: netip.MustParseAddr(address), QueryProblem: "i/o timeout"}
 		if answers {
@@ -258,7 +259,8 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 
 func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
-	started, release := make(chan struct{}, 100), make(chan struct{})
+	started := make(chan struct{}, 100)
+	release := make(chan struct{})
 	queryParent := func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
 		started <- struct{}{}
 		select {

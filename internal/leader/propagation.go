@@ -169,7 +169,8 @@ func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTa
 		if name, err := d.KeyName(k); err == nil && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
 			rec.name = name
 		}
-		list, pending = append(list, rec), append(pending, t)
+		list = append(list, rec)
+		pending = append(pending, t)
 	}
 	return list, pending
 }
@@ -224,7 +225,8 @@ func (p *propagationChecker) checkListener(ctx context.Context, server string, r
 	var indexes []int
 	for i, rec := range records {
 		if include(rec) {
-			names, indexes = append(names, rec.name), append(indexes, i)
+			names = append(names, rec.name)
+			indexes = append(indexes, i)
 		}
 	}
 	if len(names) == 0 {

@@ -40,7 +40,8 @@ func (r *rotator) runReseal() {
 		changed := r.term.Node.Changed()
 		if st := r.term.Node.State(); st.ResealBacklog() > 0 && r.term.ctx.Err() == nil {
 			next, ok := r.resealBatch(st, cursor)
-			if cursor = next; !ok && !r.term.sleep(resealRetryDelay) {
+			cursor = next
+			if !ok && !r.term.sleep(resealRetryDelay) {
 				return
 			}
 			continue

@@ -57,7 +57,8 @@ func (r *rotator) revokeRetiredKeys(batch taskBatch) {
 		case r.revocationDelay(st, t, now, nil) == 0:
 			overdue = append(overdue, t)
 		default:
-			refs, pending = append(refs, keyusage.KeyRef{Domain: t.Domain, Key: k.ID}), append(pending, t)
+			refs = append(refs, keyusage.KeyRef{Domain: t.Domain, Key: k.ID})
+			pending = append(pending, t)
 		}
 	}
 	if len(overdue) > 0 {
@@ -129,7 +130,8 @@ func laggingSignerIssues(signers map[keyusage.Signer]int) (list []cluster.Issue)
 // laggingSigners returns how many keys that are due for revocation each mail server still uses. It
 // covers at most maxLaggingKeys keys.
 func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
-	st, counts := t.Node.State(), make(map[keyusage.Signer]int)
+	st := t.Node.State()
+	counts := make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
 	defer t.rotator.mu.Unlock()
 	for ref, fetches := range t.rotator.lagging {

@@ -81,7 +81,8 @@ func (m *revokedKeyMonitor) watchNewlyRevoked() {
 		id, err := state.ParseID(event.DomainID)
 		if d, ok := st.Domain(id); err == nil && ok {
 			for _, k := range d.Ring().Keys {
-				at, ref := signingForbiddenAt(&k), keyusage.KeyRef{Domain: id, Key: k.ID}
+				at := signingForbiddenAt(&k)
+				ref := keyusage.KeyRef{Domain: id, Key: k.ID}
 				if old, ok := m.watched[ref]; at >= since && !k.PublicOnly && (ok && at < old || !ok && quota.TryAcquire(quotaBucketOf(st, d.Tenant), 1)) {
 					m.watched[ref] = at
 				}

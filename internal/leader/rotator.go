@@ -193,7 +193,8 @@ func (r *rotator) publishKeys(tasks []state.DueTask) bool {
 	for range maxDuplicateKeyRetries {
 		changed, duplicates := r.proposeTasksWithRetry(tasks, r.newPublishCommand, isDuplicateKey)
 		progressed = progressed || changed
-		if tasks = duplicates; len(tasks) == 0 {
+		tasks = duplicates
+		if len(tasks) == 0 {
 			return progressed
 		}
 	}
@@ -219,7 +220,9 @@ func quotaBucketOf(material state.State, tenant string) string {
 func (r *rotator) findWork(material state.State) (w roundWork) {
 	w.confirm.index, w.revoke.index = material.Index(), material.Index()
 	now := r.term.Now().Unix()
-	w.publishing, w.keyQuota, w.material = make(map[state.ID]bool), fairqueue.NewSemaphore(maxKeysPerRound), material
+	w.publishing = make(map[state.ID]bool)
+	w.keyQuota = fairqueue.NewSemaphore(maxKeysPerRound)
+	w.material = material
 	last := r.cursor
 	for range maxTaskPages {
 		page := material.DueTasksAfter(last, taskPageSize, now)
@@ -261,7 +264,8 @@ func (r *rotator) lookAhead(material state.State, now int64, last state.DueTask,
 			r.lookaheadCursor = state.DueTask{}
 			return
 		}
-		if last = page[len(page)-1]; len(w.steps) >= maxStepsPerRound {
+		last = page[len(page)-1]
+		if len(w.steps) >= maxStepsPerRound {
 			break
 		}
 	}
@@ -326,7 +330,8 @@ func (r *rotator) proposeTasksWithRetry(tasks []state.DueTask, newCommand func(s
 			r.retryLater(t)
 			continue
 		}
-		proposed, commands = append(proposed, t), append(commands, c)
+		proposed = append(proposed, t)
+		commands = append(commands, c)
 	}
 	if len(commands) == 0 {
 		return false, nil

@@ -272,7 +272,8 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 // secondary behind.
 func (z *secondaryZone) setWantSerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
-	if z.PrimarySerial = p.Serial; !z.isBehind() {
+	z.PrimarySerial = p.Serial
+	if !z.isBehind() {
 		z.BehindSince, z.SyncedUntil = 0, st.Time()
 		return false
 	}
@@ -321,7 +322,8 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		signer, signed := st.PlatformConfig().SigningSecondary()
 		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
 		if err := w.term.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
-			problem, unsigned = oneLine(err.Error()), errors.Is(err, ErrUnsignedReply)
+			problem = oneLine(err.Error())
+			unsigned = errors.Is(err, ErrUnsignedReply)
 		}
 		cancel()
 	}
@@ -333,7 +335,9 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	}
 	w.mu.Lock()
 	now := w.term.Now()
-	z.Problem, z.unsigned, z.IgnoredAddresses = problem, unsigned, ignored
+	z.Problem = problem
+	z.unsigned = unsigned
+	z.IgnoredAddresses = ignored
 	if err == nil {
 		advanced := z.Serial != serial
 		z.Serial, z.AnsweredAt = serial, now.Unix()
@@ -341,16 +345,19 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 			z.backoff = minSerialPollInterval
 		}
 	}
-	if z.setWantSerial(st, p, now); unsigned && !z.isBehind() {
+	z.setWantSerial(st, p, now)
+	if unsigned && !z.isBehind() {
 		z.Problem, z.unsigned = "", false
 	}
 	if p.Apex == zone.CatalogName {
 		w.recordCatalogReply(st, sec, err == nil)
 	}
 	if z.isBehind() || err != nil {
-		z.nextPollAt, z.backoff = now.Add(z.backoff), min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.MinRoundInterval))
+		z.nextPollAt = now.Add(z.backoff)
+		z.backoff = min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.MinRoundInterval))
 	} else {
-		z.nextPollAt, z.backoff = now.Add(max(maxSerialPollInterval, w.term.MinRoundInterval)), minSerialPollInterval
+		z.nextPollAt = now.Add(max(maxSerialPollInterval, w.term.MinRoundInterval))
+		z.backoff = minSerialPollInterval
 	}
 	w.mu.Unlock()
 	if err == nil {
@@ -367,7 +374,8 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 		return
 	}
 	if z.aheadSerial != serial {
-		z.aheadSerial, z.nextPollAt = serial, w.term.Now().Add(minSerialPollInterval)
+		z.aheadSerial = serial
+		z.nextPollAt = w.term.Now().Add(minSerialPollInterval)
 		return
 	}
 	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "ours", ours)

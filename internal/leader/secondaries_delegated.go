@@ -69,14 +69,17 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	}
 	first := w.staleZones == nil
 	if first {
-		w.staleZones, w.passBackoff = make(map[zone.Name]staleZone), minSerialPollInterval
+		w.staleZones = make(map[zone.Name]staleZone)
+		w.passBackoff = minSerialPollInterval
 	}
 	for _, z := range st.DelegatedZonesChangedSince(w.lastState) {
 		stale, known := w.staleZones[z.Apex]
 		if !known {
-			stale.syncedIndex, stale.syncedUntil = w.lastState.Index(), w.lastState.Time()
+			stale.syncedIndex = w.lastState.Index()
+			stale.syncedUntil = w.lastState.Time()
 		}
-		if stale.wantSerial = z.Serial; !first && stale.staleSince == 0 {
+		stale.wantSerial = z.Serial
+		if !first && stale.staleSince == 0 {
 			stale.staleSince = w.term.Now().Unix()
 		}
 		if !known {
@@ -84,7 +87,8 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
 				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
 			}
-			w.queue, w.passBackoff = append(w.queue, z.Apex), minSerialPollInterval
+			w.queue = append(w.queue, z.Apex)
+			w.passBackoff = minSerialPollInterval
 		}
 		w.staleZones[z.Apex] = stale
 	}
@@ -145,7 +149,8 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		now := w.term.Now()
 		if len(w.queue) == 0 && !now.Before(w.nextPassAt) {
 			w.queue = slices.Collect(maps.Keys(w.staleZones))
-			w.nextPassAt, w.passBackoff = now.Add(w.passBackoff), min(2*w.passBackoff, max(maxSerialPollInterval, w.term.MinRoundInterval))
+			w.nextPassAt = now.Add(w.passBackoff)
+			w.passBackoff = min(2*w.passBackoff, max(maxSerialPollInterval, w.term.MinRoundInterval))
 		}
 		if len(w.queue) == 0 || w.catalogUnreachable {
 			return
@@ -171,7 +176,8 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		}
 		w.updateSyncPoint()
 		w.mu.Unlock()
-		if w.queue = w.queue[len(batch):]; len(w.queue) == 0 || !w.term.sleep(delegatedBatchInterval) {
+		w.queue = w.queue[len(batch):]
+		if len(w.queue) == 0 || !w.term.sleep(delegatedBatchInterval) {
 			return
 		}
 	}
@@ -227,7 +233,10 @@ func (d *delegatedZones) mergeIntoCatalogState(s *SecondaryState) {
 		return
 	}
 	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
-	numUnchecked, numStale, oldest, oldestApex := 0, 0, staleZone{}, zone.Name("")
+	numUnchecked := 0
+	numStale := 0
+	oldest := staleZone{}
+	oldestApex := zone.Name("")
 	for apex, z := range d.staleZones {
 		if d.isIsolated(z) {
 			continue

@@ -28,7 +28,8 @@ func (w *secondaryWatcher) listIfReady(sec *platform.Secondary) {
 		return
 	}
 	if !w.joining {
-		w.joining, w.requiredSerials = true, make(map[zone.Name]uint32)
+		w.joining = true
+		w.requiredSerials = make(map[zone.Name]uint32)
 		st := w.term.Node.State()
 		for p := range st.PlatformConfig().ZonesFollowedBy(sec) {
 			w.requiredSerials[p.Apex] = p.Serial

@@ -27,7 +27,8 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 			}
 			for _, atNew := range s.statesAtSite(&moved) {
 				if atNew.Zone == z.Zone {
-					if z.MoveProblem = atNew.Problem; z.MoveProblem == "" && atNew.BehindSince != 0 {
+					z.MoveProblem = atNew.Problem
+					if z.MoveProblem == "" && atNew.BehindSince != 0 {
 						z.MoveProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial, atNew.PrimarySerial)
 					}
 				}

@@ -71,7 +71,8 @@ func (s *fakeSecondary) queryHost(_ context.Context, addr netip.Addr, apex zone.
 func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, apex zone.Name) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.numNotifies++; s.down || slices.Contains(sec.Addresses, s.unreachableAddr) || slices.Contains(sec.Addresses, s.wrongAddr) {
+	s.numNotifies++
+	if s.down || slices.Contains(sec.Addresses, s.unreachableAddr) || slices.Contains(sec.Addresses, s.wrongAddr) {
 		return errors.New("no reply to NOTIFY")
 	}
 	current := serialInState(s.node.State(), apex)
@@ -106,7 +107,8 @@ func serialInState(st state.State, apex zone.Name) uint32 {
 func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.numQueries++; s.down || addr == s.wrongAddr {
+	s.numQueries++
+	if s.down || addr == s.wrongAddr {
 		return 0, errors.New("no reply")
 	}
 	if addr == s.unreachableAddr {
@@ -139,14 +141,19 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 	synctest.Test(t, func(t *testing.T) {
 		s := &fakeSecondary{serials: make(map[zone.Name]uint32)}
 		l, n := newTestLeader(t, func(c *Config) {
-			c.SendNotify, c.QuerySerial, c.QueryZoneHost, c.Now = s.sendNotify, s.querySerial, s.queryHost, time.Now
+			c.SendNotify = s.sendNotify
+			c.QuerySerial = s.querySerial
+			c.QueryZoneHost = s.queryHost
+			c.Now = time.Now
 			c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, s.delegation)}}, nil
 			}
 		})
-		s.node, s.delegation, n.changeInterval = n, defaultDelegation, time.Second
+		s.node = n
+		s.delegation = defaultDelegation
+		n.changeInterval = time.Second
 		n.apply(putBackupSecondary())
 		tm := l.term.Load()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -193,7 +200,8 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		move := func(to string) {
 			next := putBackupSecondary().(platform.PutSecondary)
-			next.Addresses, next.Secret = []netip.Addr{netip.MustParseAddr(to)}, nil
+			next.Addresses = []netip.Addr{netip.MustParseAddr(to)}
+			next.Secret = nil
 			n.apply(next)
 		}
 		checkListedAddr := func(want string) {
@@ -230,7 +238,9 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 // address, and vice versa. An unreachable address in a family that otherwise works may belong to a
 // separate server, so it still counts.
 func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
-	v4, v6, other := netip.MustParseAddr("203.0.113.53"), netip.MustParseAddr("2001:db8:1::53"), netip.MustParseAddr("203.0.113.54")
+	v4 := netip.MustParseAddr("203.0.113.53")
+	v6 := netip.MustParseAddr("2001:db8:1::53")
+	other := netip.MustParseAddr("203.0.113.54")
 	for _, c := range []struct {
 		name            string
 		addresses       []netip.Addr
@@ -285,7 +295,8 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		s.locked(func() { s.rejectedZone = apex })
 		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
 		time.Sleep(10 * time.Minute)
-		sec, monitor := n.mustGetBackup(t), l.term.Load().secondaries
+		sec := n.mustGetBackup(t)
+		monitor := l.term.Load().secondaries
 		if queried := monitor.queriedSecondaries(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
 			t.Errorf("secondary lacks the new zone; queriedSecondaries() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
@@ -325,7 +336,9 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := putBackupSecondary().(platform.PutSecondary)
-		signer.Name, signer.Addresses, signer.SignsZones = "signer1", []netip.Addr{netip.MustParseAddr("203.0.113.52")}, true
+		signer.Name = "signer1"
+		signer.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.52")}
+		signer.SignsZones = true
 		signer.Secret = &nodes.Secret{Name: platform.SecondarySecretName("signer1"), Sealed: signer.Secret.Sealed}
 		s.locked(func() { s.refusesNotify = true })
 		n.apply(signer)
@@ -544,7 +557,8 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 		putBackupSecondary(), platform.RecordSecondaryStatus{Name: "backup1", Listed: new(true)},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"})
-	ids, names := map[zone.Mode]state.ID{zone.ModeCNAME: {1}, zone.ModeDelegated: {2}}, map[zone.Mode]string{zone.ModeCNAME: "send.a.example.", zone.ModeDelegated: "send.b.example."}
+	ids := map[zone.Mode]state.ID{zone.ModeCNAME: {1}, zone.ModeDelegated: {2}}
+	names := map[zone.Mode]string{zone.ModeCNAME: "send.a.example.", zone.ModeDelegated: "send.b.example."}
 	for mode, id := range ids {
 		sealed := bytes.Repeat([]byte{1}, 60)
 		n.apply(state.AddDomain{
@@ -588,7 +602,9 @@ func TestOnlyEmergencyKeysSkipLaggingSecondary(t *testing.T) {
 	}
 	for i, name := range []string{"face1", "face2"} {
 		sec := putBackupSecondary().(platform.PutSecondary)
-		sec.Name, sec.Addresses, sec.ServesDelegated = name, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}, true
+		sec.Name = name
+		sec.Addresses = []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}
+		sec.ServesDelegated = true
 		sec.Secret = &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: sec.Secret.Sealed}
 		n.apply(sec, platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
 	}

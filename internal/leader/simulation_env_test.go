@@ -142,10 +142,12 @@ func (p nodeProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnspr
 				case to[0] == wrongTarget:
 					v.Aliases = to[:1]
 				default:
-					v.Outcome, v.Aliases = dnsprobe.OutcomeOwnZone, to[:1]
+					v.Outcome = dnsprobe.OutcomeOwnZone
+					v.Aliases = to[:1]
 				}
 			}
-			if t.Views = append(t.Views, v); len(t.Views) == r.ServersPerZone {
+			t.Views = append(t.Views, v)
+			if len(t.Views) == r.ServersPerZone {
 				break
 			}
 		}
@@ -453,7 +455,10 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		}
 	}
 	policy := keys.DefaultPolicy()
-	policy.Period, policy.MinRetireInterval, policy.RetireInterval, policy.MaxRetireInterval = 30*24*time.Hour, 7*24*time.Hour, 7*24*time.Hour, 9*24*time.Hour
+	policy.Period = 30 * 24 * time.Hour
+	policy.MinRetireInterval = 7 * 24 * time.Hour
+	policy.RetireInterval = 7 * 24 * time.Hour
+	policy.MaxRetireInterval = 9 * 24 * time.Hour
 	backup := putBackupSecondary().(platform.PutSecondary)
 	backup.ServesDelegated = true
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
@@ -477,7 +482,9 @@ func (sim *simulation) mustApply(commands ...state.Command) {
 
 func (sim *simulation) startTerm() {
 	ctx, cancel := context.WithCancel(context.Background())
-	sim.cancel, sim.done, sim.termStart = cancel, make(chan struct{}), time.Now()
+	sim.cancel = cancel
+	sim.done = make(chan struct{})
+	sim.termStart = time.Now()
 	go func() { defer close(sim.done); sim.leader.Lead(ctx) }()
 }
 

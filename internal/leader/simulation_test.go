@@ -167,7 +167,8 @@ func (sim *simulation) injectRandomEvent() {
 	case 16:
 		count("secondary rejects a zone")
 		sim.locked(func() {
-			if sim.rejectedZone = ""; d.Mode == zone.ModeDelegated {
+			sim.rejectedZone = ""
+			if d.Mode == zone.ModeDelegated {
 				sim.rejectedZone = d.Name
 			}
 		})
@@ -233,7 +234,13 @@ func (sim *simulation) restoreBackup() {
 // customers' DNS as it is.
 func (sim *simulation) clearFaults() {
 	sim.changeVisibility(func() {
-		sim.nodeDown, sim.nodeIsolated, sim.resolverLies, sim.secondaryDown, sim.transferDelay, sim.rejectedZone, sim.keyGenFails = [3]bool{}, [3]bool{}, [3]bool{}, false, 0, "", false
+		sim.nodeDown = [3]bool{}
+		sim.nodeIsolated = [3]bool{}
+		sim.resolverLies = [3]bool{}
+		sim.secondaryDown = false
+		sim.transferDelay = 0
+		sim.rejectedZone = ""
+		sim.keyGenFails = false
 	})
 	for i := range 3 {
 		no := false

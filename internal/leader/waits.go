@@ -111,7 +111,8 @@ func (w *waitTracker) recordWait(key waitKey, start, now int64) (since int64) {
 	if now-times.lastSeen > waitForgetSeconds || start < now {
 		times.since = start
 	}
-	if times.lastSeen = now; w.active == nil {
+	times.lastSeen = now
+	if w.active == nil {
 		w.active = make(map[waitKey]struct{ since, lastSeen int64 })
 	}
 	w.active[key] = times

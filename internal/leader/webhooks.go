@@ -83,7 +83,8 @@ func (w *webhookDispatcher) run() {
 			}
 			w.finishDelivery(c)
 		case <-changed:
-			changed, throttled = nil, time.After(minDispatchInterval)
+			changed = nil
+			throttled = time.After(minDispatchInterval)
 			w.sendDue()
 		case <-throttled:
 			// The state may have changed again during the pause.
@@ -134,7 +135,8 @@ func (w *webhookDispatcher) startDeliveries(e *webhookEndpoint, st state.State) 
 	}
 	list, wakeAt := e.dueDeliveries(st, w.term.Now())
 	w.inFlight += len(list)
-	if delete(w.wakeAt, e.hook.ID); !wakeAt.IsZero() {
+	delete(w.wakeAt, e.hook.ID)
+	if !wakeAt.IsZero() {
 		w.wakeAt[e.hook.ID] = wakeAt
 	}
 	for _, d := range list {
@@ -224,7 +226,9 @@ func (w *webhookDispatcher) recordAttempt(c completion) {
 	d := &c.delivery
 	attempt := DeliveryAttempt{At: w.term.Now().Unix(), ID: d.ID, Seq: d.To, Result: c.result}
 	if d.Event != nil {
-		attempt.Seq, attempt.Type, attempt.Domain = d.Event.Seq, d.Event.Type, d.Event.Domain
+		attempt.Seq = d.Event.Seq
+		attempt.Type = d.Event.Type
+		attempt.Domain = d.Event.Domain
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -250,9 +250,11 @@ func (e *webhookEndpoint) fillQueues(st state.State) {
 			q = &domainEventQueue{}
 			e.queues[id] = q
 		}
-		q.events, e.readSeq = append(q.events, event.Seq), event.Seq
+		q.events = append(q.events, event.Seq)
+		e.readSeq = event.Seq
 		q.hasNewEvent, e.hasNewEvent = true, true
-		if e.numQueued++; e.numQueued == maxBufferedEvents {
+		e.numQueued++
+		if e.numQueued == maxBufferedEvents {
 			return
 		}
 	}
@@ -322,9 +324,16 @@ func (e *webhookEndpoint) handleSuccess(d *Delivery, now time.Time) {
 			q.numEarlyRetries++
 		}
 	}
-	e.numFailingDomains, e.retryBackoff, e.holdUntil, e.lastSuccessAt = 0, retryBackoff{}, time.Time{}, now
+	e.numFailingDomains = 0
+	e.retryBackoff = retryBackoff{}
+	e.holdUntil = time.Time{}
+	e.lastSuccessAt = now
 	if d.Event == nil {
-		e.queues, e.numQueued, e.readSeq, e.failingSince, e.restoreAnnounced = map[state.ID]*domainEventQueue{}, 0, d.To, 0, true
+		e.queues = map[state.ID]*domainEventQueue{}
+		e.numQueued = 0
+		e.readSeq = d.To
+		e.failingSince = 0
+		e.restoreAnnounced = true
 		e.deliveredSeq = d.To
 		return
 	}
@@ -338,8 +347,10 @@ func (e *webhookEndpoint) dequeue(d *Delivery) {
 		e.failingSince = 0
 	}
 	e.numQueued--
-	d.queue.retryBackoff, d.queue.numEarlyRetries = retryBackoff{}, 0
-	if d.queue.events = d.queue.events[1:]; len(d.queue.events) == 0 {
+	d.queue.retryBackoff = retryBackoff{}
+	d.queue.numEarlyRetries = 0
+	d.queue.events = d.queue.events[1:]
+	if len(d.queue.events) == 0 {
 		delete(e.queues, d.domain)
 	}
 }

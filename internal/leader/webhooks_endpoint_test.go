@@ -58,7 +58,8 @@ func TestWebhookBacklogIsReadInBatches(t *testing.T) {
 		t.Fatalf("got %d deliveries, read up to event %d of %d, wakeAt = %s; want 1 delivery, a partial read and an immediate wakeup", len(list), f.readSeq, last, wakeAt)
 	}
 	f.respond(list[0], 204)
-	if list = f.takeDue(); len(list) != 1 || list[0].Event.Seq != last {
+	list = f.takeDue()
+	if len(list) != 1 || list[0].Event.Seq != last {
 		t.Errorf("next deliveries = %+v, want only the last event", list)
 	}
 }
@@ -138,7 +139,8 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 	if len(f.takeDue()) != 0 {
 		t.Error("deliveries started immediately after Retry-After, want a pause")
 	}
-	if f.now = f.now.Add(maxEndpointRetryAfter); len(f.takeDue()) == 0 {
+	f.now = f.now.Add(maxEndpointRetryAfter)
+	if len(f.takeDue()) == 0 {
 		t.Error("no deliveries after maxEndpointRetryAfter, want other domains to resume")
 	}
 }
@@ -233,9 +235,12 @@ func TestEarlyRetriesAreRateLimited(t *testing.T) {
 func TestRejectedEventDoesNotDisableWebhook(t *testing.T) {
 	f := newEndpointFixture(t, "none")
 	f.queuePerDomain(3)
-	rejectedSeq, skipped, tries := f.oldestQueuedSeq(), false, 0
+	rejectedSeq := f.oldestQueuedSeq()
+	skipped := false
+	tries := 0
 	for end := f.now.Add(deliveryGiveUpTimeout + 2*time.Hour); f.now.Before(end); f.now = f.now.Add(time.Minute) {
-		if n := f.readSeq; f.numQueued < 2 {
+		n := f.readSeq
+		if f.numQueued < 2 {
 			// Keep other events flowing.
 			f.emitEvents(1)
 			f.readSeq = n + 1
@@ -355,7 +360,9 @@ func TestSlowReceiversUseBoundedSockets(t *testing.T) {
 	f.queuePerDomain(2 * maxEndpointInFlight)
 	send := func(tenant string) int {
 		e := newWebhookEndpoint(f.hook)
-		e.hook.Tenant, e.readSeq, e.numQueued = tenant, f.readSeq, f.numQueued
+		e.hook.Tenant = tenant
+		e.readSeq = f.readSeq
+		e.numQueued = f.numQueued
 		for id, q := range f.queues {
 			e.queues[id] = &domainEventQueue{events: q.events}
 		}

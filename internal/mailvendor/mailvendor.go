@@ -45,7 +45,9 @@ func ConfigurePool(p *api.PoolSpec, name, region string) error {
 	if err := vendor.configure(p, region); err != nil {
 		return fmt.Errorf("--region: %w", err)
 	}
-	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyTimeout = "~all", []string{"rsa2048"}, emergencyRevocationDelay
+	p.SPFAll = "~all"
+	p.DKIM.Algorithms = []string{"rsa2048"}
+	p.DKIM.EmergencyTimeout = emergencyRevocationDelay
 	return nil
 }
 
@@ -58,7 +60,8 @@ func configureSESPool(p *api.PoolSpec, region string) error {
 	if !awsRegionPattern.MatchString(region) {
 		return fmt.Errorf("%q: want the region of your SES account, such as eu-central-1", region)
 	}
-	p.RequiresExactFrom, p.SPF = true, []string{"include:amazonses.com"}
+	p.RequiresExactFrom = true
+	p.SPF = []string{"include:amazonses.com"}
 	p.MX = []api.MX{{Preference: 10, Host: sesBouncePrefix + region + sesBounceSuffix}}
 	return nil
 }
@@ -79,6 +82,8 @@ func configurePostmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
 		return errors.New("there are no regions at Postmark: omit the flag")
 	}
-	p.SPF, p.MX, p.RequiresExactFrom = nil, nil, true
+	p.SPF = nil
+	p.MX = nil
+	p.RequiresExactFrom = true
 	return nil
 }

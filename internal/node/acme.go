@@ -72,7 +72,8 @@ func orderCertificate(ctx context.Context, ca *acme.Client, r leader.Certificate
 // completeChallenges completes the dns-01 challenges of an order. It skips authorizations that are
 // still valid from an earlier order.
 func completeChallenges(ctx context.Context, ca *acme.Client, order *acme.Order, r leader.CertificateRequest) error {
-	pending, txtRecords := map[string]*acme.Challenge{}, map[string]string{}
+	pending := map[string]*acme.Challenge{}
+	txtRecords := map[string]string{}
 	for _, url := range order.AuthzURLs {
 		authz, err := ca.GetAuthorization(ctx, url)
 		if err != nil {

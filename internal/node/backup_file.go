@@ -252,7 +252,8 @@ func newestBackup(dir string) (newest string, err error) {
 			return "", err
 		}
 		if modTime := info.ModTime(); !modTime.Before(last) {
-			newest, last = filepath.Join(dir, f.Name()), modTime
+			newest = filepath.Join(dir, f.Name())
+			last = modTime
 		}
 	}
 	if newest == "" {

@@ -35,7 +35,8 @@ const (
 
 // OpenCA loads ca.pem and ca.key from dir, creating a new CA first if they do not exist.
 func OpenCA(dir, clusterName string) (*CA, error) {
-	certPath, keyPath := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
+	certPath := filepath.Join(dir, "ca.pem")
+	keyPath := filepath.Join(dir, "ca.key")
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
 	if errors.Is(err, os.ErrNotExist) {
 		if err := createCA(certPath, keyPath, clusterName); err != nil {

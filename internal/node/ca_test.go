@@ -61,7 +61,8 @@ func handshake(t *testing.T, server, client *tls.Config, name string) (serverErr
 
 func TestPeersVerifyEachOtherByNodeID(t *testing.T) {
 	dir := t.TempDir()
-	node1, node2 := newPeerTLSConfig(t, dir, "node-1"), newPeerTLSConfig(t, dir, "node-2")
+	node1 := newPeerTLSConfig(t, dir, "node-1")
+	node2 := newPeerTLSConfig(t, dir, "node-2")
 	if s, c := handshake(t, node1, node2, "node-1"); s != nil || c != nil {
 		t.Errorf("handshake from node-2 to node-1: server error %v, client error %v, want none", s, c)
 	}
@@ -71,7 +72,8 @@ func TestPeersVerifyEachOtherByNodeID(t *testing.T) {
 }
 
 func TestPeerFromAnotherCAIsRejected(t *testing.T) {
-	ours, theirs := newPeerTLSConfig(t, t.TempDir(), "node-1"), newPeerTLSConfig(t, t.TempDir(), "node-1")
+	ours := newPeerTLSConfig(t, t.TempDir(), "node-1")
+	theirs := newPeerTLSConfig(t, t.TempDir(), "node-1")
 	if s, c := handshake(t, ours, theirs, "node-1"); s == nil && c == nil {
 		t.Error("handshake between different CAs succeeded, want an error")
 	}

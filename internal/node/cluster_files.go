@@ -333,8 +333,10 @@ func (c *ClusterFiles) writeNodeDir(ca *CA, manifest clusterManifest, id string)
 	for _, m := range manifest.Members {
 		if m.ID == id {
 			file.Members = manifest.Members
-			file.ClusterID, file.AdminTokenHash = manifest.ClusterID, manifest.AdminTokenHash
-			file.AuthorityFile, file.Brand = "authority.pem", manifest.Brand
+			file.ClusterID = manifest.ClusterID
+			file.AdminTokenHash = manifest.AdminTokenHash
+			file.AuthorityFile = "authority.pem"
+			file.Brand = manifest.Brand
 		}
 	}
 	authority, err := os.ReadFile(filepath.Join(c.Dir, "authority.pem"))

@@ -30,7 +30,8 @@ func runAsInit(env *cmdenv.Env, dataDir string) error {
 	}
 	IsDataDirLocked(dataDir) // overwrites a PID left in the lock by an earlier container
 	child := exec.Command(program, os.Args[1:]...)
-	child.Stdout, child.Stderr = cmdenv.RawWriter(env.Stdout), cmdenv.RawWriter(env.Stderr)
+	child.Stdout = cmdenv.RawWriter(env.Stdout)
+	child.Stderr = cmdenv.RawWriter(env.Stderr)
 	if err := child.Start(); err != nil {
 		return fmt.Errorf("start node: %w", err)
 	}

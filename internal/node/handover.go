@@ -319,7 +319,8 @@ func sendHandoverMessage(c *net.UnixConn, m handoverMessage, file *os.File) erro
 
 // receiveHandoverMessage reads one message and the file descriptor that it carries, if any.
 func receiveHandoverMessage(c *net.UnixConn) (m handoverMessage, file *os.File, err error) {
-	text, rights := make([]byte, maxHandoverMessageSize), make([]byte, unix.CmsgSpace(4))
+	text := make([]byte, maxHandoverMessageSize)
+	rights := make([]byte, unix.CmsgSpace(4))
 	n, oobn, _, _, err := c.ReadMsgUnix(text, rights)
 	if err != nil {
 		return m, nil, err

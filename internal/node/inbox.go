@@ -128,7 +128,8 @@ func (s *reportStore) recount() error {
 	if err != nil {
 		return err
 	}
-	s.remaining, s.countedAt = maxSavedReportBytes, time.Now()
+	s.remaining = maxSavedReportBytes
+	s.countedAt = time.Now()
 	for _, file := range files {
 		if info, err := file.Info(); err == nil {
 			// An error means that the consumer has just removed the file.

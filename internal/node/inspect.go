@@ -26,7 +26,8 @@ func summarizeSnapshot(st state.State) string {
 // serials, the hash of the last audit event, and the state's checksum.
 func describeSnapshot(st state.State) string {
 	var b strings.Builder
-	states, stages := map[state.DomainState]int{}, map[string]int{}
+	states := map[state.DomainState]int{}
+	stages := map[string]int{}
 	numKeys, serial := 0, uint32(0)
 	for d := range st.Domains(state.ID{}) {
 		states[d.State]++

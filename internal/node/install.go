@@ -194,7 +194,8 @@ func (inst *Installer) moveIntoPlace(stagingDir string) error {
 		if name == "kek" && inst.KEKCommand != "" {
 			continue
 		}
-		from, to := filepath.Join(stagingDir, firstNodeID, name), filepath.Join(defaultConfigDir, filepath.Base(name))
+		from := filepath.Join(stagingDir, firstNodeID, name)
+		to := filepath.Join(defaultConfigDir, filepath.Base(name))
 		err := os.Rename(from, to)
 		if errors.Is(err, fs.ErrNotExist) {
 			_, err = os.Stat(to) // an earlier attempt moved it

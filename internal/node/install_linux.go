@@ -12,7 +12,8 @@ import (
 // they are free, or else local. Another program, such as systemd-resolved, may hold port 53 on
 // loopback.
 func availableDNSAddrs(local netip.Addr) ([]string, error) {
-	ctx, wildcards := context.Background(), []string{"0.0.0.0:53", "[::]:53"}
+	ctx := context.Background()
+	wildcards := []string{"0.0.0.0:53", "[::]:53"}
 	if canListen(ctx, netip.MustParseAddrPort(wildcards[0])) && canListen(ctx, netip.MustParseAddrPort(wildcards[1])) {
 		return wildcards, nil
 	}

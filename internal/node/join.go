@@ -96,7 +96,8 @@ func (c *JoinCmd) requestAndWriteFiles(env *cmdenv.Env) (joined cluster.JoinResu
 	if joined, err = cluster.Join(env.Ctx, c.Peer, request); err != nil {
 		return joined, err
 	}
-	certPath, keyPath := filepath.Join(c.Dir, "cert.pem"), filepath.Join(c.Dir, "key.pem")
+	certPath := filepath.Join(c.Dir, "cert.pem")
+	keyPath := filepath.Join(c.Dir, "key.pem")
 	// Any existing files belong to the certificate that was just replaced.
 	for _, path := range []string{certPath, keyPath} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -273,7 +274,8 @@ func (j JoinedNode) StartService(env *cmdenv.Env) error {
 		args = []string{"reload-or-restart", "authd-dns"}
 	}
 	cmd := exec.CommandContext(env.Ctx, "systemctl", args...)
-	cmd.Stdout, cmd.Stderr = cmdenv.RawWriter(env.Stderr), cmdenv.RawWriter(env.Stderr)
+	cmd.Stdout = cmdenv.RawWriter(env.Stderr)
+	cmd.Stderr = cmdenv.RawWriter(env.Stderr)
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("this machine has no systemd: start authd serve yourself")

@@ -36,7 +36,8 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	if uid, gid := ownerOf(info); os.Geteuid() == 0 {
+	uid, gid := ownerOf(info)
+	if os.Geteuid() == 0 {
 		if err := os.Chown(c.File, uid, gid); err != nil {
 			return fmt.Errorf("the file has a new key, but the node cannot read it: %w", err)
 		}

@@ -209,7 +209,8 @@ func checkPathWriters(path string, uid int) error {
 			dir = next
 			continue
 		}
-		if links++; links > maxLinks {
+		links++
+		if links > maxLinks {
 			return fmt.Errorf("%s: %w", path, syscall.ELOOP)
 		}
 		target, err := os.Readlink(next)

@@ -80,7 +80,8 @@ const successorPollInterval = time.Second
 func runNode(ctx context.Context, program string, log io.Writer) error {
 	cmd := exec.CommandContext(ctx, program, "serve", "--config", defaultConfigPath)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	cmd.Stdout, cmd.Stderr = cmdenv.RawWriter(log), cmdenv.RawWriter(log)
+	cmd.Stdout = cmdenv.RawWriter(log)
+	cmd.Stderr = cmdenv.RawWriter(log)
 	if err := cmd.Run(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("authd %s ended: %w", strings.Join(cmd.Args[1:], " "), err)
 	}

@@ -100,7 +100,8 @@ func trustProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 			if err != nil {
 				break
 			}
-			if client = a.Unmap().WithZone(""); !isProxy(client) {
+			client = a.Unmap().WithZone("")
+			if !isProxy(client) {
 				break
 			}
 		}

@@ -31,7 +31,8 @@ func TestTrustProxiesFindsClientAddress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)
-			r.RemoteAddr, r.Header["X-Forwarded-For"] = c.remoteAddr, c.forwardedFor
+			r.RemoteAddr = c.remoteAddr
+			r.Header["X-Forwarded-For"] = c.forwardedFor
 			got := ""
 			trustProxies(proxies, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr })).ServeHTTP(httptest.NewRecorder(), r)
 			if got != c.want {

@@ -125,7 +125,8 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 			return errors.New("nothing was changed: --reason is missing: say where the disks of the other nodes are, such as \"destroyed\"; those that live on would be a second cluster")
 		}
 		var err error
-		if c.Reason, err = prompt("State that the disks of those nodes are destroyed (it goes into the audit): "); c.Reason == "" {
+		c.Reason, err = prompt("State that the disks of those nodes are destroyed (it goes into the audit): ")
+		if c.Reason == "" {
 			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
 		}
 	}

@@ -11,7 +11,9 @@ import (
 
 // After a machine is lost, the recovery file is the only copy of the cluster's keys.
 func TestRecoveryFileHasAllKeys(t *testing.T) {
-	old, next, recovery := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "next"), filepath.Join(t.TempDir(), "recovery.key")
+	old := filepath.Join(t.TempDir(), "old")
+	next := filepath.Join(t.TempDir(), "next")
+	recovery := filepath.Join(t.TempDir(), "recovery.key")
 	files := ClusterFiles{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, noAdminToken: true}
 	if _, _, err := files.writeAll(t.Context()); err != nil {
 		t.Fatal(err)

@@ -198,7 +198,8 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 	if !ok {
 		return 0, keyring.ErrNoSecret
 	}
-	st, server := s.node.State(), netip.AddrPortFrom(addr, leader.SecondaryPort)
+	st := s.node.State()
+	server := netip.AddrPortFrom(addr, leader.SecondaryPort)
 	if _, ok := st.PlatformConfig().ZoneByApex(apex); !ok {
 		serial, err := transfer.QuerySerial(ctx, server, k, apex)
 		return serial, classifyNoAnswer(addr, err, err)
@@ -214,7 +215,9 @@ func (s *transferSource) querySerial(ctx context.Context, addr netip.Addr, secon
 		// This is no weaker than the leader's queries for key records, which are also unsigned.
 		unsignedSerial, unsignedErr := transfer.QuerySourceSerialUnsigned(ctx, server, apex)
 		if unsignedErr == nil {
-			serial, unsigned, err = unsignedSerial, true, nil
+			serial = unsignedSerial
+			unsigned = true
+			err = nil
 		} else {
 			err = classifyNoAnswer(addr, fmt.Errorf("%w; unsigned query: %w", err, unsignedErr), err, unsignedErr)
 		}

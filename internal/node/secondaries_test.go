@@ -9,7 +9,8 @@ import (
 
 // The call for the unreachable address returns only after the other address was notified.
 func TestUnreachableAddressDoesNotDelayNotify(t *testing.T) {
-	unreachable, good := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	unreachable := netip.MustParseAddr("192.0.2.1")
+	good := netip.MustParseAddr("192.0.2.2")
 	notified := make(chan struct{})
 	err := notifyAll([]netip.Addr{unreachable, good}, func(a netip.Addr) error {
 		if a == unreachable {

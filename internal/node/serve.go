@@ -338,7 +338,8 @@ func (p *process) readFiles() (keks keys.KEKStore, err error) {
 		}
 	}
 	if err := p.config.Pages.Login.validate(); err != nil {
-		p.fileErrs, p.needsReload = append(p.fileErrs, err), true
+		p.fileErrs = append(p.fileErrs, err)
+		p.needsReload = true
 	}
 	if p.prober, err = dnsprobe.New(dnsprobe.Config{
 		Resolvers: p.config.Verify.Resolvers.addrPorts(), Timeout: time.Duration(p.config.Verify.Timeout), ServerPort: p.config.Verify.ServerPort, AllowedNetworks: p.config.allowedNetworks(),
@@ -479,7 +480,8 @@ func (p *process) catchUp(ctx context.Context) error {
 		// Keep waiting while data arrives, or the node would deny that existing names exist. A
 		// leader may take a long time to send a large snapshot.
 		progress, busy := p.node.CatchUpProgress()
-		if idleTimeouts++; progress != before || busy {
+		idleTimeouts++
+		if progress != before || busy {
 			idleTimeouts = 0
 		}
 		if idleTimeouts >= maxIdleTimeoutsWithLeader || idleTimeouts > 0 && p.node.Leader() == "" {

@@ -46,7 +46,8 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 			if !verbs.MatchString(text) {
 				continue
 			}
-			if hasVerb[code] = true; !i18n.AdvisesDeletingRecord(code) {
+			hasVerb[code] = true
+			if !i18n.AdvisesDeletingRecord(code) {
 				t.Errorf("%s.json: %q asks for a deletion: reword it, or add the code to internal/i18n/deletion.go: %q", language, code, text)
 			}
 		}
@@ -98,7 +99,9 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 func setupWithAllAdvice(t *testing.T) *api.Setup {
 	t.Helper()
 	s := cnameSetup()
-	s.Domain.State, s.CanSend, s.Preflight = "pending", false, &api.Preflight{NamesBelow: "some"}
+	s.Domain.State = "pending"
+	s.CanSend = false
+	s.Preflight = &api.Preflight{NamesBelow: "some"}
 	record := s.Domain.Records[3]
 	for _, code := range slices.Sorted(maps.Keys(readTemplates(t, "en"))) {
 		if i18n.AdvisesDeletingRecord(code) {

@@ -59,7 +59,8 @@ func (v *setupView) addRecordRows() {
 			row.Value += "." // this control panel needs the trailing dot
 		}
 		v.setStatus(&row, &r)
-		v.Records, records = append(v.Records, row), append(records, r)
+		v.Records = append(v.Records, row)
+		records = append(records, r)
 	}
 	v.addAdvice(records)
 	for _, r := range v.Records {
@@ -89,7 +90,8 @@ func (v *setupView) addAdvice(records []api.Record) {
 	const pluralPrefix = "many-" // of the codes of advice about several records
 	type problemKey struct{ code, zone string }
 	keyOf := func(r *api.Record) problemKey { return problemKey{r.AdviceData.Code, r.AdviceData.Values["zone"]} }
-	count, shown := map[problemKey]int{}, map[string]bool{}
+	count := map[problemKey]int{}
+	shown := map[string]bool{}
 	needsAdvice := func(i int) bool {
 		return slices.Contains([]string{"bad", "warn", "off"}, v.Records[i].Class) && records[i].Advice != ""
 	}

@@ -96,7 +96,8 @@ func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
 	v := newSetupView(s, r.PathValue("link"), pageParamsWithCookie(r), h.config.Language(r), h.config.Now())
-	if v.FrameAncestorList = frameAncestorList(s.FrameAncestors); v.FrameAncestorList != "" {
+	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
+	if v.FrameAncestorList != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
 	}
 	v.ShareURL = shareURL(r, s.Appearance)
@@ -132,13 +133,16 @@ func shareURL(r *http.Request, a api.Appearance) string {
 // renderError renders the page that explains err. Forged, revoked and truncated links all get the
 // same page.
 func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
-	name, status := "trouble", http.StatusServiceUnavailable
+	name := "trouble"
+	status := http.StatusServiceUnavailable
 	var data any = setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
 	var p *api.Problem
 	switch {
 	case !errors.As(err, &p):
 	case p.Code == api.CodeSetupLinkExpired:
-		name, status, data = "expired", http.StatusGone, expiredPage{}
+		name = "expired"
+		status = http.StatusGone
+		data = expiredPage{}
 		if p.CanRequestLink {
 			data = expiredPage{RequestURL: requestLinkPath(r), LinkRequested: r.URL.Query().Has("wanted")}
 		}

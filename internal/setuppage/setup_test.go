@@ -65,7 +65,11 @@ func delegatedSetup() *api.Setup {
 // cnameSetup returns a domain in CNAME mode whose customer has added three of five records.
 func cnameSetup() *api.Setup {
 	s := delegatedSetup()
-	s.Domain.Mode, s.Domain.State, s.Provider, s.NeedsTrailingDot, s.Preflight = "cname", "verified", "Gandi", true, nil
+	s.Domain.Mode = "cname"
+	s.Domain.State = "verified"
+	s.Provider = "Gandi"
+	s.NeedsTrailingDot = true
+	s.Preflight = nil
 	s.Domain.Records, s.CanSend = nil, true
 	add := func(host, rrType, value, purpose, status string) {
 		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
@@ -109,7 +113,9 @@ func wildcardSetup() *api.Setup {
 // code.
 func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
-	r.Status, r.Fix, r.Answer = "wrong", "other", `TXT "v=DKIM1; p="`
+	r.Status = "wrong"
+	r.Fix = "other"
+	r.Answer = `TXT "v=DKIM1; p="`
 	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
 	return s
 }
@@ -118,7 +124,12 @@ func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 func withFound(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
 		r := &s.Domain.Records[i]
-		r.Status, r.Fix, r.Advice, r.AdviceData, r.Answer, r.Since = "found", "", "", nil, "", timeAgo(3*time.Minute)
+		r.Status = "found"
+		r.Fix = ""
+		r.Advice = ""
+		r.AdviceData = nil
+		r.Answer = ""
+		r.Since = timeAgo(3 * time.Minute)
 	}
 	s.Domain.State, s.CanSend = "verified", true
 	return s
@@ -126,11 +137,13 @@ func withFound(s *api.Setup, records ...int) *api.Setup {
 
 // setAdvice sets the advice of r as the API would.
 func setAdvice(r *api.Record, m i18n.Message) {
-	r.Advice, r.AdviceData = m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
+	r.Advice = m.Text
+	r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 }
 
 func addNote(d *api.Domain, m i18n.Message) {
-	d.Notes, d.NotesData = append(d.Notes, m.Text), append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
+	d.Notes = append(d.Notes, m.Text)
+	d.NotesData = append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
 }
 
 // withMisconfigured marks record i as misconfigured.
@@ -181,11 +194,15 @@ func pageStates() map[string]struct {
 		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
 		"cnames":                               {cnameSetup(), ""},
 		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State, s.Domain.Records, s.Modes = "pending", s.Domain.Records[3:], []string{"cname"}
+			s.Domain.State = "pending"
+			s.Domain.Records = s.Domain.Records[3:]
+			s.Modes = []string{"cname"}
 		}), ""},
 		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
 		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			s.Domain.State = "pending"
+			s.CanSend = false
+			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status = "missing"
 			}
@@ -206,19 +223,26 @@ func pageStates() map[string]struct {
 			}
 		}), ""},
 		"not-checked-yet": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Domain.DNSCheck, s.Provider, s.Preflight = nil, "", nil
+			s.Domain.DNSCheck = nil
+			s.Provider = ""
+			s.Preflight = nil
 			for i := range s.Domain.Records {
-				s.Domain.Records[i].Status, s.Domain.Records[i].Fix, s.Domain.Records[i].Advice = "unknown", "", ""
+				s.Domain.Records[i].Status = "unknown"
+				s.Domain.Records[i].Fix = ""
+				s.Domain.Records[i].Advice = ""
 			}
 		}), ""},
 		"known-panel": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Provider, s.NeedsTrailingDot = "Cloudflare", false
+			s.Provider = "Cloudflare"
+			s.NeedsTrailingDot = false
 			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
 		}), ""},
 		"no-delegation-there": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Provider, s.ProviderHints = "Hostinger", &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
+			s.Provider = "Hostinger"
+			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
 			m := i18n.NewMessage("panel-no-ns", "provider", "Hostinger")
-			s.Preflight.Notes, s.Preflight.NotesData = []string{m.Text}, []api.AdviceData{{Code: m.Code, Values: m.Values}}
+			s.Preflight.Notes = []string{m.Text}
+			s.Preflight.NotesData = []api.AdviceData{{Code: m.Code, Values: m.Values}}
 		}), ""},
 		"one-went-missing": {withChange(withFound(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
 		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
@@ -231,7 +255,9 @@ func pageStates() map[string]struct {
 			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, "name", "", advice), 1, "name", "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			s.Domain.State = "pending"
+			s.CanSend = false
+			s.Domain.Records = s.Domain.Records[:5]
 			key := s.Domain.Records[0].TXTValue
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
@@ -260,13 +286,17 @@ func pageStates() map[string]struct {
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
 		"another-company-answers-for-the-keys": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			s.Domain.State = "pending"
+			s.CanSend = false
+			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
-				if r.Status, r.Fix = "missing", "add"; r.Purpose == "dkim" {
+				r.Status, r.Fix = "missing", "add"
+				if r.Purpose == "dkim" {
 					selector, _, _ := strings.Cut(r.Host, ".")
 					withMisconfigured(s, i, "other", "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
-					r.Zone, r.Host = "_domainkey.send.initech.example", selector
+					r.Zone = "_domainkey.send.initech.example"
+					r.Host = selector
 				}
 			}
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
@@ -275,23 +305,32 @@ func pageStates() map[string]struct {
 		"checked-once-more": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
 		"next-key": {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
-			s.Domain.Records[0].HasTXTKey, s.Domain.NeedsRecord = true, &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
-			s.Domain.Records[1].Status, s.Domain.Records[1].Fix, s.Domain.Records[2].TXTValue = "missing", "add", ""
+			s.Domain.Records[0].HasTXTKey = true
+			s.Domain.NeedsRecord = &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
+			s.Domain.Records[1].Status = "missing"
+			s.Domain.Records[1].Fix = "add"
+			s.Domain.Records[2].TXTValue = ""
 		}), ""},
 		"key-to-delete": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
-			s.Domain.UsesTXTKeys, r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, true, "other"
+			s.Domain.UsesTXTKeys = true
+			r.HasTXTKey = true
+			r.SafeToRemove = true
+			r.Fix = "other"
 			setAdvice(r, i18n.NewMessage("key-old"))
 		}), ""},
 		"pasted-before-authd": {withChange(withFound(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
-				s.Domain.Records[i].Status, s.Domain.Records[i].Fix = "missing", "add"
+				s.Domain.Records[i].Status = "missing"
+				s.Domain.Records[i].Fix = "add"
 			}
 		}), ""},
 		"pasted-before-authd-and-old": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
-			r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, "type"
+			r.HasTXTKey = true
+			r.SafeToRemove = true
+			r.Fix = "type"
 			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
 		}), ""},
 		"done-with-a-hint": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
@@ -315,9 +354,12 @@ func pageStates() map[string]struct {
 		"done-cnames":           {withFound(cnameSetup(), 0, 1, 2, 3, 4), ""},
 		"done-and-reports-come": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
 		"international": {withChange(delegatedSetup(), func(s *api.Setup) {
-			s.Zone, s.SendsAs, s.Domain.Domain = "xn--bcher-kva.example", "xn--bcher-kva.example", "xn--caf-dma.xn--bcher-kva.example"
+			s.Zone = "xn--bcher-kva.example"
+			s.SendsAs = "xn--bcher-kva.example"
+			s.Domain.Domain = "xn--caf-dma.xn--bcher-kva.example"
 			for i := range s.Domain.Records {
-				s.Domain.Records[i].Name, s.Domain.Records[i].Host = s.Domain.Domain, "xn--caf-dma"
+				s.Domain.Records[i].Name = s.Domain.Domain
+				s.Domain.Records[i].Host = "xn--caf-dma"
 			}
 		}), ""},
 	}
@@ -342,7 +384,8 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 		shown                 bool
 	}{{"de", "de", true}, {"de", "ja", false}, {"de", "en", false}, {"en", "de", false}, {"pt-BR", "pt-BR", true}, {"", "en", false}} {
 		s := delegatedSetup()
-		s.Appearance.Tagline, s.Appearance.TaglineLanguage = text, c.taglineLanguage
+		s.Appearance.Tagline = text
+		s.Appearance.TaglineLanguage = c.taglineLanguage
 		for _, state := range []string{"pending", "degraded"} {
 			s.Domain.State = state
 			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
@@ -583,8 +626,13 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
 	s := withMisconfigured(delegatedSetup(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
-	s.Account, s.Provider, s.Zone, s.SendsAs, s.Domain.Domain = evil, evil, evil, evil, evil
-	s.Domain.Records[1].Name, s.Domain.Records[1].Value = evil, evil
+	s.Account = evil
+	s.Provider = evil
+	s.Zone = evil
+	s.SendsAs = evil
+	s.Domain.Domain = evil
+	s.Domain.Records[1].Name = evil
+	s.Domain.Records[1].Value = evil
 	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", Help: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}

@@ -63,7 +63,8 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 		Setup: s, Params: params, LinkSecret: linkSecret, Now: now, lang: l, Mode: s.Domain.Mode,
 		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.SendsAs), Zone: unicodeName(s.Zone),
 	}
-	if v.ProviderName = s.Provider; v.ProviderName == "" {
+	v.ProviderName = s.Provider
+	if v.ProviderName == "" {
 		v.ProviderName = l.Text("provider")
 	}
 	if v.Mode == modeCNAME && (params.UseTXTKeys || s.Domain.UsesTXTKeys || hasOnlyBrokenTXTKey(s.Domain.Records)) {

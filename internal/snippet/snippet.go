@@ -79,7 +79,8 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		rec.found = rec.propagating || status == "found" && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
-			if rec.text = r.UnquotedValue(); r.Purpose == "dkim" {
+			rec.text = r.UnquotedValue()
+			if r.Purpose == "dkim" {
 				rec.text = r.TXTValue
 			}
 		case "MX":
@@ -96,7 +97,8 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 		}
 		rec.host, rec.wildcard = r.Host, r.IsWildcard()
 		if !rec.found {
-			if rec.otherZone = otherZoneAdvice(&r); rec.otherZone != nil {
+			rec.otherZone = otherZoneAdvice(&r)
+			if rec.otherZone != nil {
 				rec.otherZone.Values["type"], rec.otherZone.Values["value"] = rec.rrType, rec.value()
 			} else if slices.Contains([]string{"name", "value", "type", "other"}, r.Fix) && r.AdviceData != nil {
 				rec.correction = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}

@@ -102,7 +102,8 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	}
 	s = delegatedSetup()
 	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
-	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: advice.Code, Values: advice.Values}
+	s.Domain.Records[0].Fix = "value"
+	s.Domain.Records[0].AdviceData = &api.AdviceData{Code: advice.Code, Values: advice.Values}
 	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
 		t.Errorf("instructions do not contain the advice for the incorrect record exactly once:\n%s", got)
 	}
@@ -111,7 +112,8 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	if got := renderText(t, s); !strings.Contains(got, "ns1.p-dns.test.\n") {
 		t.Errorf("instructions lack the trailing dot that the provider needs:\n%s", got)
 	}
-	s.Provider, s.ProviderHints = "OVHcloud", &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
+	s.Provider = "OVHcloud"
+	s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
 	if got := renderText(t, s); !strings.Contains(got, "How to add records at OVHcloud: https://ovh.example/dns\n") {
 		t.Errorf("instructions lack the provider's help link:\n%s", got)
 	}
@@ -134,7 +136,8 @@ func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value
 	if diags.HasErrors() {
 		t.Fatalf("parse Terraform: %s in:\n%s", diags, text)
 	}
-	zones, labels := cty.EmptyObjectVal, map[string]bool{}
+	zones := cty.EmptyObjectVal
+	labels := map[string]bool{}
 	for _, b := range file.Body.(*hclsyntax.Body).Blocks {
 		if labels[strings.Join(b.Labels, ".")] {
 			t.Errorf("duplicate block %s", b.Labels)
@@ -210,7 +213,9 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	const attack = "Acme\r\nevil.example. 60 IN A 192.0.2.66\u2028\u0085resource \"x\" \"y\" {}\n${file(\"/etc/passwd\")}"
 	benign := delegatedSetup()
 	s := delegatedSetup()
-	s.Appearance.Name, s.Appearance.Help, s.Provider = attack, attack, attack
+	s.Appearance.Name = attack
+	s.Appearance.Help = attack
+	s.Provider = attack
 	for _, format := range api.SnippetFormats {
 		want, err := snippet.Render(benign, format, snippet.Options{SetupURL: "https://x"})
 		if err != nil {
@@ -226,7 +231,8 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	}
 	for _, bad := range []string{"", "a b.example", "a\nb.example", `a".example`, "a;b.example", "${x}.example", `a\046b.example`, "ä.example"} {
 		name, value := delegatedSetup(), delegatedSetup()
-		name.Domain.Records[1].Name, value.Domain.Records[1].Value = bad, bad
+		name.Domain.Records[1].Name = bad
+		value.Domain.Records[1].Value = bad
 		pasted := cnameSetup()
 		pasted.Domain.Records[0].TXTValue = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
@@ -261,7 +267,8 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, "verified" }, ""},
 	} {
 		s := delegatedSetup()
-		s.Domain.Mode, s.Domain.State = "delegated", "pending"
+		s.Domain.Mode = "delegated"
+		s.Domain.State = "pending"
 		c.change(&s)
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(s, format, snippet.Options{})
@@ -282,9 +289,13 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	s := cnameSetup()
 	r := &s.Domain.Records[1]
 	m := i18n.NewMessage("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
-	r.Zone, r.Host, r.Advice, r.AdviceData = m.Values["zone"], m.Values["name"], m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
+	r.Zone = m.Values["zone"]
+	r.Host = m.Values["name"]
+	r.Advice = m.Text
+	r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	policy := i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
-	s.Domain.Notes, s.Domain.NotesData = []string{policy.Text}, []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
+	s.Domain.Notes = []string{policy.Text}
+	s.Domain.NotesData = []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
 	for _, format := range api.SnippetFormats {
 		got, err := snippet.Render(s, format, snippet.Options{})
 		if err != nil {

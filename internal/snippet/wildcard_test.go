@@ -32,7 +32,9 @@ func markTaken(s *api.Setup, r *api.Record) { markWrong("other", "wildcard-taken
 func markWrong(fix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
 		m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
-		r.Status, r.Fix, r.Advice = "wrong", fix, m.Text
+		r.Status = "wrong"
+		r.Fix = fix
+		r.Advice = m.Text
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
 }

@@ -182,7 +182,8 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProvider(t)
-			p.tokenClaims, p.userInfo = tt.tokenClaims, tt.userInfo
+			p.tokenClaims = tt.tokenClaims
+			p.userInfo = tt.userInfo
 			if other, ok := tt.userInfo["sub"].(string); ok {
 				p.subject = other
 			}

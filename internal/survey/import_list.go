@@ -64,7 +64,8 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
 	for i := range r.Customers {
 		c := &r.Customers[i]
-		if c.ExclusionReason = c.exclusionReason(files); c.ExclusionReason != "" {
+		c.ExclusionReason = c.exclusionReason(files)
+		if c.ExclusionReason != "" {
 			continue
 		}
 		var targets string

@@ -107,7 +107,8 @@ var ErrResolverUnavailable = errors.New("query resolver for the root zone")
 // Run looks up the DKIM records of all customers in list. It returns an error if none of them has a
 // key, which suggests wrong selectors or an unsuitable resolver.
 func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, error) {
-	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, queryTimeout
+	c.prober.Resolvers = c.Resolvers
+	c.prober.Timeout = queryTimeout
 	prober, err := dnsprobe.New(c.prober)
 	if err != nil {
 		return nil, err
@@ -134,7 +135,8 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 			})
 			mu.Lock()
 			defer mu.Unlock()
-			if done++; c.Progress != nil {
+			done++
+			if c.Progress != nil {
 				c.Progress(done)
 			}
 			return ctx.Err()
@@ -161,7 +163,9 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 			view, err = lookup(zone.Question{Name: name, Type: zone.TypeTXT})
 		}
 		if err != nil {
-			c.Selector, c.Kind, c.Reason = selector, KindUnknown, err.Error()
+			c.Selector = selector
+			c.Kind = KindUnknown
+			c.Reason = err.Error()
 			return c
 		}
 		target := ""
@@ -176,7 +180,10 @@ func surveyCustomer(entry importfile.Customer, lookup func(zone.Question) (dnspr
 			c.Reason = cmp.Or(c.Reason, err.Error())
 			continue
 		}
-		c.Selector, c.PointsTo, c.Kind, c.Reason = selector, target, KindPasted, ""
+		c.Selector = selector
+		c.PointsTo = target
+		c.Kind = KindPasted
+		c.Reason = ""
 		if target != "" {
 			c.Kind = KindCNAME
 		}
@@ -199,7 +206,9 @@ func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 	payload := strings.Join(view.Records[0].Strings, "")
 	key, err := keys.ParseRecord(payload)
 	if _, short := errors.AsType[keys.ShortKeyError](err); short {
-		c.WeakKey, c.UnusableKey, c.key = true, true, payload
+		c.WeakKey = true
+		c.UnusableKey = true
+		c.key = payload
 		return nil
 	}
 	if err != nil {
@@ -211,7 +220,8 @@ func (c *Customer) parseKey(view dnsprobe.ServerView) error {
 
 // computeTotals sets the report's counters and each customer's SharedWith.
 func (r *Report) computeTotals() {
-	zones, sharing := map[string]int{}, map[string]int{}
+	zones := map[string]int{}
+	sharing := map[string]int{}
 	for _, c := range r.Customers {
 		sharing[c.key]++
 	}

@@ -41,7 +41,8 @@ func TestNonPublicAddressesAreRejected(t *testing.T) {
 }
 
 func TestCheckURL(t *testing.T) {
-	publicOnly, withLoopback := New(nil, time.Now), New(loopback, time.Now)
+	publicOnly := New(nil, time.Now)
+	withLoopback := New(loopback, time.Now)
 	for text, want := range map[string]string{
 		"https://hooks.example/authd?key=1": "",
 		"https://hooks.example:443/":        "",
@@ -99,7 +100,8 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 // does not exist.
 func TestNameResolvingToLoopbackIsRejected(t *testing.T) {
 	s := New(nil, time.Now)
-	private, nonexistent := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
+	private := s.Post(t.Context(), Message{URL: "https://localhost/"})
+	nonexistent := s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
 	if private.Status != 0 || private.Failure != errNotPublic.Error() || nonexistent.Failure != private.Failure {
 		t.Errorf("Post() = %+v for localhost and %+v for a nonexistent name, want errNotPublic for both", private, nonexistent)
 	}

@@ -61,7 +61,8 @@ func TestFormSizeIsLimited(t *testing.T) {
 			body := &countingReader{Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(infiniteReader{}, 40<<20))}
 			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
 			r.Header.Set("Content-Type", contentType)
-			if h.ServeHTTP(httptest.NewRecorder(), r); body.read > webui.MaxBodyBytes+8<<10 {
+			h.ServeHTTP(httptest.NewRecorder(), r)
+			if body.read > webui.MaxBodyBytes+8<<10 {
 				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most", target, contentType, body.read)
 			}
 			if r.MultipartForm != nil {

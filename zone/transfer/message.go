@@ -59,7 +59,8 @@ func screenRequest(wire []byte) (nameSize, lastSize int, ok bool) {
 		return 0, 0, false
 	}
 	field := func(off int) int { return int(binary.BigEndian.Uint16(wire[off:])) }
-	questions, records := field(4), field(6)+field(8)+field(10)
+	questions := field(4)
+	records := field(6) + field(8) + field(10)
 	_, off, err := dns.UnpackDomainName(wire, headerSize)
 	if err != nil || questions != 1 || records > maxRequestRecords {
 		return 0, 0, false

@@ -220,7 +220,8 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 
 func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 	c := newSmallSource(t)
-	removed, added := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "old"), mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "new")
+	removed := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "old")
+	added := mustRRset(t, "k2.abc."+apex, zone.TypeTXT, "new")
 	c.changes[5] = Changes{SOA: testSOA(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.sets[2]}}
 	address, _, _ := startServer(t, c)
 	for _, test := range []struct {
@@ -627,7 +628,8 @@ func BenchmarkAXFR(b *testing.B) {
 		b.Fatal(err)
 	}
 	s.throttle.interval = 0
-	wire, size := signAndPack(b, signedRequest(dns.TypeAXFR), secret), 0
+	wire := signAndPack(b, signedRequest(dns.TypeAXFR), secret)
+	size := 0
 	for b.Loop() {
 		_, transfer := s.Reply(nil, wire, netip.Addr{}, true)
 		size = 0

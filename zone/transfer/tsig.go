@@ -108,7 +108,8 @@ func (s *tsigSigner) reject(r *request, code uint16) ([]byte, error) {
 	case dns.RcodeBadKey, dns.RcodeBadSig:
 		return m.Pack() // These are unsigned, and TsigGenerate would clear their time.
 	case dns.RcodeBadTime:
-		t.OtherData, t.OtherLen = fmt.Sprintf("%012x", time.Now().Unix()), 6
+		t.OtherData = fmt.Sprintf("%012x", time.Now().Unix())
+		t.OtherLen = 6
 	}
 	return s.pack(m)
 }

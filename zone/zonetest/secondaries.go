@@ -50,7 +50,9 @@ func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 
 // configure writes the server's configuration, including the operator's config.
 func (s *Secondary) configure(config string) {
-	l, dir, address := s.lab, s.dir, s.Address
+	l := s.lab
+	dir := s.dir
+	address := s.Address
 	l.Helper()
 	relDir := filepath.Base(dir)
 	file := filepath.Join(relDir, "server.conf")

@@ -41,7 +41,9 @@ type Accounts struct {
 // Fork returns a copy of a that may be modified while a is being read.
 func (a *Accounts) Fork(o *cow.Owner) Accounts {
 	n := *a
-	n.tenants, n.tokens, n.byHash = a.tenants.Fork(o), a.tokens.Fork(o), a.byHash.Fork(o)
+	n.tenants = a.tenants.Fork(o)
+	n.tokens = a.tokens.Fork(o)
+	n.byHash = a.byHash.Fork(o)
 	return n
 }
 
@@ -73,7 +75,10 @@ func (a *Accounts) SnapshotHeader() SnapshotHeader {
 // LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
 // before [Accounts.LoadTenant].
 func (a *Accounts) LoadHeader(h SnapshotHeader) bool {
-	a.lastTenantNumber, a.webhooks, a.appearance, a.endedSessions = h.LastTenantNumber, h.Webhooks, h.Appearance, h.EndedSessions
+	a.lastTenantNumber = h.LastTenantNumber
+	a.webhooks = h.Webhooks
+	a.appearance = h.Appearance
+	a.endedSessions = h.EndedSessions
 	a.revoked = h.RevokedTokens
 	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions && len(h.RevokedTokens) <= MaxRevokedTokens
 }

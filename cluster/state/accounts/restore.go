@@ -42,10 +42,13 @@ func (a *Accounts) CarryOverWebhooks(live *Accounts, sameCluster bool, lastEvent
 	})
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.RestoreNoticePending = lastEvent, 0, true
+		h.After = lastEvent
+		h.FailingSince = 0
+		h.RestoreNoticePending = true
 		h.Revision++
 		if !sameCluster && h.DisabledReason == "" {
-			h.DisabledReason, h.DisabledAt = "it came with the backup of another cluster", now
+			h.DisabledReason = "it came with the backup of another cluster"
+			h.DisabledAt = now
 		}
 	}
 }

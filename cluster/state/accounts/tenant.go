@@ -170,7 +170,8 @@ func (a *Accounts) updateTenant(w apply.Writer, id, eventType string, update fun
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
 	}
 	next := *old
-	if update(&next); next == *old {
+	update(&next)
+	if next == *old {
 		return false, nil
 	}
 	a.storeTenant(&next)
@@ -344,7 +345,9 @@ func (t *Tenant) checksum() apply.Checksum {
 // ETag returns the ETag of t, which ignores the usage counters.
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
-	writable.DomainCount, writable.ExcessBytes, writable.VerifiedDomainBits = 0, 0, [numVerifiedDomainBits / 64]uint64{}
+	writable.DomainCount = 0
+	writable.ExcessBytes = 0
+	writable.VerifiedDomainBits = [numVerifiedDomainBits / 64]uint64{}
 	return apply.NewETag(writable.checksum())
 }
 

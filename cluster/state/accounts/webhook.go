@@ -194,7 +194,8 @@ func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (c
 		return false, nil
 	}
 	h := a.mutableWebhook(i)
-	h.Generation, h.RotatedAt = h.Generation+1, w.Time()
+	h.Generation = h.Generation + 1
+	h.RotatedAt = w.Time()
 	emitWebhookEvent(w, "webhook.secret_rotated", h)
 	return true, nil
 }
@@ -222,11 +223,14 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 		h.After = *c.After
 	}
 	if c.DisableReason != "" {
-		h.DisabledReason, h.DisabledAt = c.DisableReason, w.Time()
+		h.DisabledReason = c.DisableReason
+		h.DisabledAt = w.Time()
 		emitWebhookEvent(w, "webhook.disabled", h)
 		return true, nil
 	}
-	h.DisabledReason, h.DisabledAt, h.FailingSince = "", 0, 0
+	h.DisabledReason = ""
+	h.DisabledAt = 0
+	h.FailingSince = 0
 	emitWebhookEvent(w, "webhook.resumed", h)
 	return true, nil
 }
@@ -247,7 +251,9 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 			changed = true
 		}
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.RestoreNoticePending = cursor.After, cursor.FailingSince, h.RestoreNoticePending && !cursor.RestoreAnnounced
+		h.After = cursor.After
+		h.FailingSince = cursor.FailingSince
+		h.RestoreNoticePending = h.RestoreNoticePending && !cursor.RestoreAnnounced
 	}
 	return changed, nil
 }

@@ -32,7 +32,9 @@ func merge(current, base, desired reflect.Value) {
 // mergeList applies the difference between base and desired to a copy of current. It must not
 // modify current, which belongs to an immutable state.
 func mergeList(current, base, desired reflect.Value) reflect.Value {
-	inCurrent, inBase, inDesired := valueSet(current), valueSet(base), valueSet(desired)
+	inCurrent := valueSet(current)
+	inBase := valueSet(base)
+	inDesired := valueSet(desired)
 	list := reflect.MakeSlice(current.Type(), 0, current.Len()+desired.Len())
 	for i := range current.Len() {
 		if v := current.Index(i); !inBase[valueKey(v)] || inDesired[valueKey(v)] {

@@ -85,7 +85,8 @@ func parseAndVerifyEvent(canonical string, buf []byte) (*Event, []byte, error) {
 	if err != nil {
 		return nil, buf, err
 	}
-	if buf = e.appendCanonical(buf[:0]); string(buf) != canonical || !json.Valid(e.Data) {
+	buf = e.appendCanonical(buf[:0])
+	if string(buf) != canonical || !json.Valid(e.Data) {
 		return nil, buf, errMalformedEvent
 	}
 	return e, buf, nil
@@ -113,7 +114,8 @@ func parseEvent(canonical string) (*Event, error) {
 			seconds, err = strconv.ParseInt(at, 10, 64)
 		}
 	}
-	e.Time, e.Data = time.Unix(seconds, 0).UTC(), json.RawMessage(data)
+	e.Time = time.Unix(seconds, 0).UTC()
+	e.Data = json.RawMessage(data)
 	if err != nil || rest != "" {
 		return nil, errMalformedEvent
 	}
@@ -145,7 +147,8 @@ func storedField(stored string, field int) string {
 		for ; rest[at] != ':'; at++ {
 			size = 10*size + int(rest[at]-'0')
 		}
-		if at++; field == 0 {
+		at++
+		if field == 0 {
 			return rest[at : at+size]
 		}
 		rest = rest[at+size+1:]

@@ -201,7 +201,9 @@ func Load(chain Chain, events []string) (l Log, err error) {
 	if uint64(len(events)) > min(chain.Seq, MaxEvents) {
 		return l, fmt.Errorf("load audit log: too many events: %w", apply.ErrCorrupt)
 	}
-	l.head, l.base, l.seq = chain.Base, chain.Base, chain.Seq-uint64(len(events))
+	l.head = chain.Base
+	l.base = chain.Base
+	l.seq = chain.Seq - uint64(len(events))
 	buf := make([]byte, 0, 1024)
 	for _, canonical := range events {
 		var e *Event

@@ -62,7 +62,8 @@ func TestHashChainDetectsAnyAlteredByte(t *testing.T) {
 			if encoded, err := json.Marshal(other); err != nil || !bytes.Equal(encoded, altered) {
 				continue // authd would not have written this line
 			}
-			if tried++; other.ChainHash(prev).String() == other.Hash {
+			tried++
+			if other.ChainHash(prev).String() == other.Hash {
 				t.Fatalf("altering byte %d of %s did not change the hash", i, line)
 			}
 		}

@@ -30,7 +30,8 @@ func TestArrayForksMatchMapModel(t *testing.T) {
 		for _, v := range versions {
 			var indexes []uint32
 			v.array.Scan(func(index uint32, value int) bool {
-				if indexes = append(indexes, index); value != v.want[index] || value != v.array.Get(index) {
+				indexes = append(indexes, index)
+				if value != v.want[index] || value != v.array.Get(index) {
 					t.Fatalf("index %d: Scan yielded %d and Get returned %d, want %d", index, value, v.array.Get(index), v.want[index])
 				}
 				return true

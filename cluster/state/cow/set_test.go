@@ -25,7 +25,8 @@ func TestSetHandlesHighHalfCollisions(t *testing.T) {
 	var last [16]byte
 	n := 0
 	s.Scan(func(v [16]byte) bool {
-		if n++; bytes.Compare(v[:], last[:]) < 0 {
+		n++
+		if bytes.Compare(v[:], last[:]) < 0 {
 			t.Errorf("Scan yielded %x after %x, want ascending order", v, last)
 		}
 		last = v

@@ -96,8 +96,10 @@ func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
 	root, right := t.set(t.root, pair[K, V]{value, key})
 	if right != nil {
 		parent := newInner[K, V](t.owner)
-		parent.lowerBound, parent.count = root.lowerBound, 2
-		parent.children[0], parent.children[1] = root, right
+		parent.lowerBound = root.lowerBound
+		parent.count = 2
+		parent.children[0] = root
+		parent.children[1] = right
 		root = parent
 	}
 	t.root = root
@@ -108,7 +110,8 @@ func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
 func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 	var level []*node[K, V]
 	for key, value := range entries {
-		if t.count++; t.count%leafSize == 1 {
+		t.count++
+		if t.count%leafSize == 1 {
 			leaf := newLeaf[K, V](t.owner)
 			leaf.lowerBound = key
 			level = append(level, leaf)
@@ -121,7 +124,8 @@ func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 		var parents []*node[K, V]
 		for children := range slices.Chunk(level, innerSize) {
 			n := newInner[K, V](t.owner)
-			n.lowerBound, n.count = children[0].lowerBound, copy(n.children[:], children)
+			n.lowerBound = children[0].lowerBound
+			n.count = copy(n.children[:], children)
 			parents = append(parents, n)
 		}
 		level = parents

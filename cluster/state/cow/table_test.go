@@ -26,7 +26,8 @@ func (v *tableVersion) check(t *rapid.T) {
 	}
 	var all, prefix []string
 	v.table.Scan(func(k string, x int) bool {
-		if all = append(all, k); x != v.want[k] {
+		all = append(all, k)
+		if x != v.want[k] {
 			t.Fatalf("Scan yielded %q = %d, want %d", k, x, v.want[k])
 		}
 		return true
@@ -106,7 +107,8 @@ func TestTableForksMatchMapModel(t *testing.T) {
 			base := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
 			v := &tableVersion{base.table.Fork(new(Owner)), maps.Clone(base.want)}
 			versions = append(versions, v)
-			at, step := rapid.IntRange(0, keys).Draw(t, "at"), rapid.IntRange(0, 7).Draw(t, "step")
+			at := rapid.IntRange(0, keys).Draw(t, "at")
+			step := rapid.IntRange(0, 7).Draw(t, "step")
 			remove := rapid.IntRange(0, 3).Draw(t, "remove")
 			for i := range rapid.SampledFrom([]int{3, 40, 2_000}).Draw(t, "changes") {
 				at = (at*31 + 7 + i) % keys // scattered, unless step makes it sequential
@@ -151,7 +153,9 @@ func countNodes[K ~string | ~uint64, V any](n *node[K, V]) (leaves, inner, heigh
 	}
 	for _, child := range n.children[:n.count] {
 		l, i, h := countNodes(child)
-		leaves, inner, height = leaves+l, inner+i, h+1
+		leaves = leaves + l
+		inner = inner + i
+		height = h + 1
 	}
 	return leaves, inner + 1, height
 }

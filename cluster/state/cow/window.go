@@ -45,7 +45,8 @@ func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 		c = &chunk[V, M]{w.owner, c.entries, c.marks}
 	}
 	w.last = c
-	c.entries[seq%chunkSize], c.marks[seq%chunkSize] = entry, mark
+	c.entries[seq%chunkSize] = entry
+	c.marks[seq%chunkSize] = mark
 	w.count++
 	if seq%chunkSize == chunkSize-1 {
 		w.fullChunks.Set(seq/chunkSize, c)
@@ -57,7 +58,8 @@ func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 // with its last entry.
 func (w *Window[V, M]) PopMin() V {
 	oldest, _ := w.Get(w.first)
-	if w.count--; w.count == 0 {
+	w.count--
+	if w.count == 0 {
 		w.last = nil
 	}
 	if w.first%chunkSize == chunkSize-1 {

@@ -60,11 +60,14 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 func (n *Nodes) CarryOver(live *Nodes, sameCluster bool) {
 	// The nodes trust the live cluster's CA, not the backup's.
 	if len(live.authority.Certificate) > 0 {
-		n.authority, n.invitations = live.authority, live.invitations
+		n.authority = live.authority
+		n.invitations = live.invitations
 	}
 	// The backup does not know which current nodes are marked down or are nonvoters, or which IDs
 	// have been used since.
-	n.down, n.nonvoters, n.highestNumber = live.down, live.nonvoters, max(n.highestNumber, live.highestNumber)
+	n.down = live.down
+	n.nonvoters = live.nonvoters
+	n.highestNumber = max(n.highestNumber, live.highestNumber)
 	n.keyAccessHeads = live.keyAccessHeads // the logs are on the current nodes' disks
 	// Keeping the root secret keeps current setup links and sessions valid. The other secrets come
 	// from the backup, like the DNS records that depend on them.

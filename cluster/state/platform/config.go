@@ -69,7 +69,9 @@ type Writer interface {
 // Fork returns a copy of cfg that may be modified while cfg is being read.
 func (cfg *Config) Fork(o *cow.Owner) Config {
 	n := *cfg
-	n.zones, n.servers, n.pools = cfg.zones.Fork(o), cfg.servers.Fork(o), cfg.pools.Fork(o)
+	n.zones = cfg.zones.Fork(o)
+	n.servers = cfg.servers.Fork(o)
+	n.pools = cfg.pools.Fork(o)
 	return n
 }
 

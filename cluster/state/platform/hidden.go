@@ -78,7 +78,8 @@ func (cfg *Config) hasDelegatedDomains() bool {
 // extra addresses, those of secondaries, are added to the per-domain server names that customers
 // have copied.
 func (cfg *Config) publishedServers() (list []zone.NameServer, extra []netip.Addr) {
-	public, servers := cfg.PublicSecondaries(), cfg.sortedServers()
+	public := cfg.PublicSecondaries()
+	servers := cfg.sortedServers()
 	for serverIndex, s := range servers {
 		published := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
 		if cfg.NodesHidden() {

@@ -90,7 +90,8 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	if cfg.zones.Len() == 0 {
 		return false, apply.Conflict("pool", "there is no platform zone yet: add one first")
 	}
-	if spec.Tenants, r = checkTenants(w, spec.Tenants); r != nil {
+	spec.Tenants, r = checkTenants(w, spec.Tenants)
+	if r != nil {
 		return false, r
 	}
 	spec.Policy.PreviousCacheTTL = keys.SupersededTTL{} // derived from earlier changes, so the client's value is ignored
@@ -100,7 +101,10 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 			return false, nil
 		}
 		next.Policy = spec.Policy.Supersede(old.Policy, w.Time())
-		next.Number, next.Serial, next.domains, next.slots = old.Number, old.Serial, old.domains, old.slots
+		next.Number = old.Number
+		next.Serial = old.Serial
+		next.domains = old.domains
+		next.slots = old.slots
 	} else if cfg.pools.Len() >= MaxPools {
 		return false, apply.Invalid("pool", "%d pools already: at most %d", cfg.pools.Len(), MaxPools)
 	}
@@ -126,7 +130,11 @@ func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 		return apply.Invalid("pool", "%v", err)
 	}
 	plan := p.plan()
-	plan.StorageVersion, plan.Number, plan.ID, plan.Serial, plan.IncludeBase = version, p.Number, p.ID, p.Serial, include
+	plan.StorageVersion = version
+	plan.Number = p.Number
+	plan.ID = p.ID
+	plan.Serial = p.Serial
+	plan.IncludeBase = include
 	if p.answers, err = zone.RenderPool(plan); err != nil {
 		return apply.Invalid("spf", "%v", err)
 	}
@@ -167,10 +175,12 @@ func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field stri
 	var oldIncludes, newIncludes []zone.RRset
 	var oldHosts, newHosts []zone.Name
 	if old != nil {
-		oldIncludes, oldHosts = old.answers.Includes(), parseReportHosts(old.DMARC)
+		oldIncludes = old.answers.Includes()
+		oldHosts = parseReportHosts(old.DMARC)
 	}
 	if next != nil {
-		newIncludes, newHosts = next.answers.Includes(), parseReportHosts(next.DMARC)
+		newIncludes = next.answers.Includes()
+		newHosts = parseReportHosts(next.DMARC)
 	}
 	if slices.EqualFunc(oldIncludes, newIncludes, apply.EqualRRsets) && slices.Equal(oldHosts, newHosts) {
 		return nil

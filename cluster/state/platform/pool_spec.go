@@ -71,7 +71,8 @@ func (s *PoolSpec) AllowsTenant(tenant string) bool {
 // normalize validates s and returns it in canonical form. cnameMode reports whether the pool has
 // domains in CNAME mode.
 func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
-	if s.SPF, r = checkSPF(s.SPF, s.SPFIncludes); r != nil {
+	s.SPF, r = checkSPF(s.SPF, s.SPFIncludes)
+	if r != nil {
 		return s, r
 	}
 	s.SPFIncludes = zone.CountSPFLookups(s.SPF) > 0
@@ -81,7 +82,8 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 	if s.SPFAll != "~all" && s.SPFAll != "-all" {
 		return s, apply.Invalid("spf_all", "%s: want ~all or -all", apply.Quote(s.SPFAll))
 	}
-	if s.MX, r = checkMX(s.MX); r != nil {
+	s.MX, r = checkMX(s.MX)
+	if r != nil {
 		return s, r
 	}
 	if s.ReplyHost != "" {
@@ -89,7 +91,8 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 			return s, r
 		}
 	}
-	if s.TrackingAddresses, r = apply.CheckAddresses("click.a", s.TrackingAddresses); r != nil {
+	s.TrackingAddresses, r = apply.CheckAddresses("click.a", s.TrackingAddresses)
+	if r != nil {
 		return s, r
 	}
 	if s.TrackingCNAME != "" {
@@ -100,7 +103,8 @@ func (s PoolSpec) normalize(cnameMode bool) (_ PoolSpec, r *apply.Rejection) {
 			return s, apply.Invalid("click.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
-	if s.CAA, r = checkCAAIssuers(s); r != nil {
+	s.CAA, r = checkCAAIssuers(s)
+	if r != nil {
 		return s, r
 	}
 	if s.CosigningDomain != "" {

@@ -80,7 +80,8 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 	f := newFixture(t)
 	s := defaultSpec()
-	s.SPF, s.SPFIncludes = []string{"include:Amazonses.com.", "ip4:192.0.2.1"}, true
+	s.SPF = []string{"include:Amazonses.com.", "ip4:192.0.2.1"}
+	s.SPFIncludes = true
 	withInclude := PutPool{ID: "ses", Spec: s}
 	s.SPF = s.SPF[1:]
 	f.MustApply(withInclude)
@@ -108,7 +109,9 @@ func TestPoolCAAValidation(t *testing.T) {
 		s.CAA = cas
 		f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", wantText)
 	}
-	s.CAA, s.TrackingAddresses, s.TrackingCNAME = []string{"ca.example"}, nil, name("edge.example")
+	s.CAA = []string{"ca.example"}
+	s.TrackingAddresses = nil
+	s.TrackingCNAME = name("edge.example")
 	f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
 

@@ -48,7 +48,8 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 	const policy = `_dmarc.reports.p-dns.test TXT "5v=DMARC1; p=none; rua=mailto:dmarc@reports.p-dns.test"`
 	first := ""
 	for _, host := range []string{"reports.p-dns.test", "others.p-dns.test", "reports.p-dns.test", ""} {
-		if settings.DMARCReportHost = ""; host != "" {
+		settings.DMARCReportHost = ""
+		if host != "" {
 			settings.DMARCReportHost = name(host)
 		}
 		f.MustApply(settings)

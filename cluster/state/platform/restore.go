@@ -11,7 +11,8 @@ import (
 // A secondary is dropped only if its name or addresses conflict with the backup. Their TSIG keys
 // are copied from liveNodes.
 func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
-	backupSecondaries, backupNodes := cfg.secondaries, *w.Secrets()
+	backupSecondaries := cfg.secondaries
+	backupNodes := *w.Secrets()
 	cfg.settings.HiddenNodes = live.settings.HiddenNodes
 	w.Secrets().RemoveSecretsWithPrefix(SecondarySecretName(""))
 	var list []Secondary
@@ -32,14 +33,17 @@ func (cfg *Config) CarryOverSecondaries(w Writer, live *Config, liveNodes *nodes
 		list = append(list, s)
 	}
 	if r := cfg.setSecondaries(w, list, "name"); r != nil {
-		cfg.secondaries, *w.Secrets() = backupSecondaries, backupNodes
+		cfg.secondaries = backupSecondaries
+		*w.Secrets() = backupNodes
 	}
 	for _, p := range cfg.zones.Values() {
 		if current, ok := live.ZoneByApex(p.Apex); ok {
 			// Resolvers have cached the parent's current records, not those from the time of the
 			// backup.
 			next := *p
-			next.HasDS, next.DSChangedAt, next.FullySignedSince = current.HasDS, current.DSChangedAt, current.FullySignedSince
+			next.HasDS = current.HasDS
+			next.DSChangedAt = current.DSChangedAt
+			next.FullySignedSince = current.FullySignedSince
 			cfg.zones.Set(next.Number, &next)
 		}
 	}

@@ -60,7 +60,11 @@ func (s *Secondary) PutCommand() PutSecondary {
 // move is pending.
 func (s *Secondary) AfterMove() (next Secondary, ok bool) {
 	next = *s
-	next.Addresses, next.NextAddresses, next.ListedAt, next.DeletingSince, next.PendingZones = s.NextAddresses, nil, 0, 0, nil
+	next.Addresses = s.NextAddresses
+	next.NextAddresses = nil
+	next.ListedAt = 0
+	next.DeletingSince = 0
+	next.PendingZones = nil
 	return next, len(s.NextAddresses) > 0
 }
 

@@ -51,13 +51,17 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 		if next.ListedAt != 0 && !slices.Equal(addresses, next.Addresses) {
 			next.NextAddresses = addresses
 		} else {
-			next.Addresses, next.NextAddresses, next.DeletingSince = addresses, nil, 0
+			next.Addresses = addresses
+			next.NextAddresses = nil
+			next.DeletingSince = 0
 		}
 	}
 	if s, ok := cfg.SigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
 		return false, apply.Conflict("signs", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
 	}
-	next.ServesDelegated, next.SignsZones, next.Notify = c.ServesDelegated, c.SignsZones, notify
+	next.ServesDelegated = c.ServesDelegated
+	next.SignsZones = c.SignsZones
+	next.Notify = notify
 	secrets, keyChanged := *w.Secrets(), false
 	if c.Secret != nil {
 		if keyChanged, r = secrets.StoreSecret(*c.Secret, true); r != nil {
@@ -205,7 +209,8 @@ func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r
 	if next.DeletingSince != 0 && len(next.NextAddresses) == 0 {
 		return false, nil
 	}
-	if next.NextAddresses = nil; next.DeletingSince == 0 {
+	next.NextAddresses = nil
+	if next.DeletingSince == 0 {
 		next.DeletingSince = w.Time()
 	}
 	return cfg.replaceSecondary(w, pos, next, "secondary.changed")
@@ -218,19 +223,24 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 	if !found {
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
-	next, eventType := cfg.secondaries[pos], "secondary.changed"
+	next := cfg.secondaries[pos]
+	eventType := "secondary.changed"
 	if c.MarkedDown != nil {
 		next.MarkedDown = *c.MarkedDown
 	}
 	if c.Listed != nil && *c.Listed != (next.ListedAt != 0) {
-		next.ListedAt, next.PendingZones = ifElse(*c.Listed, w.Time(), 0), c.PendingZones
+		next.ListedAt = ifElse(*c.Listed, w.Time(), 0)
+		next.PendingZones = c.PendingZones
 		if *c.Listed {
 			eventType = "secondary.listed"
 		}
 	}
 	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.NextAddresses) {
 		// A mismatch means that an operator has changed the addresses again since the check.
-		next.Addresses, next.NextAddresses, next.DeletingSince, next.PendingZones = next.NextAddresses, nil, 0, c.PendingZones
+		next.Addresses = next.NextAddresses
+		next.NextAddresses = nil
+		next.DeletingSince = 0
+		next.PendingZones = c.PendingZones
 	}
 	if c.LoadedZone != "" {
 		next.clearPendingZone(c.LoadedZone)

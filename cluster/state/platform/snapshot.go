@@ -27,7 +27,11 @@ func (cfg *Config) SnapshotHeader() SnapshotHeader {
 // LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
 // before the other Load methods.
 func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
-	cfg.settings, cfg.secondaries, cfg.catalogSerial, cfg.lastZoneNumber, cfg.lastPoolNumber = h.Settings, h.Secondaries, h.CatalogSerial, h.LastZoneNumber, h.LastPoolNumber
+	cfg.settings = h.Settings
+	cfg.secondaries = h.Secondaries
+	cfg.catalogSerial = h.CatalogSerial
+	cfg.lastZoneNumber = h.LastZoneNumber
+	cfg.lastPoolNumber = h.LastPoolNumber
 	return validSecondaries(h.Secondaries)
 }
 

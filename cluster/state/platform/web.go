@@ -64,7 +64,8 @@ func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	for _, address := range slices.Compact(addrs) {
 		// Two name servers can share an address.
-		if data := address.AsSlice(); address.Is4() {
+		data := address.AsSlice()
+		if address.Is4() {
 			a = append(a, data)
 		} else {
 			aaaa = append(aaaa, data)

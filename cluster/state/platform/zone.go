@@ -151,7 +151,8 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 			return false, nil
 		}
 		next := *p
-		next.Contact, next.Internal = c.Contact, c.Internal
+		next.Contact = c.Contact
+		next.Internal = c.Internal
 		if r := cfg.renderZone(w, &next, "contact"); r != nil {
 			return false, r
 		}

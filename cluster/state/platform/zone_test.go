@@ -11,7 +11,8 @@ import (
 
 func TestPutAndDropZone(t *testing.T) {
 	f := newFixture(t)
-	apex, contact := name("p-dns.test"), name("hostmaster.p-dns.test")
+	apex := name("p-dns.test")
+	contact := name("hostmaster.p-dns.test")
 	if f.MustApply(PutZone{Apex: apex, Contact: contact}) {
 		t.Error("repeating PutZone reported a change")
 	}

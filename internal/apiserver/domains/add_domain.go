@@ -71,7 +71,8 @@ func (h *API) addDomain(ctx context.Context, in *struct {
 // It sets in.Tenant to the caller's tenant if the field is empty.
 func checkNewDomainTenant(req *request.Request, in *api.NewDomain) error {
 	if callerTenant := req.Caller.Tenant; callerTenant != "" {
-		if in.Tenant = cmp.Or(in.Tenant, callerTenant); in.Tenant != callerTenant {
+		in.Tenant = cmp.Or(in.Tenant, callerTenant)
+		if in.Tenant != callerTenant {
 			return request.Forbidden("tenant", "this token adds domains for tenant %s only: leave tenant out", callerTenant)
 		}
 	}
@@ -105,7 +106,8 @@ const keyGenerationTimeout = 8 * time.Second
 
 // createDomain adds a domain with new or imported keys, creating its tenant if necessary.
 func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason string, domain newDomain, tenantName string) (state.ID, error) {
-	st, caller := request.FromContext(ctx).State, request.FromContext(ctx).Caller
+	st := request.FromContext(ctx).State
+	caller := request.FromContext(ctx).Caller
 	if caller.Tenant != "" {
 		if r := st.Accounts().CheckDomainQuota(domain.Tenant); r != nil {
 			// Check the quota first, to avoid generating keys for a domain that will be rejected.
@@ -257,7 +259,8 @@ func (h *API) respondWithLink(ctx context.Context, status int, id state.ID, err 
 	h.dnsChecker.discoverCustomerZone(ctx, st, d, &out.Body.Domain)
 	h.dnsChecker.FillLastCheck(ctx, d, &out.Body.Domain)
 	link, err := h.newSetupLink(ctx, st, d, st.Time()+state.DefaultSetupLinkTTL, "")
-	if out.Body.SetupURL = link.URL; link.URL == "" {
+	out.Body.SetupURL = link.URL
+	if link.URL == "" {
 		out.Body.Warning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings --address https://setup.example.com"
 	}
 	return out, err

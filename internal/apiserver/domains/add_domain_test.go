@@ -33,7 +33,8 @@ func TestAddDomainCreatesTenantAndLink(t *testing.T) {
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
-	if again = servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body)); again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
+	again = servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
+	if again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
 		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
 	}
 	if other := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {

@@ -109,7 +109,8 @@ type API struct {
 
 // New returns an API that uses the dependencies in c.
 func New(c Config) *API {
-	w, builder := c.Writer, &AddDomainBuilder{c.Keyring}
+	w := c.Writer
+	builder := &AddDomainBuilder{c.Keyring}
 	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
 	keyAPI := &keyHandler{Writer: w, replica: c.Replica, keyring: c.Keyring, usage: c.KeyUsage, leader: c.Leader, dnsChecker: checker, now: c.Now, confirmTimeout: c.ConfirmTimeout}
 	evaluator := &mailEvaluator{

@@ -82,7 +82,8 @@ func (s suspectDomains) attentionDomainsInGroup(st state.State, g state.DomainGr
 		}
 		scanned := 0
 		for d := range st.DomainsInGroup(g, from) {
-			if scanned++; g == state.GroupTXTKeys && scanned > maxScannedPasted || s.needsAttention(st, d) && !yield(d) {
+			scanned++
+			if g == state.GroupTXTKeys && scanned > maxScannedPasted || s.needsAttention(st, d) && !yield(d) {
 				return
 			}
 		}

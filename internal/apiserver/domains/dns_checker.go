@@ -181,11 +181,14 @@ func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) 
 	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
 	numFound := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
-		r, record := &report.Records[i], &out.Domain.Records[i]
+		r := &report.Records[i]
+		record := &out.Domain.Records[i]
 		if busy && r.Observed.Status == state.StatusUnknown {
 			continue // keep the previous status
 		}
-		record.Status, record.Answer, record.Fix = r.Status().String(), r.Answer, string(r.Fix)
+		record.Status = r.Status().String()
+		record.Answer = r.Answer
+		record.Fix = string(r.Fix)
 		setAdvice(record, r.Advice)
 		if r.Observed.Status == state.StatusFound {
 			record.Answer = ""
@@ -206,7 +209,8 @@ func setAdvice(r *api.Record, m i18n.Message) {
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
 	if m.Code == adviceAddInOtherZone {
-		r.Zone, r.Host = m.Values["zone"], m.Values["name"]
+		r.Zone = m.Values["zone"]
+		r.Host = m.Values["name"]
 	}
 }
 
@@ -214,7 +218,8 @@ func setAdvice(r *api.Record, m i18n.Message) {
 func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData) {
 	sentences, data = []string{}, []api.AdviceData{}
 	for _, n := range notes {
-		sentences, data = append(sentences, n.Text), append(data, api.AdviceData{Code: n.Code, Values: n.Values})
+		sentences = append(sentences, n.Text)
+		data = append(data, api.AdviceData{Code: n.Code, Values: n.Values})
 	}
 	return sentences, data
 }
@@ -262,7 +267,8 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 	out.Notes, out.NotesData = viewNotes(s.Notes)
 	for i := range s.Records {
 		checked, record := &s.Records[i], &out.Records[i]
-		record.Answer, record.Fix = checked.Answer, string(checked.Fix)
+		record.Answer = checked.Answer
+		record.Fix = string(checked.Fix)
 		setAdvice(record, checked.Advice)
 	}
 	if s.CheckedAt != 0 && len(s.Records) == 0 {

@@ -100,7 +100,8 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput, after strin
 			out.Next = request.CursorAfter(last)
 			break
 		}
-		if last, scanned = position, scanned+1; in.matches(req, d) {
+		last, scanned = position, scanned+1
+		if in.matches(req, d) {
 			out.Items = append(out.Items, ViewDomain(req.State, d))
 		}
 	}

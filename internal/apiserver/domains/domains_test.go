@@ -113,7 +113,8 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	h.SetVerification(true)
 	h.AddDomain("globex", "send.customer2.example", "delegated")
 	seen := map[string]bool{}
-	path, pages := "/v1/domains?limit=3&tenant=acme", 0
+	path := "/v1/domains?limit=3&tenant=acme"
+	pages := 0
 	for cursor := ""; ; pages++ {
 		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", path+"&cursor="+cursor, ""))
 		for _, d := range list.Items {
@@ -122,7 +123,8 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 			}
 			seen[d.ID] = true
 		}
-		if cursor = list.Next; cursor == "" {
+		cursor = list.Next
+		if cursor == "" {
 			break
 		}
 	}
@@ -158,10 +160,12 @@ func TestOtherListsArePaginated(t *testing.T) {
 		total, cursor := 0, ""
 		for {
 			page := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=1&cursor="+cursor, ""))
-			if total += len(page.Items); len(page.Items) > 1 {
+			total += len(page.Items)
+			if len(page.Items) > 1 {
 				t.Errorf("GET %s?limit=1 listed %d items, want at most 1", path, len(page.Items))
 			}
-			if cursor = page.Next; cursor == "" {
+			cursor = page.Next
+			if cursor == "" {
 				break
 			}
 		}
@@ -334,7 +338,8 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 // name servers.
 func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	h := newFixture(t)
-	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.other.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	other := h.AddDomain("globex", "send.other.example", "delegated")
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
 	for range 2 {

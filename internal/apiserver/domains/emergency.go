@@ -80,7 +80,9 @@ func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replace
 	out.RemainingTXTKeys = append([]string{}, pastedRecordNames(d, ring, out.Old)...)
 	_, out.SPFAligns = d.EffectiveHost(state.PurposeBounce)
 	out.WaitsFor = strings.Join(waits, "; ")
-	out.ReadyAt, out.ExpectedAt, out.ExposureEndsAt = ready.timeOrNil(), expected.timeOrNil(), exposed.timeOrNil()
+	out.ReadyAt = ready.timeOrNil()
+	out.ExpectedAt = expected.timeOrNil()
+	out.ExposureEndsAt = exposed.timeOrNil()
 	out.MailAtRisk = describeMailAtRisk(out, ring)
 	if mailRevoked {
 		out.MailAtRisk += ". Mail in transit that any of " + strings.Join(out.Revoked, " and ") + " signed before they were retired fails DKIM from now on"
@@ -103,7 +105,8 @@ func selectorsOf(d *state.Domain, ring keys.Ring, ids ...uint32) (selectors []st
 func (h *keyHandler) addSignersOnOldKeys(ctx context.Context, st state.State, d *state.Domain, out *api.EmergencyResult) {
 	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	ring, cacheTTL := d.Ring(), st.Policy(d).EffectiveCacheTTL(st.Time())
+	ring := d.Ring()
+	cacheTTL := st.Policy(d).EffectiveCacheTTL(st.Time())
 	for _, old := range out.Old {
 		k, ok := d.KeyBySelector(ring, old)
 		if !ok {

@@ -18,7 +18,8 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
-			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)["active"][0]
+			next := servertest.SelectorsByStage(d)["standby"][0]
 			h.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
 			r := h.EmergencyRotate(d.ID, body)
@@ -46,7 +47,8 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	first, second := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+	first := servertest.SelectorsByStage(d)["active"][0]
+	second := servertest.SelectorsByStage(d)["standby"][0]
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
 	if e.Active[0] != first || e.Old[0] != first || e.ReadyAt != nil || e.ExposureEndsAt != nil ||
 		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
@@ -54,10 +56,12 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	}
 	h.ConfirmStandbys(d.ID)
 	// The standby's name was never served before, so the key is ready as soon as it is confirmed.
-	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency; e.Active[0] != second || e.WaitsFor != "" {
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency
+	if e.Active[0] != second || e.WaitsFor != "" {
 		t.Fatalf("emergency with a confirmed standby = %+v, want %s active", e, second)
 	}
-	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency; !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
+	if !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
 		t.Fatalf("emergency without a standby = %+v, want it to wait for publication", e)
 	}
 	h.PublishStandby(d.ID)
@@ -100,7 +104,8 @@ func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
 func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+	old := servertest.SelectorsByStage(d)["active"][0]
+	next := servertest.SelectorsByStage(d)["standby"][0]
 	h.ConfirmStandbys(d.ID)
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old":"revoke"}`)

@@ -99,13 +99,17 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 			out.Steps = append(out.Steps, api.ExplanationStep{Step: step.name, OK: problem == nil, Message: message})
 		}
 		if t.d != nil {
-			out.Domain, out.ID, out.Tenant = t.d.Name.Host(), t.d.ID.String(), t.d.Tenant
+			out.Domain = t.d.Name.Host()
+			out.ID = t.d.ID.String()
+			out.Tenant = t.d.Tenant
 		}
 		if problem != nil || step.name == "sender" {
 			status := newMailStatus(t, "", problem)
-			out.State, out.VerificationDisabled = status.State, status.VerificationDisabled
+			out.State = status.State
+			out.VerificationDisabled = status.VerificationDisabled
 		}
-		if out.Problem = problem; problem != nil {
+		out.Problem = problem
+		if problem != nil {
 			break
 		}
 	}

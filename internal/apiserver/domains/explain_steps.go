@@ -39,7 +39,8 @@ func (t *mailTrace) relatedDomains() (list []*state.Domain) {
 	}
 	scanned := 0
 	for d := range t.st.DomainsByName(t.from, state.ID{}) {
-		if scanned++; scanned > maxRelatedDomains || !d.Name.In(t.from) {
+		scanned++
+		if scanned > maxRelatedDomains || !d.Name.In(t.from) {
 			break
 		}
 		if d.Name != t.from {
@@ -96,7 +97,8 @@ func (t *mailTrace) diagnoseNoSigningDomain(related []*state.Domain) *api.Diagno
 		}
 	}
 	for _, d := range related {
-		if scope := d.SigningScope(); d.VerifiedAt != 0 && d.Name.In(t.from) && d.Name != t.from {
+		scope := d.SigningScope()
+		if d.VerifiedAt != 0 && d.Name.In(t.from) && d.Name != t.from {
 			reason := "the customer's DNS lets it sign no higher"
 			if int(d.ScopeLimitLabels) == scope.NumLabels() {
 				reason = "signs_up_to of the domain says so"
@@ -141,7 +143,8 @@ func (h *explainer) queryCustomerDNS(ctx context.Context, t *mailTrace) (string,
 		}
 	case errors.Is(err, dnscheck.ErrNoResponse):
 		t.lastCheck = *leader.NewDNSCheckStatus(report, err, now)
-		t.lastCheck.UnreachableServers, t.lastCheck.UnreachableSince = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}, now
+		t.lastCheck.UnreachableServers = []string{strings.TrimPrefix(err.Error(), dnscheck.ErrNoResponse.Error()+": ")}
+		t.lastCheck.UnreachableSince = now
 		h.dnsChecker.leader.CheckDNSSoon(ctx, t.d.ID)
 	}
 	return "", nil

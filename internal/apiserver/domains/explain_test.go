@@ -88,7 +88,8 @@ func TestExplainDiagnoses(t *testing.T) {
 		}, "dns_silent", api.ResponsibleCustomer, "no answer"},
 		"a whole domain delegated to authd": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")
-			h.DNS.Err, h.DNS.ApexDelegated = errors.New("ns1.customer.example: no answer"), true
+			h.DNS.Err = errors.New("ns1.customer.example: no answer")
+			h.DNS.ApexDelegated = true
 		}, "dns_silent", api.ResponsibleCustomer, "enter its previous name servers again"},
 		"records that are not committed yet": {"send.customer.example", func(h *fixture) {
 			h.SetCustomerRecords(h.AddDomainWithLink("acme", "send.customer.example", delegated), "")

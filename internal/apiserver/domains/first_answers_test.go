@@ -107,7 +107,8 @@ func (h *fixture) setCustomerDNS(domain, dnsSetup string) {
 // addAll sends the requests and checks each new domain's DNS. It returns the new domains by index
 // in requests.
 func (h *fixture) addAll(requests []addRequestCase, dnsSetup string) map[int]api.Domain {
-	first, known := map[int]api.Domain{}, map[string]api.Domain{}
+	first := map[int]api.Domain{}
+	known := map[string]api.Domain{}
 	for i, r := range requests {
 		h.setCustomerDNS(r.want, dnsSetup)
 		body := servertest.MustJSON(h.T, r.body)

@@ -40,11 +40,13 @@ func TestListGrants(t *testing.T) {
 			got = append(got, g.Kind+" "+g.Name)
 		}
 		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)["active"][0]+"._domainkey."+tt.domain.Domain)
-		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+		slices.Sort(got)
+		if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("GET %s = %q, want %q", path, got, want)
 		}
 		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
-		if slices.Sort(tokenIDs); !slices.Equal(grants[0].Tokens, tokenIDs) {
+		slices.Sort(tokenIDs)
+		if !slices.Equal(grants[0].Tokens, tokenIDs) {
 			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, tokenIDs)
 		}
 		if body := h.As("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {

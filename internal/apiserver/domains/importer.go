@@ -181,9 +181,11 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 		}
 		if !seenTenants[p.item.Tenant] {
 			seenTenants[p.item.Tenant] = true
-			commands, items = append(commands, ensureTenantCommand(st, p.item.Tenant, p.item.TenantName)), append(items, nil)
+			commands = append(commands, ensureTenantCommand(st, p.item.Tenant, p.item.TenantName))
+			items = append(items, nil)
 		}
-		commands, items = append(commands, p.command), append(items, p)
+		commands = append(commands, p.command)
+		items = append(items, p)
 	}
 	if len(commands) == 0 {
 		return nil

@@ -41,7 +41,8 @@ func (h *importer) findIDs(ctx context.Context, in *struct{ Body api.ImportReque
 	if h.prober == nil {
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot ask customers' name servers: see its log")
 	}
-	st, out := request.FromContext(ctx).State, api.RecoveredIDList{Results: make([]api.RecoveredID, len(in.Body.Items))}
+	st := request.FromContext(ctx).State
+	out := api.RecoveredIDList{Results: make([]api.RecoveredID, len(in.Body.Items))}
 	var group errgroup.Group
 	group.SetLimit(maxConcurrentIDLookups)
 	for i, item := range in.Body.Items {

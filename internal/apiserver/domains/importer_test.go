@@ -178,7 +178,8 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		h := newImportFixture(t)
-		h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, applied
+		h.ProposeErr = cluster.ErrOutcomeUnknown
+		h.ApplyBeforeErr = applied
 		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
 			t.Fatalf("import = %d %s, want 503 outcome_unknown", a.Code, a.Body)
 		}
@@ -199,7 +200,8 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 	h := newImportFixture(t)
 	batches := 0
 	h.OnPropose = func() {
-		if batches++; batches == 2 {
+		batches++
+		if batches == 2 {
 			h.ProposeErr = cluster.ErrNoLeader
 		}
 	}

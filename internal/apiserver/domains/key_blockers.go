@@ -19,7 +19,8 @@ func (h *keyHandler) addBlockers(ctx context.Context, st state.State, d *state.D
 	h.addNodeBlockers(ctx, d, views)
 	h.addSecondaryBlockers(ctx, st, d, views)
 	addVendorBlockers(st, d, views)
-	ring, now := d.Ring(), request.ClusterTime(st, h.now())
+	ring := d.Ring()
+	now := request.ClusterTime(st, h.now())
 	var ids []uint32
 	for i := range views {
 		if k, _ := ring.KeyByID(views[i].ID); isRevocationDue(k, &views[i], now) {
@@ -68,12 +69,14 @@ func (h *keyHandler) addSecondaryBlockers(ctx context.Context, st state.State, d
 		if !ok || err != nil {
 			continue
 		}
-		changedAt, reason := k.CreatedAt, "it may not answer the key yet"
+		changedAt := k.CreatedAt
+		reason := "it may not answer the key yet"
 		switch k.Stage {
 		case keys.Standby:
 			continue // the leader's propagation check covers it; see addNodeBlockers
 		case keys.Revoked:
-			changedAt, reason = k.RevokedAt, "it may still answer the key as valid"
+			changedAt = k.RevokedAt
+			reason = "it may still answer the key as valid"
 		}
 		for _, secondary := range platform.SecondariesMissingChange(st, secondaries, name, changedAt) {
 			views[i].WaitingFor = append(views[i].WaitingFor, api.KeyBlocker{Node: "secondary " + secondary, Since: request.UnixTime(changedAt), Reason: reason})
@@ -115,7 +118,8 @@ func (h *keyHandler) addSignerBlockers(caller request.Identity, st state.State, 
 		return
 	}
 	for _, s := range report.SignersOnOldKey(st.Policy(d).EffectiveCacheTTL(now), now) {
-		signer, reason := caller.ViewSigner(s.Signer), "it has this key, and has not fetched the next one"
+		signer := caller.ViewSigner(s.Signer)
+		reason := "it has this key, and has not fetched the next one"
 		if s.Signer.Name != "" {
 			reason = "it has this key, and has not said that it signs with the next one"
 		}

@@ -57,7 +57,8 @@ func (h *keyHandler) showKey(ctx context.Context, in *struct {
 	report.UnreachableNodes = req.Caller.RedactNodes(report.UnreachableNodes)
 	out.Usage = viewKeyUsage(req.Caller, &report)
 	h.addSignerBlockers(req.Caller, req.State, d, &report, &out.Key)
-	policy, now := req.State.Policy(d), request.ClusterTime(req.State, h.now())
+	policy := req.State.Policy(d)
+	now := request.ClusterTime(req.State, h.now())
 	usage := report.Usage(policy.EffectiveCacheTTL(now), now)
 	if req.State.HasUncountedQueries(d) {
 		usage.LastQueryAt = now

@@ -31,7 +31,8 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	byStage := servertest.SelectorsByStage(d)
-	first, second := byStage["active"][0], byStage["standby"][0]
+	first := byStage["active"][0]
+	second := byStage["standby"][0]
 	setUsage := func(u keyusage.KeyReport) { h.KeyReports = map[uint32]keyusage.KeyReport{1: u, 2: u} }
 	check := func(selector string, safe bool, reason string) {
 		t.Helper()

@@ -85,7 +85,8 @@ func (k importedKey) algorithm() keys.Algorithm {
 // parseImportedKey parses the key in a request and does the validation that does not depend on the
 // state machine.
 func parseImportedKey(body api.ImportedKey, d *state.Domain) (k importedKey, err error) {
-	hasPrivate, hasPublic := strings.TrimSpace(string(body.PrivateKey)) != "", strings.TrimSpace(body.PublicKey) != ""
+	hasPrivate := strings.TrimSpace(string(body.PrivateKey)) != ""
+	hasPublic := strings.TrimSpace(body.PublicKey) != ""
 	switch {
 	case hasPrivate == hasPublic:
 		return k, request.Invalid("private_key", "give either private_key, or public for a key that signs elsewhere")

@@ -65,7 +65,8 @@ func generateRSAKey(t *testing.T, bits int) *rsa.PrivateKey {
 // input and a fragment of the expected error.
 func badKeys(t *testing.T) map[string][2]string {
 	t.Helper()
-	valid, other := generateRSAKey(t, 2048), generateRSAKey(t, 2048)
+	valid := generateRSAKey(t, 2048)
+	other := generateRSAKey(t, 2048)
 	p, q := valid.Primes[0], valid.Primes[1]
 	intact := rsaKeyFromPrimes(p, q, 65537)
 	wrongExponent := intact

@@ -64,7 +64,9 @@ func (h *keyHandler) rotate(ctx context.Context, in *struct {
 	case body.Rollback:
 		c.To = state.RotateToPrevious
 	case body.Emergency:
-		c.To, c.OldKeyAction, c.StoreCompromised = state.RotateEmergency, oldKeyAction(body), isStoreLeak(body)
+		c.To = state.RotateEmergency
+		c.OldKeyAction = oldKeyAction(body)
+		c.StoreCompromised = isStoreLeak(body)
 	}
 	return h.rotateKeys(ctx, in.Domain, in.WaitParam, body.Reason, &c)
 }
@@ -286,7 +288,8 @@ func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 		}
 		for _, p := range planned {
 			if p.KeyID == k.ID {
-				view.NextStep, view.DueAt = p.Kind.String(), request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
+				view.NextStep = p.Kind.String()
+				view.DueAt = request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
 			}
 		}
 		out = append(out, view)

@@ -22,7 +22,8 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
-			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)["active"][0]
+			next := servertest.SelectorsByStage(d)["standby"][0]
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 				t.Fatalf("rotate to an unconfirmed standby = %d %s, want 409 too_early", a.Code, a.Body)
 			}
@@ -179,7 +180,8 @@ func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 		if len(doc.RequestID) != 36 || len(doc.Data.Selectors) != 2 || doc.Data.Domain != "customer.example" {
 			t.Fatalf("document = %+v, want a 36-character request ID and 2 keys of customer.example", doc)
 		}
-		rsa, ed := doc.Data.Selectors[0], doc.Data.Selectors[1]
+		rsa := doc.Data.Selectors[0]
+		ed := doc.Data.Selectors[1]
 		if rsa.Selector != "k1" || rsa.Algorithm != "rsa" || rsa.Bits != 2048 || !strings.HasPrefix(string(rsa.Key), "-----BEGIN PRIVATE KEY-----") || rsa.Domain != "customer.example" {
 			t.Errorf("first key = %+v, want k1 as a 2048-bit RSA key in PEM", rsa)
 		}

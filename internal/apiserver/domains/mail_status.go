@@ -82,7 +82,8 @@ func (e *mailEvaluator) addMailStatuses(ctx context.Context, st state.State, lis
 	defer cancel()
 	batch := *e
 	activity := sync.OnceValue(func() signing.SignerActivity { return e.signerActivity(ctx) })
-	batch.signerActivity, batch.estimator = func(context.Context) signing.SignerActivity { return activity() }, nil
+	batch.signerActivity = func(context.Context) signing.SignerActivity { return activity() }
+	batch.estimator = nil
 	for i := range list {
 		id, _ := state.ParseID(list[i].ID) // cannot fail: ViewDomain formatted the ID
 		d, ok := st.Domain(id)
@@ -179,7 +180,8 @@ func (e *mailEvaluator) checkRecords(_ context.Context, t *mailTrace) (string, *
 			missing = append(missing, r.Owner.Host())
 		}
 	}
-	if missing = slices.Compact(missing); len(missing) > 0 {
+	missing = slices.Compact(missing)
+	if len(missing) > 0 {
 		purposes := "for later keys, for bounces or for links"
 		if t.d.NeedsWildcard() {
 			purposes = "for the mail vendor's key, " + purposes
@@ -322,7 +324,8 @@ func (t *mailTrace) describeDelegationImpact(name string) string {
 
 // diagnoseUnverified explains why a domain is not verified although its records exist.
 func (e *mailEvaluator) diagnoseUnverified(t *mailTrace) *api.Diagnosis {
-	name, unproven := t.d.Name.Host(), t.d.HasOnlyForeignKeys()
+	name := t.d.Name.Host()
+	unproven := t.d.HasOnlyForeignKeys()
 	reason := "its records do not prove that the tenant " + t.d.Tenant + " may use it"
 	if t.report != nil {
 		next, results, _ := t.st.Apply(t.st.Index()+1, []state.Entry{{At: e.now().Unix(), Command: t.report.Command()}})

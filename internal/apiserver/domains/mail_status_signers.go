@@ -102,7 +102,10 @@ func diagnoseVendorNotReady(v vendorDomainStatus, name string) *api.Diagnosis {
 func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (string, *api.Diagnosis) {
 	now := e.now()
 	list := e.signing.SignersForDomain(ctx, e.signerActivity(ctx), t.st, t.d)
-	numValid, lastActive, lastSilent, behind := 0, int64(0), int64(0), (*api.SignerStatus)(nil)
+	numValid := 0
+	lastActive := int64(0)
+	lastSilent := int64(0)
+	behind := (*api.SignerStatus)(nil)
 	for i := range list.Items {
 		s := &list.Items[i]
 		lastRequest := s.LastRequestAt.Unix()
@@ -114,7 +117,8 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 			// The signer follows the change feed, but has stopped polling it.
 			lastSilent = max(lastSilent, lastRequest)
 		default:
-			numValid, lastActive = numValid+1, max(lastActive, lastRequest)
+			numValid = numValid + 1
+			lastActive = max(lastActive, lastRequest)
 		}
 	}
 	t.observedAt = max(lastActive, lastSilent)

@@ -78,7 +78,8 @@ func parseNewDomain(st state.State, in api.NewDomain, isAdmin bool) (newDomain, 
 			return c, err
 		}
 	}
-	c.algorithms, c.poolAlgorithms = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
+	c.algorithms = slices.Clone(pool.Policy.Algorithms)
+	c.poolAlgorithms = pool.Policy.Algorithms
 	// Imported keys mean that the domain is migrating, and already signs with them.
 	c.AlreadyInUse = len(in.Keys) > 0
 	if in.SigningScope != "" {

@@ -11,7 +11,8 @@ import (
 // selector that the customer never published for it.
 func TestImportSelectorRejectsWrongAlgorithm(t *testing.T) {
 	c := newDomain{poolAlgorithms: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
-	c.Mode, c.Names.DKIM = zone.ModeCNAME, []string{"r1", "r2", "e1", "e2"}
+	c.Mode = zone.ModeCNAME
+	c.Names.DKIM = []string{"r1", "r2", "e1", "e2"}
 	if slot, err := c.importSelector("e2", keys.Ed25519); err != nil || slot != keys.SlotLabel(keys.Ed25519, 2) {
 		t.Errorf("importSelector(e2, Ed25519) = %q, %v, want the second Ed25519 slot", slot, err)
 	}

@@ -66,14 +66,17 @@ func (h *overviewHandler) overview(ctx context.Context, _ *struct{}) (*struct{ B
 		exposed := st.SummarizeExposures(request.ClusterTime(st, h.now()), maxAttentionDomains)
 		out.Compromised = viewCompromises(req, slices.Values(exposed.Domains), h.now())
 		out.Domains = countDomains(st.GroupCount)
-		out.Domains.StalePending, out.Domains.NeedsAttention = countStalePending(st, h.now().Add(-stalePendingPeriod).Unix()), suspects.countAttention(st)
+		out.Domains.StalePending = countStalePending(st, h.now().Add(-stalePendingPeriod).Unix())
+		out.Domains.NeedsAttention = suspects.countAttention(st)
 		for _, d := range suspects.attentionDomains(st, 0, state.ID{}) {
-			if attention = append(attention, d); len(attention) > maxAttentionDomains {
+			attention = append(attention, d)
+			if len(attention) > maxAttentionDomains {
 				break
 			}
 		}
 	}
-	if out.HasMore = len(attention) > maxAttentionDomains; out.HasMore {
+	out.HasMore = len(attention) > maxAttentionDomains
+	if out.HasMore {
 		attention = attention[:maxAttentionDomains]
 	}
 	for _, d := range attention {
@@ -98,7 +101,8 @@ func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
 func countStalePending(st state.State, cutoff int64) (count int) {
 	scanned := 0
 	for w := range st.WaitingDomains(state.WaitingDomain{}) {
-		if scanned++; w.Since >= cutoff || scanned > maxScannedWaiting {
+		scanned++
+		if w.Since >= cutoff || scanned > maxScannedWaiting {
 			break
 		}
 		if d, ok := st.Domain(w.Domain); ok && wasWaitingAt(st, d, cutoff) {
@@ -113,9 +117,12 @@ func countStalePending(st state.State, cutoff int64) (count int) {
 func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects suspectDomains) (api.DomainCounts, []*state.Domain) {
 	counts := map[state.DomainGroup]int{}
 	byGroup := map[state.DomainGroup][]*state.Domain{}
-	scanned, numStale, numAttention := 0, 0, 0
+	scanned := 0
+	numStale := 0
+	numAttention := 0
 	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
-		if scanned++; scanned > request.MaxScanPerPage {
+		scanned++
+		if scanned > request.MaxScanPerPage {
 			break
 		}
 		g := d.Group()
@@ -124,7 +131,8 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects s
 			numStale++
 		}
 		if suspects.needsAttention(st, d) {
-			if numAttention++; len(byGroup[g]) <= maxAttentionDomains {
+			numAttention++
+			if len(byGroup[g]) <= maxAttentionDomains {
 				byGroup[g] = append(byGroup[g], d)
 			}
 		}
@@ -134,7 +142,8 @@ func tenantOverview(st state.State, tenant string, staleCutoff int64, suspects s
 		attention = append(attention, byGroup[g]...)
 	}
 	totals := countDomains(func(g state.DomainGroup) int { return counts[g] })
-	totals.StalePending, totals.NeedsAttention = numStale, numAttention
+	totals.StalePending = numStale
+	totals.NeedsAttention = numAttention
 	return totals, attention
 }
 
@@ -176,7 +185,8 @@ func (h *overviewHandler) findMatches(ctx context.Context, query string) (out ap
 	}
 	scanned := 0
 	for t := range st.Accounts().Tenants("") {
-		if scanned++; len(out.Tenants) == maxSearchResults || scanned > maxSearchedTenants {
+		scanned++
+		if len(out.Tenants) == maxSearchResults || scanned > maxSearchedTenants {
 			out.HasMore = true
 			break
 		}
@@ -228,7 +238,8 @@ func searchAllDomains(st state.State, text string) (found []*state.Domain, more 
 func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
 	scanned := 0
 	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
-		if scanned++; len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
+		scanned++
+		if len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
 			return found, true
 		}
 		if text != "" && strings.Contains(d.Name.Host(), text) {

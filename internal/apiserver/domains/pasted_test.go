@@ -70,7 +70,8 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 		}
 	}
 	h.SetCustomerRecords(d, old.Name)
-	if v = servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")); !v.Complete || !v.Domain.SetupDone {
+	v = servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
+	if !v.Complete || !v.Domain.SetupDone {
 		t.Errorf("verify with all CNAMEs = %q, want a complete setup", v.Detail)
 	}
 }

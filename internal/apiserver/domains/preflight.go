@@ -57,7 +57,8 @@ func (c *DNSChecker) Preflight(ctx context.Context, st state.State, tenant strin
 	}
 	out.Notes, out.NotesData = viewNotes(found.Notes)
 	if p := found.Provider; p != nil {
-		out.Provider, out.NeedsTrailingDot = p.Name, p.NeedsTrailingDot
+		out.Provider = p.Name
+		out.NeedsTrailingDot = p.NeedsTrailingDot
 		if p.HelpURL != "" || p.NoDelegation {
 			out.ProviderHints = &api.DNSProviderHints{HelpURL: p.HelpURL, FieldLabels: p.FieldLabels, NoDelegation: p.NoDelegation}
 		}

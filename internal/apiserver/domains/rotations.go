@@ -108,7 +108,8 @@ func (h *bulkRotationHandler) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if h.estimate(&spec); spec.Total == 0 {
+	h.estimate(&spec)
+	if spec.Total == 0 {
 		return nil, request.Invalid("scope", "it covers no domains: see authd list")
 	}
 	if err := h.chargeTenant(request.FromContext(ctx), &spec); err != nil {
@@ -178,7 +179,8 @@ func parseRotationSpec(body api.NewBulkRotation, req *request.Request) (state.Ro
 // parseRotationScope resolves the names in s and checks that the caller may rotate them.
 func parseRotationScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
-	if callerTenant := req.Caller.Tenant; (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
+	callerTenant := req.Caller.Tenant
+	if (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
 		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", callerTenant, callerTenant)
 	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
@@ -193,7 +195,8 @@ func parseRotationScope(s api.RotationScope, req *request.Request) (state.Rotati
 	for i, text := range s.Domains {
 		d, err := req.FindDomain(text)
 		if p := request.AsError(err); p != nil {
-			p.Field, p.Detail = "scope.domains", "domain "+strconv.Itoa(i+1)+" of the list: "+p.Detail
+			p.Field = "scope.domains"
+			p.Detail = "domain " + strconv.Itoa(i+1) + " of the list: " + p.Detail
 			return out, p
 		} else if err != nil {
 			return out, err
@@ -354,16 +357,19 @@ func viewOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.Rot
 		if pending, ok := ring.PendingSwitch[a]; ok {
 			text, readyAt, _ := describeSwitchWait(d, ring, a)
 			if pending.Planned && readyAt != 0 {
-				text, readyAt = "its standby has to be in DNS for publish_safety first", readyAt+int64(st.Policy(d).PublishSafety/time.Second)
+				text = "its standby has to be in DNS for publish_safety first"
+				readyAt = readyAt + int64(st.Policy(d).PublishSafety/time.Second)
 				if readyAt <= st.Time() {
-					text, readyAt = "the leader first checks whether the customer's DNS still has the record of the next key", 0
+					text = "the leader first checks whether the customer's DNS still has the record of the next key"
+					readyAt = 0
 				}
 			}
 			waits = append(waits, text)
 			ready.add(readyAt)
 		}
 	}
-	out.WaitsFor, out.ReadyAt = strings.Join(waits, "; "), ready.timeOrNil()
+	out.WaitsFor = strings.Join(waits, "; ")
+	out.ReadyAt = ready.timeOrNil()
 	addCustomerBlockers(st, r, d, ring, &out)
 	return out
 }
@@ -386,12 +392,14 @@ func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 		out.GrantsEnded = int(r.GrantsEnded)
 		out.GrantsRemaining = int(r.GrantsFailed)
 	}
-	out.ExposureEndsAt, out.MailAtRisk = bulkExposureEnd(r), describeBulkMailAtRisk(r)
+	out.ExposureEndsAt = bulkExposureEnd(r)
+	out.MailAtRisk = describeBulkMailAtRisk(r)
 	if r.ScanDone && !r.RollingBack {
 		out.Total = int(r.Started)
 	}
 	if r.RollingBack {
-		out.Total, out.Done = int(r.Started), int(r.RolledBack+r.NotRolledBack)
+		out.Total = int(r.Started)
+		out.Done = int(r.RolledBack + r.NotRolledBack)
 	}
 	for _, percent := range r.CanaryStages {
 		out.Canary.Stages = append(out.Canary.Stages, int(percent))

@@ -27,7 +27,8 @@ func (h *bulkRotationHandler) estimate(spec *state.RotationSpec) {
 	r := &state.BulkRotation{RotationSpec: *spec, StartedAt: max(st.Time(), h.now().Unix())}
 	scanned, slowest := 0, int64(1)
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
-		if spec.Total++; spec.Total > maxSampledDomains {
+		spec.Total++
+		if spec.Total > maxSampledDomains {
 			continue
 		}
 		for _, a := range d.Algorithms {

@@ -37,7 +37,8 @@ func describeBulkMailAtRisk(r *state.BulkRotation) string {
 		return ""
 	}
 	text := "none: no domain has switched"
-	if oldKeys := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain")); r.Switched > 0 {
+	oldKeys := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain"))
+	if r.Switched > 0 {
 		switch r.OldKeyAction {
 		case keys.ActionRevoke:
 			text = "mail signed with " + oldKeys + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
@@ -71,7 +72,9 @@ func (h *bulkRotationHandler) addSignersOnOldKeys(ctx context.Context, r *state.
 		return
 	}
 	at := signers.At.UTC().Truncate(time.Second)
-	out.SignersCheckedAt, out.SignersOnOldKey, out.UnreachableNodes = &at, []api.Signer{}, request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(signers.UnreportedNodes), nil)
+	out.SignersCheckedAt = &at
+	out.SignersOnOldKey = []api.Signer{}
+	out.UnreachableNodes = request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(signers.UnreportedNodes), nil)
 	for _, s := range signers.OnOldKeys {
 		if signer := request.FromContext(ctx).Caller.ViewSigner(s); !slices.Contains(out.SignersOnOldKey, signer) {
 			out.SignersOnOldKey = append(out.SignersOnOldKey, signer)

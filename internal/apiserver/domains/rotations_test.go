@@ -32,13 +32,15 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 		t.Fatalf("new rotation = %+v, want it running with 0 of 6 done, action revoke, its reason and an ETA", r)
 	}
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
+	r = h.GetRotation(r.ID)
+	if r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
 		t.Fatalf("rotation = %+v, want it done with 6 switched, 0 of 6 standbys refilled and no ETA", r)
 	}
 	for _, id := range domainIDs {
 		h.PublishStandby(id)
 	}
-	if r = h.GetRotation(r.ID); r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
+	r = h.GetRotation(r.ID)
+	if r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
 		t.Errorf("standby progress = %+v, want 6 of 6", r.Standbys)
 	}
 	firstPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
@@ -54,11 +56,13 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 
 func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	h := newFixture(t)
-	a, b := h.AddDomain("acme", "a.customer.example", "delegated"), h.AddDomain("acme", "b.example", "cname")
+	a := h.AddDomain("acme", "a.customer.example", "delegated")
+	b := h.AddDomain("acme", "b.example", "cname")
 	h.ConfirmStandbys(b.ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
+	r = h.GetRotation(r.ID)
+	if r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
 		t.Fatalf("rotation = %+v, want it running with 2 waiting domains and an ETA at least a day ahead", r)
 	}
 	outcomes := map[string]api.RotationOutcome{}
@@ -74,7 +78,8 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	// A rollback cancels the switches that are still pending.
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
+	r = h.GetRotation(r.ID)
+	if r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
 		t.Errorf("rotation after rollback = %+v, want it done with 2 rolled back and none waiting", r)
 	}
 }
@@ -99,7 +104,8 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 			t.Errorf("%s: at the start, exposure ends at %v with mail at risk %q, want no end and 3 unswitched domains", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.AdvanceRotations()
-		if r = h.GetRotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
+		r = h.GetRotation(r.ID)
+		if r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
 			t.Errorf("%s: between stages, exposure ends at %v with mail at risk %q, want no end and 1 unswitched domain", action, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
@@ -112,7 +118,8 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 			t.Errorf("%s: signers on old keys = %v at %v, unreachable nodes = %v, standbys = %+v, want 1 signer now, 1 node and 3 standbys", action, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
 		}
 		h.RotationSignersResult.At = time.Time{}
-		if r = h.GetRotation(r.ID); r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
+		r = h.GetRotation(r.ID)
+		if r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
 			t.Errorf("%s: without a scan, signers on old keys = %v at %v, want nil", action, r.SignersOnOldKey, r.SignersCheckedAt)
 		}
 	}
@@ -136,7 +143,8 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 		t.Errorf("ETA = %v, want about Unix time %d", r.ETA, want)
 	}
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.Waiting != n || r.ETA == nil {
+	r = h.GetRotation(r.ID)
+	if r.Waiting != n || r.ETA == nil {
 		t.Errorf("rotation = %+v, want %d waiting domains and an ETA", r, n)
 	}
 }
@@ -148,17 +156,20 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	}
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != "retire" {
+	r = h.GetRotation(r.ID)
+	if r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != "retire" {
 		t.Fatalf("drill = %+v, want it paused for an hour in stage 1 with 1 switched and action retire", r)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.Switched != 5 || r.Canary.Stage != 2 {
+	r = h.GetRotation(r.ID)
+	if r.Switched != 5 || r.Canary.Stage != 2 {
 		t.Fatalf("resumed drill = %+v, want stage 2 with 5 switched", r)
 	}
 	h.ClusterTime += 3600
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 10 {
+	r = h.GetRotation(r.ID)
+	if r.State != "done" || r.Switched != 10 {
 		t.Fatalf("drill after the pause = %+v, want it done with 10 switched", r)
 	}
 	a := h.Do("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)

@@ -79,7 +79,9 @@ func (h *bulkRotationHandler) revokeCompromisedToken(ctx context.Context, in *st
 // revoke.
 func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedToken) {
 	r := &state.BulkRotation{RotationSpec: spec, StartedAt: st.Time()}
-	scanned, pasted, imported := 0, 0, 0
+	scanned := 0
+	pasted := 0
+	imported := 0
 	for d := range st.DomainsInRotation(r, state.ID{}, &scanned) {
 		ring := d.Ring()
 		for _, g := range st.CompromisedGrants(spec.CompromisedToken, d, ring) {
@@ -97,7 +99,8 @@ func reportGrants(st state.State, spec state.RotationSpec, out *api.CompromisedT
 			if !ring.IsTXTKey(*g.Key) {
 				continue
 			}
-			if pasted++; pasted > maxReportedGrants {
+			pasted++
+			if pasted > maxReportedGrants {
 				out.Truncated = true
 				continue
 			}

@@ -82,7 +82,8 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	resolver := &fakeResolver{T: t, records: map[string][]string{}, files: fstest.MapFS{}, primes: map[int][]*big.Int{}}
 	list := "Account,Sending Domain,Selector\n"
 	for n := range count {
-		kind, selector := surveyKinds[n%len(surveyKinds)], "mk1"
+		kind := surveyKinds[n%len(surveyKinds)]
+		selector := "mk1"
 		resolver.records[fmt.Sprintf("mk1._domainkey.c%d.example.", n)] = kind.records(resolver, n)
 		if kind.name == "two CNAMEs" {
 			selector = "mk1;mk2"
@@ -111,7 +112,9 @@ func TestImportAcceptsSurveyOutput(t *testing.T) {
 	}
 	importList := string(found.ImportList(files, pattern))
 
-	want, numOtherProvider, numImportable := map[dkimsurvey.RecordKind]int{}, 0, 0
+	want := map[dkimsurvey.RecordKind]int{}
+	numOtherProvider := 0
+	numImportable := 0
 	for n, c := range found.Customers {
 		kind := surveyKinds[n%len(surveyKinds)]
 		want[kind.wantKind]++

@@ -100,12 +100,16 @@ func addCustomerBlockers(st state.State, r *state.BulkRotation, d *state.Domain,
 	for a := range ring.PendingSwitch {
 		needsRecord = needsRecord || ring.NeedsCustomerRecord(a)
 	}
-	missing, remaining := d.AwaitedRecords(ring), d.CompromisedTXTKeyRecords(ring)
+	missing := d.AwaitedRecords(ring)
+	remaining := d.CompromisedTXTKeyRecords(ring)
 	switch {
 	case out.Outcome == state.OutcomeWaiting && needsRecord && len(missing) > 0:
-		out.WaitsFor, out.ReadyAt, out.Records = waitsForRecord, nil, state.OwnerNames(missing)
+		out.WaitsFor = waitsForRecord
+		out.ReadyAt = nil
+		out.Records = state.OwnerNames(missing)
 	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(remaining) > 0:
-		out.WaitsFor, out.Records = waitsForRemoval, state.OwnerNames(remaining)
+		out.WaitsFor = waitsForRemoval
+		out.Records = state.OwnerNames(remaining)
 	case out.Outcome == state.OutcomeSwitched && !d.IsVerifiableAt(ring, st.Time()):
 		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
 		var ready latestTime

@@ -112,7 +112,8 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 		h.AddDomain("acme", name, "cname")
 	}
 	secondKey := observedPastedKey
-	secondKey.TXTKeyID, secondKey.TXTKeyChecksum = 2, 2
+	secondKey.TXTKeyID = 2
+	secondKey.TXTKeyChecksum = 2
 	h.ObserveDKIMRecords("one.example", observedPastedKey)
 	h.ObserveDKIMRecords("two.example", observedPastedKey, secondKey)
 	h.AdvanceTime(2 * time.Hour)
@@ -120,13 +121,16 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	h.AdvanceTime(2 * time.Hour)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
-	if r = h.GetRotation(r.ID); r.State != "running" || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
+	r = h.GetRotation(r.ID)
+	if r.State != "running" || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
 		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
-		wantWait, record := "customer_record_missing", "k2._domainkey.one.example"
+		wantWait := "customer_record_missing"
+		record := "k2._domainkey.one.example"
 		if o.Domain == "two.example" {
-			wantWait, record = "customer_record_still_there", "k1._domainkey.two.example"
+			wantWait = "customer_record_still_there"
+			record = "k1._domainkey.two.example"
 		}
 		if o.WaitsFor != wantWait || len(o.Records) == 0 || o.Records[0] != record || o.SPFAligns == nil || *o.SPFAligns {
 			t.Errorf("outcome = %+v, want %s for %s without SPF alignment", o, wantWait, record)

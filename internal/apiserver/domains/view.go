@@ -157,10 +157,12 @@ func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendor) {
 	for v, status := range st.VendorStatuses(d) {
 		vendor := api.DomainVendor{Name: v.Name, VendorStatus: api.VendorStatus{State: status.State.String(), Reason: status.Reason}, Since: request.UnixTime(status.Since)}
 		if status.State == state.VendorReady && !usableForSigning(st, d, d.Ring()) {
-			vendor.State, vendor.Reason = api.VendorFailed, "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"
+			vendor.State = api.VendorFailed
+			vendor.Reason = "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"
 		} else if status.State == state.VendorReady && signing.IsSendingBlocked(v) {
 			problem, _ := api.DescribeAccountProblem(v.Account.Problem)
-			vendor.State, vendor.Reason = api.VendorFailed, "the vendor "+problem
+			vendor.State = api.VendorFailed
+			vendor.Reason = "the vendor " + problem
 		}
 		list = append(list, vendor)
 	}

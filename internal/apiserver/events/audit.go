@@ -145,7 +145,8 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 				out.Next = &before
 				break
 			}
-			if before, scanned = e.Seq, scanned+1; in.matches(e) {
+			before, scanned = e.Seq, scanned+1
+			if in.matches(e) {
 				out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
 			}
 		}
@@ -160,7 +161,8 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 			out.Next = &after
 			break
 		}
-		if after, scanned = e.Seq, scanned+1; req.Caller.CanAccessTenant(e.Tenant) && in.matches(e) {
+		after, scanned = e.Seq, scanned+1
+		if req.Caller.CanAccessTenant(e.Tenant) && in.matches(e) {
 			out.Items = append(out.Items, request.ViewEvent(st, req.Caller, e))
 		}
 	}

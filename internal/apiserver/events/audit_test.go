@@ -44,7 +44,8 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 		}
 		for _, e := range page.Items {
 			entry := audit.Event(e)
-			if hash = entry.ChainHash(hash); hash.String() != e.Hash {
+			hash = entry.ChainHash(hash)
+			if hash.String() != e.Hash {
 				t.Fatalf("hash of event %d does not chain to the previous event", e.Seq)
 			}
 			count++

@@ -49,7 +49,8 @@ type streamHandler struct {
 // tryAcquire reserves a stream slot for caller, and reports whether one was available.
 func (h *streamHandler) tryAcquire(caller request.Identity) bool {
 	bucket, reserved := caller.Quota()
-	if reserved *= h.slots.Limit() / 4; !caller.IsAdmin() {
+	reserved *= h.slots.Limit() / 4
+	if !caller.IsAdmin() {
 		reserved = max(reserved, reservedAdminStreams)
 	}
 	return h.slots.TryAcquireReserving(reserved, bucket, 1)
@@ -178,7 +179,8 @@ func (h *streamHandler) sendNewEvents(r *http.Request, s *eventStream) bool {
 			return false
 		}
 		text += fmt.Sprintf("id: %d\ndata: %s\n", e.Seq, data.String())
-		if n++; n == maxEventsPerFlush {
+		n++
+		if n == maxEventsPerFlush {
 			head = e.Seq
 			break
 		}

@@ -35,7 +35,8 @@ func TestStreamSlotsAreSharedFairly(t *testing.T) {
 		t.Error("an admin was denied a stream, want one for each of two admins")
 	}
 	free := s.slots.Available()
-	if s.release(request.Identity{ID: "mx0", Scope: accounts.ScopeSigner}); s.slots.Available() != free+1 {
+	s.release(request.Identity{ID: "mx0", Scope: accounts.ScopeSigner})
+	if s.slots.Available() != free+1 {
 		t.Error("release did not free a stream slot")
 	}
 }

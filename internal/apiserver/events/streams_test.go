@@ -179,7 +179,8 @@ func TestHeartbeatAdvancesEventID(t *testing.T) {
 			t.Fatalf("got line %s, want no event of another tenant", client.lines.Text())
 		}
 		if client.lines.Text() == fmt.Sprintf("id: %d", head) {
-			if client.lines.Scan(); client.lines.Text() != "" {
+			client.lines.Scan()
+			if client.lines.Text() != "" {
 				// An event's data would follow its ID.
 				t.Errorf("got line %s after the ID, want a blank line", client.lines.Text())
 			}

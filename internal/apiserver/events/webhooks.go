@@ -81,7 +81,8 @@ func (h *webhookHandler) Register(routes *request.Routes) {
 			return huma.Operation{OperationID: id, Method: method, Path: "/v1/webhooks" + path, Tags: []string{tag}, Summary: summary, Description: description}
 		}
 	}
-	customerOp, webhookOp := opWithTag(request.TagCustomers), opWithTag("Webhooks")
+	customerOp := opWithTag(request.TagCustomers)
+	webhookOp := opWithTag("Webhooks")
 	request.Register(routes, customerOp("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
 	addOp := customerOp("POST", "", "add-webhook", "Have events sent to an address",
 		"The leader posts each event as JSON, signed as specified by Standard Webhooks 1.0.0. Events of one domain arrive in order. "+
@@ -222,7 +223,8 @@ func (h *webhookHandler) addWebhook(ctx context.Context, in *struct {
 
 func (h *webhookHandler) parseNewWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
 	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.Types, Note: in.Note}
-	if w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant); !req.Caller.CanAccessTenant(w.Tenant) {
+	w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant)
+	if !req.Caller.CanAccessTenant(w.Tenant) {
 		return w, request.TenantNotFound(w.Tenant)
 	}
 	if err := h.webhooks.Sender.CheckURL(in.URL); err != nil {

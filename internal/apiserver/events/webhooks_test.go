@@ -60,7 +60,8 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	env.SetTime(time.Now())
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
-	id, first := created.Webhook.ID, string(created.Secret)
+	id := created.Webhook.ID
+	first := string(created.Secret)
 	if !strings.HasPrefix(first, "whsec_") {
 		t.Errorf("secret starts with %.6s, want whsec_", first)
 	}
@@ -88,12 +89,14 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Errorf("secret after rotation = %+v, want the new secret and an expiry for the previous one", current)
 	}
 	env.deliverLatest(id)
-	if r = nextRequest(); !hasValidSignature(t, r, first) || !hasValidSignature(t, r, second) {
+	r = nextRequest()
+	if !hasValidSignature(t, r, first) || !hasValidSignature(t, r, second) {
 		t.Error("message after rotation does not verify with both secrets")
 	}
 	env.Config.Webhooks.Now = func() time.Time { return time.Unix(env.State().Time(), 0).Add(25 * time.Hour) }
 	env.deliverLatest(id)
-	if r = nextRequest(); hasValidSignature(t, r, first) || strings.Contains(r.Header.Get("Webhook-Signature"), " ") {
+	r = nextRequest()
+	if hasValidSignature(t, r, first) || strings.Contains(r.Header.Get("Webhook-Signature"), " ") {
 		t.Error("message is signed with the previous secret after 25 hours, want only the new one")
 	}
 }

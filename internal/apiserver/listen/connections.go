@@ -81,11 +81,13 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason 
 	defer t.mu.Unlock()
 	switch {
 	case !c.client.IsLoopback() && t.countByAddr[c.client] >= t.limits.MaxConnsPerAddr:
-		if evicted = t.chooseVictim(c.client); evicted == nil {
+		evicted = t.chooseVictim(c.client)
+		if evicted == nil {
 			return nil, "address"
 		}
 	case len(t.open) >= t.limits.MaxConns:
-		if evicted = t.chooseVictim(netip.Addr{}); evicted == nil {
+		evicted = t.chooseVictim(netip.Addr{})
+		if evicted == nil {
 			return nil, "connections"
 		}
 	}
@@ -124,13 +126,16 @@ func (t *connTracker) chooseVictim(client netip.Addr) (oldest *trackedConn) {
 	if victim != nil {
 		return victim
 	}
-	half, count := t.limits.MaxConns/2, map[string]int{}
+	half := t.limits.MaxConns / 2
+	count := map[string]int{}
 	if client.IsValid() {
 		half = t.limits.MaxConnsPerAddr / 2
 	}
 	for c := range t.open {
-		if bucket, _ := c.bucket.Load().(string); !client.IsValid() || c.client == client {
-			if count[bucket]++; bucket != "" && count[bucket] > half {
+		bucket, _ := c.bucket.Load().(string)
+		if !client.IsValid() || c.client == client {
+			count[bucket]++
+			if bucket != "" && count[bucket] > half {
 				return c
 			}
 		}
@@ -151,7 +156,8 @@ func (t *connTracker) removeLocked(c *trackedConn) {
 		return
 	}
 	delete(t.open, c)
-	if t.countByAddr[c.client]--; t.countByAddr[c.client] == 0 {
+	t.countByAddr[c.client]--
+	if t.countByAddr[c.client] == 0 {
 		delete(t.countByAddr, c.client)
 	}
 }
@@ -175,7 +181,8 @@ type trackedConn struct {
 func (c *trackedConn) addAuthenticated(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.numAuthenticated += n; c.numAuthenticated > 0 {
+	c.numAuthenticated += n
+	if c.numAuthenticated > 0 {
 		c.idleSince.Store(0)
 	} else {
 		c.idleSince.Store(time.Now().UnixNano())

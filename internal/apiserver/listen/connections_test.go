@@ -14,7 +14,9 @@ import (
 // programs use, is exempt.
 func TestPerAddressConnectionLimit(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 10, MaxConnsPerAddr: 2}, nil)
-	loopback, remote, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	loopback := netip.MustParseAddr("127.0.0.1")
+	remote := netip.MustParseAddr("192.0.2.1")
+	other := netip.MustParseAddr("192.0.2.2")
 	admit := func(client netip.Addr, idleSince int64) (c, evicted *trackedConn, reason string) {
 		c = &trackedConn{tracker: tracker, client: client}
 		c.idleSince.Store(idleSince)
@@ -56,7 +58,8 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 	tracker := newConnTracker(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	admit := func(tenant string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
-		if c.bucket.Store(platformBucketPrefix); tenant != "" {
+		c.bucket.Store(platformBucketPrefix)
+		if tenant != "" {
 			c.bucket.Store(tenantBucketPrefix + tenant)
 		}
 		if _, reason := tracker.admit(c); reason != "" {
@@ -110,11 +113,14 @@ func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 	c := &trackedConn{}
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	r = r.WithContext(context.WithValue(r.Context(), connKey{}, c))
-	first, second := MarkAuthenticated(r, "a", false), MarkAuthenticated(r, "a", false)
-	if first(); c.idleSince.Load() != 0 {
+	first := MarkAuthenticated(r, "a", false)
+	second := MarkAuthenticated(r, "a", false)
+	first()
+	if c.idleSince.Load() != 0 {
 		t.Error("connection is idle with one authenticated request left, want it busy")
 	}
-	if second(); c.idleSince.Load() == 0 {
+	second()
+	if c.idleSince.Load() == 0 {
 		t.Error("connection is busy after all authenticated requests ended, want it idle")
 	}
 }
@@ -123,7 +129,9 @@ func TestConnectionIsIdleAfterAuthenticatedRequestsEnd(t *testing.T) {
 // network gets only a share of the limit.
 func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 	const slots = 64
-	rejected, started, release := 0, make(chan struct{}), make(chan struct{})
+	rejected := 0
+	started := make(chan struct{})
+	release := make(chan struct{})
 	tracker := newConnTracker(Limits{MaxAnonymousRequests: slots}, func(string) { rejected++ })
 	h := tracker.limitAnonymous(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/token" {
@@ -134,7 +142,9 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 	}))
 	var wg sync.WaitGroup
 	send := func(address, path string) int {
-		r, w, done := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder(), make(chan struct{})
+		r := httptest.NewRequest(http.MethodGet, path, nil)
+		w := httptest.NewRecorder()
+		done := make(chan struct{})
 		r = r.WithContext(context.WithValue(r.Context(), connKey{}, &trackedConn{client: netip.MustParseAddr(address)}))
 		wg.Go(func() { defer close(done); h.ServeHTTP(w, r) })
 		select {

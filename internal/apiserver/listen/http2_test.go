@@ -22,7 +22,9 @@ import (
 func startTLSServer(t *testing.T, c listen.Config) (s *listen.Server, url string) {
 	t.Helper()
 	dir := t.TempDir()
-	c.CertFile, c.KeyFile, c.SocketPath = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "api.sock")
+	c.CertFile = filepath.Join(dir, "cert.pem")
+	c.KeyFile = filepath.Join(dir, "key.pem")
+	c.SocketPath = filepath.Join(dir, "api.sock")
 	servertest.WriteCertificate(t, c.CertFile, c.KeyFile, "node-1")
 	s, addr := servertest.StartServer(t, c)
 	return s, "https://" + addr
@@ -85,7 +87,8 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 	for i, body := range []string{"", strings.Repeat(" ", api.MaxBodySize+1), ""} {
 		method, want := "GET", http.StatusOK
 		if body != "" {
-			method, want = "POST", http.StatusRequestEntityTooLarge
+			method = "POST"
+			want = http.StatusRequestEntityTooLarge
 		}
 		var resp *http.Response
 		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
@@ -130,7 +133,8 @@ func TestHTTP2EventStreamOutlivesWriteTimeout(t *testing.T) {
 func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 	dir := t.TempDir()
 	newCert := func(name string) *tls.Certificate {
-		certFile, keyFile := filepath.Join(dir, name+".pem"), filepath.Join(dir, name+".key")
+		certFile := filepath.Join(dir, name+".pem")
+		keyFile := filepath.Join(dir, name+".key")
 		servertest.WriteCertificate(t, certFile, keyFile, name)
 		c, err := tls.LoadX509KeyPair(certFile, keyFile)
 		if err != nil {
@@ -157,7 +161,8 @@ func TestCertificateRenewalKeepsConnectionsOpen(t *testing.T) {
 // name.
 func TestPublicCertificateIsSelectedBySNI(t *testing.T) {
 	dir := t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "public.pem"), filepath.Join(dir, "public.key")
+	certFile := filepath.Join(dir, "public.pem")
+	keyFile := filepath.Join(dir, "public.key")
 	servertest.WriteCertificate(t, certFile, keyFile, "api.p-dns.test")
 	public, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {

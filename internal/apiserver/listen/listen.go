@@ -374,7 +374,8 @@ func (c *certReloader) reloadLocked() {
 	}
 	c.checkedAt, c.loadErr = now, nil
 	if stamps := c.statFiles(); stamps != c.stamps {
-		if c.loadErr = c.load(stamps); c.loadErr != nil {
+		c.loadErr = c.load(stamps)
+		if c.loadErr != nil {
 			c.logger.Error("cannot reload certificate; keeping the previous one", "file", c.certFile, "error", c.loadErr)
 		}
 	}

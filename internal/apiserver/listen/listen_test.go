@@ -150,7 +150,8 @@ func TestUnauthenticatedBodyIsNotAwaited(t *testing.T) {
 
 func TestCertificateIsReloaded(t *testing.T) {
 	dir := t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	certFile := filepath.Join(dir, "cert.pem")
+	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "first")
 	l := listen.DefaultLimits()
 	l.CertReloadInterval = 0
@@ -178,7 +179,8 @@ func TestCertificateIsReloaded(t *testing.T) {
 func TestAPIOverTLS(t *testing.T) {
 	env := servertest.New(t)
 	dir := t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	certFile := filepath.Join(dir, "cert.pem")
+	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: env.Handler})
 	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
@@ -227,7 +229,8 @@ func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if resp.Body.Close(); resp.StatusCode != http.StatusUnprocessableEntity {
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusUnprocessableEntity {
 		t.Errorf("restore of an invalid snapshot = %s, want 422", resp.Status)
 	}
 }

@@ -46,9 +46,11 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 
 func TestIdleConnectionsAreClosed(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.ReadHeaderTimeout, l.IdleTimeout = 100*time.Millisecond, 100*time.Millisecond
+	l.ReadHeaderTimeout = 100 * time.Millisecond
+	l.IdleTimeout = 100 * time.Millisecond
 	dir := t.TempDir()
-	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	certFile := filepath.Join(dir, "cert.pem")
+	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	_, plain := servertest.StartServer(t, listen.Config{Limits: l})
 	_, secure := servertest.StartServer(t, listen.Config{Limits: l, CertFile: certFile, KeyFile: keyFile})
@@ -111,7 +113,8 @@ func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
 func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte) {
 	t.Helper()
 	dir := t.TempDir()
-	config.CertFile, config.KeyFile = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	config.CertFile = filepath.Join(dir, "cert.pem")
+	config.KeyFile = filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, config.CertFile, config.KeyFile, "node-1")
 	_, addr := servertest.StartServer(t, config)
 	dialer := &tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}}

@@ -35,7 +35,8 @@ func (h *zoneHandler) registerParentRoutes(routes *request.Routes) {
 		defer cancel()
 		check := h.leader.CheckParent(ctx, p.Apex)
 		out := viewParentCheck(check)
-		if out.Want = expectedDelegation(viewZone(st, p)); len(check.DS) > 0 {
+		out.Want = expectedDelegation(viewZone(st, p))
+		if len(check.DS) > 0 {
 			out.Want.Records = append(out.Want.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
 		if p.UnresolvableSince != 0 && out.Status == "same" {

@@ -29,7 +29,8 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 	}
 	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)
 	defer cancel()
-	lookups, voidLookups := countOwnSPFLookups(id, includeName, spec), 0
+	lookups := countOwnSPFLookups(id, includeName, spec)
+	voidLookups := 0
 	var costliest dnscheck.SPFCost
 	for i, mechanism := range spec.SPF {
 		name, isInclude := strings.CutPrefix(mechanism, "include:")
@@ -48,7 +49,8 @@ func (h *poolHandler) checkSPFIncludes(ctx context.Context, id string, spec plat
 			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, which allow %d in total: %s",
 				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
 		}
-		lookups, voidLookups = lookups+cost.Lookups, voidLookups+cost.VoidLookups
+		lookups = lookups + cost.Lookups
+		voidLookups = voidLookups + cost.VoidLookups
 		if cost.Lookups > costliest.Lookups {
 			costliest = cost
 		}

@@ -25,7 +25,8 @@ func TestLimitedPoolRejectsOtherTenants(t *testing.T) {
 		return env.As(scope, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
 	numIDs := env.NumIDs
-	limitedResp, missingResp := claim("tenant:acme", "dedicated"), claim("tenant:acme", "nothing")
+	limitedResp := claim("tenant:acme", "dedicated")
+	missingResp := claim("tenant:acme", "nothing")
 	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" ||
 		strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
 		t.Errorf("error for another tenant's pool = %+v, want the same as for a missing pool, %+v", limitedResp.Problem, missingResp.Problem)

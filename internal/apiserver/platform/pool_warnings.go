@@ -33,7 +33,8 @@ func unlistedTenantWarnings(st state.State, p *platform.Pool) []string {
 	var names []string
 	count := 0
 	for d := range st.DomainsOfUnlistedTenants(p) {
-		if count++; count <= maxDomainsInWarning {
+		count++
+		if count <= maxDomainsInWarning {
 			names = append(names, fmt.Sprintf("%s of tenant %s", d.Name.Host(), d.Tenant))
 		}
 	}

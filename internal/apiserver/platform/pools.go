@@ -232,7 +232,9 @@ func newPoolReply(st state.State, id string) (*poolReply, error) {
 // DMARC policy. The state machine does the remaining validation.
 func parsePoolSpec(in api.PoolSpec) (platform.PoolSpec, error) {
 	out := platform.PoolSpec{SPF: in.SPF, SPFIncludes: zone.CountSPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
-	out.Vendor, out.RequiresExactFrom, out.PrefersDelegation = in.Vendor, in.RequiresExactFrom, in.PrefersDelegation
+	out.Vendor = in.Vendor
+	out.RequiresExactFrom = in.RequiresExactFrom
+	out.PrefersDelegation = in.PrefersDelegation
 	out.Wildcard = in.Wildcard
 	out.VendorWildcard = mailvendor.HasOwnKeys(in.Vendor)
 	out.KeepPending = in.KeepPending != nil && *in.KeepPending
@@ -331,7 +333,9 @@ func viewPool(p *platform.Pool) api.Pool {
 		CAA: append([]string{}, p.CAA...), DMARC: p.DMARC, DKIM: ViewPolicy(p.Policy), Labels: request.NonNilLabels(p.Labels), Tenants: append([]string{}, p.Tenants...),
 		Names: api.NamePatterns{DKIM: p.Names.DKIM, Bounce: p.Names.Bounce, Tracking: p.Names.Tracking},
 	}}
-	out.Vendor, out.RequiresExactFrom, out.PrefersDelegation = p.Vendor, p.RequiresExactFrom, p.PrefersDelegation
+	out.Vendor = p.Vendor
+	out.RequiresExactFrom = p.RequiresExactFrom
+	out.PrefersDelegation = p.PrefersDelegation
 	out.Wildcard = p.Wildcard
 	if p.KeepPending {
 		out.KeepPending = new(true)

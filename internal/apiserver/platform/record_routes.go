@@ -236,7 +236,8 @@ func (in ChangeRecordParams) buildCommand(container recordContainer) (c state.Se
 		return c, err
 	}
 	c.Apex, c.Domain = container.commandTarget()
-	c.Replace, set.TTL = state.ReplaceListedValues, body.TTL
+	c.Replace = state.ReplaceListedValues
+	set.TTL = body.TTL
 	if set.Data, err = in.parseValues(container.apex, "add", body.Add); err != nil {
 		return c, err
 	}

@@ -42,7 +42,8 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 		checkRRset(env.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-name"]}`), 60, `"for-the-wildcard"`)
 		checkRRset(env.MustDo(http.StatusOK, "GET", path, ""), 60, `"for-the-wildcard"`)
 		last := env.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-wildcard"]}`)
-		if checkRRset(last, 0); last.Header().Get("ETag") != "" {
+		checkRRset(last, 0)
+		if last.Header().Get("ETag") != "" {
 			env.Error("removing the last value returned an ETag, want none")
 		}
 		env.MustDo(http.StatusNotFound, "GET", path, "")

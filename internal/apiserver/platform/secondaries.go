@@ -211,7 +211,8 @@ func (h *serverHandler) checkCaughtUp(ctx context.Context, s *platform.Secondary
 		if c.Name != s.Name || c.IsRejectingZone(h.Replica.State().Time()) {
 			continue
 		}
-		if known = true; c.BehindSince == 0 && c.Problem != "" {
+		known = true
+		if c.BehindSince == 0 && c.Problem != "" {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "server", "%s can't be put back yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
 		}
 		if c.BehindSince != 0 {

@@ -142,7 +142,8 @@ func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 		t.Errorf("emergency outcome = %+v, want it to name the secondary and have no ExposureEndsAt", r.Emergency)
 	}
 	p, _ = env.State().PlatformConfig().ZoneByApex(apex)
-	env.SecondaryStates[0].Serial, env.SecondaryStates[0].BehindSince = p.Serial, 0
+	env.SecondaryStates[0].Serial = p.Serial
+	env.SecondaryStates[0].BehindSince = 0
 	if len(waitingFor()) != 0 {
 		t.Errorf("after the secondary caught up, the key waits for %q, want nothing", waitingFor())
 	}
@@ -172,7 +173,8 @@ func TestCannotStopSigningWhileDSExists(t *testing.T) {
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
 	}
-	signer, follower := config("signer1"), config("face1")
+	signer := config("signer1")
+	follower := config("face1")
 	if !signer.SignsZones || signer.Signer != nil || !slices.Equal(signer.Followers, []string{"203.0.113.54"}) {
 		t.Errorf("signing secondary's config = %+v, want SignsZones, no Signer and the follower 203.0.113.54", signer)
 	}

@@ -100,7 +100,8 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 		if host.value == nil {
 			continue
 		}
-		if *host.dst = ""; *host.value != "" {
+		*host.dst = ""
+		if *host.value != "" {
 			if *host.dst, err = request.ParseHost(host.field, *host.value); err != nil {
 				return settings, err
 			}

@@ -139,7 +139,9 @@ type attackProcess struct {
 func startAttack(t *testing.T, config *attacker) *attackProcess {
 	t.Helper()
 	a := &attackProcess{t: t, process: exec.Command(os.Args[0])}
-	a.process.Env, a.process.Stdout, a.process.Stderr = append(os.Environ(), "AUTHD_STRANGERS=1"), &a.out, os.Stderr
+	a.process.Env = append(os.Environ(), "AUTHD_STRANGERS=1")
+	a.process.Stdout = &a.out
+	a.process.Stderr = os.Stderr
 	in, err := a.process.StdinPipe()
 	if err == nil {
 		err = a.process.Start()

@@ -268,7 +268,8 @@ func (t *reportTotals) reclassifyUnalignedFailures(row *api.ReportRow) {
 		}
 		k := &t.totalsFor(pos.domain).Keys[pos.index]
 		n := min(k.Failed, clampUint32(row.Count))
-		k.Failed, k.FailedElsewhere = k.Failed-n, k.FailedElsewhere+n
+		k.Failed = k.Failed - n
+		k.FailedElsewhere = k.FailedElsewhere + n
 	}
 }
 

@@ -73,7 +73,8 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 func watchMemory(t *testing.T) (stop func() uint64) {
 	old := debug.SetGCPercent(100) // the heap size includes garbage, so override GOGC
 	t.Cleanup(func() { debug.SetGCPercent(old) })
-	done, result := make(chan struct{}), make(chan uint64)
+	done := make(chan struct{})
+	result := make(chan uint64)
 	go func() {
 		peak := uint64(0)
 		for {

@@ -129,7 +129,8 @@ func (h *API) processReport(ctx context.Context, flow fairqueue.Flow, urgent boo
 		result = reportDeferred
 	}
 	h.ResultCounter.WithLabelValues(string(result)).Inc()
-	out.Sender, out.Counted = r.sender, err == nil && out.NotCountedReason == ""
+	out.Sender = r.sender
+	out.Counted = err == nil && out.NotCountedReason == ""
 	return out, err
 }
 
@@ -155,7 +156,8 @@ func (h *API) parseReport(ctx context.Context, flow fairqueue.Flow, urgent bool,
 		return out, err
 	}
 	st := request.FromContext(ctx).State
-	queue, maxSize := h.smallQueue, maxSmallSenderReportSize
+	queue := h.smallQueue
+	maxSize := maxSmallSenderReportSize
 	if largeReceiverID(out.sender.Address) != 0 {
 		queue, maxSize = h.largeQueue, dmarc.MaxReportSize
 	}

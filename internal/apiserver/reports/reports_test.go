@@ -20,7 +20,8 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	good := h.signedDailyReport("1", "customer.test", reportRow(platformServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	lookup := h.DNS.TXT
-	queried, release := make(chan struct{}), make(chan struct{})
+	queried := make(chan struct{})
+	release := make(chan struct{})
 	h.DNS.TXT = func(name string) []string {
 		if strings.HasSuffix(name, ".silent.example") {
 			queried <- struct{}{}

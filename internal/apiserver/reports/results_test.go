@@ -88,7 +88,9 @@ func TestReportTotalsPerKey(t *testing.T) {
 			t.Errorf("summary of a key that did not sign = %q, want none", summary)
 		}
 	}
-	if got, want := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources), "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"; got != want {
+	got := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources)
+	want := "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"
+	if got != want {
 		t.Errorf("failures and sources = %s, want %s", got, want)
 	}
 	if other := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.other.test", "")); other.DMARCResults != nil {
@@ -150,7 +152,8 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 // A report about a public suffix would cover unrelated customers.
 func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 	h := newFixture(t)
-	d, other := h.AddDelegatedDomain("acme", "send.customer.co.uk"), h.AddDelegatedDomain("globex", "send.other.co.uk")
+	d := h.AddDelegatedDomain("acme", "send.customer.co.uk")
+	other := h.AddDelegatedDomain("globex", "send.other.co.uk")
 	keys := []api.ReportKey{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
 		if got := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys}); len(got) != want {
@@ -238,7 +241,8 @@ func TestReceiveMailCountsReports(t *testing.T) {
 	if err := receive([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
 		t.Errorf("ReceiveMail(spam) = %v, want nil so that the sender does not retry", err)
 	}
-	if d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", "")); d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
+	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
+	if d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
 		t.Errorf("results = %+v, want 5 failed", d.DMARCResults)
 	}
 }
@@ -261,7 +265,8 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	first, second := report("1"), report("2")
 	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
 	h.PostAs("signer", "/v1/reports", reports.MessageContentType, first)
-	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
+	h.ProposeErr = cluster.ErrOutcomeUnknown
+	h.ApplyBeforeErr = true
 	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("ReceiveMail() with an unknown outcome = %v, want ErrTryLater", err)
 	}
@@ -294,7 +299,8 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	rows := reportRow("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
 	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
-		if last = h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows)); last.Code != http.StatusOK {
+		last = h.PostAs("signer", "/v1/reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
+		if last.Code != http.StatusOK {
 			break
 		}
 		counted++

@@ -105,7 +105,8 @@ func (m *mailSimulation) send(domain string, selector string, private api.Secret
 		if err != nil || len(results) != 1 {
 			m.Fatalf("verification returned %v, %v, want one result", results, err)
 		}
-		result, totals := "pass", m.sent[[2]string{domain, selector}]
+		result := "pass"
+		totals := m.sent[[2]string{domain, selector}]
 		if results[0].Err == nil {
 			totals[0] += recipients
 		} else {

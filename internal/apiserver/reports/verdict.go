@@ -68,7 +68,8 @@ func clampTotals(d *state.ReportedDomain, limit uint32) {
 	d.Failed = min(d.Failed, limit)
 	for i := range d.Keys {
 		k := &d.Keys[i]
-		k.Passed, k.Failed = min(k.Passed, limit), min(k.Failed, limit)
+		k.Passed = min(k.Passed, limit)
+		k.Failed = min(k.Failed, limit)
 		k.FailedElsewhere = min(k.FailedElsewhere, limit-k.Failed)
 	}
 	for i := range d.Sources {

@@ -63,7 +63,9 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 			if err := runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(work) }); err != nil {
 				t.Fatal(err)
 			}
-			if elapsed, want := time.Since(start), work+time.Duration(i)*(work+cooldownFactor*work); elapsed != want {
+			elapsed := time.Since(start)
+			want := work + time.Duration(i)*(work+cooldownFactor*work)
+			if elapsed != want {
 				t.Errorf("the work was done after %s, want %s", elapsed, want)
 			}
 		}
@@ -71,7 +73,9 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		for range 2 {
 			_ = runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(time.Minute) })
 		}
-		if elapsed, want := time.Since(start), cooldownFactor*work+2*time.Minute+maxCooldown; elapsed != want {
+		elapsed := time.Since(start)
+		want := cooldownFactor*work + 2*time.Minute + maxCooldown
+		if elapsed != want {
 			t.Errorf("two long jobs were done after %s, want %s", elapsed, want)
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), time.Second)

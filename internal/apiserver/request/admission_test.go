@@ -20,7 +20,8 @@ func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	if exhausted != "" || a.Requests.Available() != maxRequestsInFlight-1 || a.Bodies.Available() != maxBodyBytesInFlight-7 {
 		t.Fatalf("tryAcquire() = %q with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", exhausted, a.Requests, a.Bodies)
 	}
-	if release(); a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
+	release()
+	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
 		t.Errorf("after release, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
 	}
 }

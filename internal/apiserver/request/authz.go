@@ -29,7 +29,8 @@ func (i Identity) CanUseKey(st state.State, d *state.Domain, k *keys.Key) bool {
 // any user of the platform could put a customer's address in From and get the customer's signature
 // (CERT VU#244112).
 func (i Identity) SenderFor(tenant string) (s state.Sender, ok bool) {
-	if s = i.ActsFor; tenant == "" {
+	s = i.ActsFor
+	if tenant == "" {
 		return s, i.IdentifiesSender()
 	}
 	return s.ForTenant(tenant), i.CanAccessTenant(tenant)

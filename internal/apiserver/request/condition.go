@@ -44,7 +44,8 @@ func isUpsert(op *huma.Operation) bool {
 // parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on
 // reads: no response may be cached, so a full response is always correct.
 func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) {
-	ifMatch, ifNoneMatch := r.Header.Values(state.IfMatchField), r.Header.Values(state.IfNoneMatchField)
+	ifMatch := r.Header.Values(state.IfMatchField)
+	ifNoneMatch := r.Header.Values(state.IfNoneMatchField)
 	if !IsWrite(r.Method) {
 		ifNoneMatch = nil
 	}
@@ -59,7 +60,8 @@ func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) 
 		return c, NotImplemented(field, "this request takes no condition; send it without")
 	}
 	if len(ifNoneMatch) > 0 {
-		if c.Absent = strings.Join(ifNoneMatch, ",") == "*"; !c.Absent {
+		c.Absent = strings.Join(ifNoneMatch, ",") == "*"
+		if !c.Absent {
 			return c, NotImplemented(state.IfNoneMatchField, "only * is taken here; to change what you have read, send its ETag in If-Match")
 		}
 	}
@@ -67,7 +69,8 @@ func parsePrecondition(r *http.Request, rt route) (c state.Condition, p *Error) 
 		return c, nil
 	}
 	text := strings.Trim(strings.Join(ifMatch, ","), " \t")
-	if c.Exists = text == "*"; c.Exists {
+	c.Exists = text == "*"
+	if c.Exists {
 		return c, nil
 	}
 	c.ETags, p = parseETags(text)

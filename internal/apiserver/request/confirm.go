@@ -51,7 +51,8 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command, un
 	}
 	st := wr.Replica.State()
 	after := stateAfter(st, commands)
-	affected, tenants := st.AffectedDomains(after), map[string]bool{}
+	affected := st.AffectedDomains(after)
+	tenants := map[string]bool{}
 	for _, tenant := range affected {
 		tenants[tenant] = true
 	}

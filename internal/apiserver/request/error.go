@@ -110,12 +110,14 @@ func FromRejection(r *apply.Rejection) *Error {
 	}
 	k, ok := kinds[r.Kind]
 	if !ok {
-		k.status, k.code = http.StatusInternalServerError, api.CodeInternal
+		k.status = http.StatusInternalServerError
+		k.code = api.CodeInternal
 	}
 	p := Errorf(k.status, k.code, r.Field, "%s", r.Message)
 	p.rejection = r
 	p.Conflicts = r.Conflicts
-	if p.ReadyAt = UnixTimeOrNil(r.RetryAt); p.ReadyAt != nil {
+	p.ReadyAt = UnixTimeOrNil(r.RetryAt)
+	if p.ReadyAt != nil {
 		p.WithHeader("Retry-After", p.ReadyAt.Format(http.TimeFormat))
 	}
 	return p
@@ -204,7 +206,8 @@ func (s schemaRegistry) convertHumaError(ctx huma.Context, _ string, v any) (any
 		p.Errors = append(p.Errors, fieldErr)
 	}
 	if len(p.Errors) > 0 {
-		p.Field, p.Detail = p.Errors[0].Field, p.Errors[0].Detail
+		p.Field = p.Errors[0].Field
+		p.Detail = p.Errors[0].Detail
 	}
 	if len(p.Errors) == 1 {
 		p.Errors = nil
@@ -257,7 +260,8 @@ func (s schemaRegistry) fieldSchema(op *huma.Operation, field string) *huma.Sche
 	}
 	for part := range strings.SplitSeq(field, ".") {
 		name, _, isList := strings.Cut(part, "[")
-		if schema = s.resolve(schema.Properties[name]); isList {
+		schema = s.resolve(schema.Properties[name])
+		if isList {
 			schema = s.resolve(schema.Items)
 		}
 	}

@@ -174,7 +174,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	signer := keyusage.SignerFromAddr(token.ID, address)
 	signer.Tenant = caller.Tenant
 	var p *Error
-	if caller.Signer, p = identifySigner(r, signer); p != nil {
+	caller.Signer, p = identifySigner(r, signer)
+	if p != nil {
 		return Identity{}, p
 	}
 	return caller, nil

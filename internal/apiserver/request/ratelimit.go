@@ -72,7 +72,9 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, cost float64, emergency
 		l.buckets[key] = b
 	}
 	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // the clock may have been set back
-	b.updatedAt, b.peak, b.sustained = now, min(peakCapacitySeconds, b.peak+elapsed), min(sustainedCapacitySeconds, b.sustained+elapsed)
+	b.updatedAt = now
+	b.peak = min(peakCapacitySeconds, b.peak+elapsed)
+	b.sustained = min(sustainedCapacitySeconds, b.sustained+elapsed)
 
 	peakCost, sustainedCost := secondsPerChange(hourlyLimit)
 	required := sustainedCost
@@ -133,7 +135,8 @@ func (l *RateLimiter) charge(key string, hourlyLimit int, cost float64) {
 	defer l.mu.Unlock()
 	if b, ok := l.buckets[key]; ok {
 		peakCost, sustainedCost := secondsPerChange(hourlyLimit)
-		b.peak, b.sustained = b.peak-cost*peakCost, b.sustained-cost*sustainedCost
+		b.peak = b.peak - cost*peakCost
+		b.sustained = b.sustained - cost*sustainedCost
 	}
 }
 

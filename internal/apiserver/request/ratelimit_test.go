@@ -23,7 +23,8 @@ func spendChanges(l *RateLimiter, hourly int, start time.Time, seconds, perSecon
 }
 
 func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
-	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
+	l := NewRateLimiter()
+	now := time.Unix(1_800_000_000, 0)
 	if n := spendChanges(l, 3600, now, 1, 1000); n != peakCapacitySeconds*minPeakRate {
 		t.Errorf("allowed %d changes in a burst, want %d", n, peakCapacitySeconds*minPeakRate)
 	}
@@ -61,7 +62,8 @@ func TestRateLimiterPeakAndSustainedRates(t *testing.T) {
 // window of events, so together these accounts must not get more than a few tenants do. They must
 // not delay a new tenant's first changes, or a tenant whose limit an admin has set.
 func TestNewTenantsShareOneAllowance(t *testing.T) {
-	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
+	l := NewRateLimiter()
+	now := time.Unix(1_800_000_000, 0)
 	spendUpTo := func(tenant *accounts.Tenant, limit int) (allowed int) {
 		for allowed < limit && l.SpendTenant("", 1, tenant, 1, false, now) == 0 {
 			allowed++
@@ -92,7 +94,8 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 // A thief can use up a tenant's allowance with a stolen token, but the tenant must still be able to
 // replace its keys.
 func TestEmergencyRoutesHaveReservedAllowance(t *testing.T) {
-	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
+	l := NewRateLimiter()
+	now := time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 3600, 100)
 	now = now.Add(3599 * time.Second)
 	if l.Spend("acme", 3600, 1, false, now) == 0 {
@@ -112,7 +115,8 @@ func TestEmergencyRoutesHaveReservedAllowance(t *testing.T) {
 }
 
 func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
-	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
+	l := NewRateLimiter()
+	now := time.Unix(1_800_000_000, 0)
 	spendChanges(l, 3600, now, 1, 1000)
 	if l.Spend("acme", 3600, 1, false, now.Add(-time.Hour)) == 0 {
 		t.Error("Spend is allowed after the clock went back, want it limited")
@@ -123,7 +127,8 @@ func TestRateLimiterToleratesClockGoingBack(t *testing.T) {
 }
 
 func TestRateLimiterPrunesIdleBuckets(t *testing.T) {
-	l, now := NewRateLimiter(), time.Unix(1_800_000_000, 0)
+	l := NewRateLimiter()
+	now := time.Unix(1_800_000_000, 0)
 	for i := range minPruneThreshold {
 		l.Spend(fmt.Sprint("early", i), 3600, 1, false, now)
 	}

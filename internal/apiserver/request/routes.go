@@ -123,7 +123,9 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	}
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}
 	c.Formats = map[string]huma.Format{"application/json": format, "json": format}
-	c.OpenAPIPath, c.DocsPath, c.SchemasPath = "", "", ""
+	c.OpenAPIPath = ""
+	c.DocsPath = ""
+	c.SchemasPath = ""
 	c.RejectUnknownQueryParameters = true
 	c.CreateHooks = nil // omit $schema members from responses
 	c.Transformers = []huma.Transformer{schemaRegistry{c.Components.Schemas}.convertHumaError}
@@ -290,7 +292,8 @@ func (rs *Routes) buildOpenAPI(sections []docSection) []byte {
 	inSections := func(op *huma.Operation) bool {
 		return slices.ContainsFunc(sections, func(c docSection) bool { return slices.Contains(op.Tags, c.tag) })
 	}
-	doc.Paths, doc.Webhooks = filterPaths(full.Paths, inSections), filterPaths(full.Webhooks, inSections)
+	doc.Paths = filterPaths(full.Paths, inSections)
+	doc.Webhooks = filterPaths(full.Webhooks, inSections)
 	for {
 		data, err := json.Marshal(&doc)
 		if err != nil {

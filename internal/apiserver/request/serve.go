@@ -77,10 +77,12 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		}
 		return p
 	}
-	if req.Precondition, p = parsePrecondition(r, rt); p != nil {
+	req.Precondition, p = parsePrecondition(r, rt)
+	if p != nil {
 		return p
 	}
-	if req.confirmThreshold, p = parseConfirmThreshold(r.Header); p != nil {
+	req.confirmThreshold, p = parseConfirmThreshold(r.Header)
+	if p != nil {
 		return p
 	}
 	if r.ContentLength > rt.maxBodySize {
@@ -211,7 +213,8 @@ type meteredBody struct {
 func (b *meteredBody) Read(p []byte) (n int, err error) {
 	n, err = b.ReadCloser.Read(p)
 	before := b.size / bodyBytesPerChange
-	if b.size += int64(n); b.size/bodyBytesPerChange > before {
+	b.size += int64(n)
+	if b.size/bodyBytesPerChange > before {
 		b.charge(float64(b.size/bodyBytesPerChange - before))
 	}
 	return n, err

@@ -52,7 +52,8 @@ func (rs *Routes) newUndoFinder(r *http.Request, pattern string, caller Identity
 			return nil
 		}
 		w := NewRecorder()
-		if rs.mux.ServeHTTP(w, getReq); w.Status != http.StatusOK || json.Unmarshal(w.Body.Bytes(), &out) != nil {
+		rs.mux.ServeHTTP(w, getReq)
+		if w.Status != http.StatusOK || json.Unmarshal(w.Body.Bytes(), &out) != nil {
 			return nil
 		}
 		return out
@@ -106,7 +107,8 @@ func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.
 	}
 	out := map[string]any{}
 	for name, field := range schema.Properties {
-		oldField, newField := oldValue[name], newValue[name]
+		oldField := oldValue[name]
+		newField := newValue[name]
 		if (isEmpty(oldField) && isEmpty(newField) || reflect.DeepEqual(oldField, newField)) && !slices.Contains(schema.Required, name) {
 			continue
 		}
@@ -115,7 +117,8 @@ func (rs *Routes) changedFields(oldValue, newValue map[string]any, schema *huma.
 			out[name] = rs.changedFields(oldObject, newObject, field)
 			continue
 		}
-		if out[name] = oldField; oldField == nil { // GET omits empty fields
+		out[name] = oldField
+		if oldField == nil { // GET omits empty fields
 			out[name] = emptyValueLike(newField)
 		}
 	}
@@ -149,7 +152,9 @@ func changedRRsets(oldSets, newSets []any) []any {
 		}
 		return out
 	}
-	before, after, list := byName(oldSets), byName(newSets), []any{}
+	before := byName(oldSets)
+	after := byName(newSets)
+	list := []any{}
 	for _, rrset := range oldSets {
 		rrset := rrset.(map[string]any)
 		if !reflect.DeepEqual(after[[2]any{rrset["name"], rrset["type"]}], rrset) {

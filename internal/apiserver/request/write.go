@@ -89,11 +89,13 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		actor.Undo = bytes.TrimSpace(EncodeJSON(undo))
 	}
 	if len(actor.Undo) > state.MaxUndoSize {
-		actor.Undo, warnings = nil, append(warnings, "this change cannot be undone: what it replaced is too long for the audit log")
+		actor.Undo = nil
+		warnings = append(warnings, "this change cannot be undone: what it replaced is too long for the audit log")
 	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
-	actor.Idempotency, actor.Precondition = req.Idempotency, req.Precondition
+	actor.Idempotency = req.Idempotency
+	actor.Precondition = req.Precondition
 	results, index, err := wr.Replica.Propose(proposeCtx, actor, commands...)
 	if err != nil {
 		p := FromProposeError(err)
@@ -196,7 +198,8 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 	}
 	after := wr.Replica.State()
 	for i, c := range commands {
-		if list = append(list, state.ChangedQuestions(FromContext(ctx).State, after, c, results[i])...); len(list) >= maxPropagationQuestions {
+		list = append(list, state.ChangedQuestions(FromContext(ctx).State, after, c, results[i])...)
+		if len(list) >= maxPropagationQuestions {
 			return list[:maxPropagationQuestions]
 		}
 	}

@@ -44,23 +44,30 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		}
 		v := dnsprobe.ServerView{Server: cmp.Or(d.Server, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
-			v.Aliases, v.Outcome, v.Synthesized = []zone.Name{MustName(target)}, dnsprobe.OutcomeOwnZone, d.CNAMEs[q.Name.Host()] == ""
+			v.Aliases = []zone.Name{MustName(target)}
+			v.Outcome = dnsprobe.OutcomeOwnZone
+			v.Synthesized = d.CNAMEs[q.Name.Host()] == ""
 		}
 		if q.Type == zone.TypeNS {
 			for _, n := range d.NS {
-				v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Name: n, Value: n.String()})
+				v.Outcome = dnsprobe.OutcomeRecords
+				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Name: n, Value: n.String()})
 			}
 		}
 		if q.Type == zone.TypeMX && d.MX != "" {
-			v.Outcome, v.Records = dnsprobe.OutcomeRecords, []dnsprobe.RR{{Type: q.Type, Name: d.MX, Value: "10 " + d.MX.String()}}
+			v.Outcome = dnsprobe.OutcomeRecords
+			v.Records = []dnsprobe.RR{{Type: q.Type, Name: d.MX, Value: "10 " + d.MX.String()}}
 		}
 		if q.Type == zone.TypeTXT && d.TXT != nil {
 			for _, text := range d.TXT(q.Name.Host()) {
-				v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text}})
+				v.Outcome = dnsprobe.OutcomeRecords
+				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text}})
 			}
 		}
 		if d.TargetsUnreachable {
-			v.Aliases, v.Outcome, v.Records = []zone.Name{MustName("silent.example")}, dnsprobe.OutcomeUnknown, nil
+			v.Aliases = []zone.Name{MustName("silent.example")}
+			v.Outcome = dnsprobe.OutcomeUnknown
+			v.Records = nil
 		}
 		t.Views = []dnsprobe.ServerView{v}
 	}

@@ -92,8 +92,10 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	r := newReplica()
-	r.CurrentState, r.ClusterTime = e.State(), e.ClusterTime
-	r.NumIDs, r.numSelectors = e.NumIDs, e.numSelectors
+	r.CurrentState = e.State()
+	r.ClusterTime = e.ClusterTime
+	r.NumIDs = e.NumIDs
+	r.numSelectors = e.numSelectors
 	r.source = source
 	clone := newEnv(t, r, options)
 	maps.Copy(clone.Tokens, e.Tokens)

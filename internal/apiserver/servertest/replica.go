@@ -309,7 +309,8 @@ func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...zone.Question) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.WaitedIndexes, r.WaitedQuestions = append(r.WaitedIndexes, index), questions
+	r.WaitedIndexes = append(r.WaitedIndexes, index)
+	r.WaitedQuestions = questions
 	return r.PropagationErr
 }
 
@@ -318,7 +319,8 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...z
 func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
 	if !r.NoDefaultBackup && len(members) > 0 {
-		members[0].LastBackupAt, members[0].BackupKEKVersion = time.Unix(math.MaxUint32, 0), math.MaxUint16
+		members[0].LastBackupAt = time.Unix(math.MaxUint32, 0)
+		members[0].BackupKEKVersion = math.MaxUint16
 	}
 	return members
 }

@@ -33,7 +33,8 @@ func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	if c.Handler == nil {
 		c.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) })
 	}
-	c.Addrs, c.Logger = []netip.AddrPort{AnyPort, AnyPort}, slog.New(slog.DiscardHandler)
+	c.Addrs = []netip.AddrPort{AnyPort, AnyPort}
+	c.Logger = slog.New(slog.DiscardHandler)
 	s, err := listen.Open(c)
 	if err != nil {
 		t.Fatal(err)

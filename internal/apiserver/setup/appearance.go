@@ -30,7 +30,8 @@ func (h *API) registerAppearance(routes *request.Routes) {
 		Summary:     "How the platform looks to its customers",
 		Description: "With a tenant's token, or the secret of a set-up link, it is what the tenant's customers see.",
 	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceResponse, error) {
-		st, caller := request.FromContext(ctx).State, request.FromContext(ctx).Caller
+		st := request.FromContext(ctx).State
+		caller := request.FromContext(ctx).Caller
 		if in.Tenant == "" {
 			return &appearanceResponse{tenantAppearance(st, caller.Tenant)}, nil
 		}

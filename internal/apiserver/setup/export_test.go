@@ -21,5 +21,6 @@ var (
 
 // LimitPreflights allows n concurrent preflight checks, for which pages wait up to waitTimeout.
 func (h *API) LimitPreflights(n int64, waitTimeout time.Duration) {
-	h.tracker.running, h.tracker.waitTimeout = fairqueue.NewSemaphore(n), waitTimeout
+	h.tracker.running = fairqueue.NewSemaphore(n)
+	h.tracker.waitTimeout = waitTimeout
 }

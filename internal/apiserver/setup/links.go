@@ -100,7 +100,8 @@ func openLink(key [32]byte, st state.State, text string, now time.Time) (request
 		return l, nil, request.Unauthorized()
 	case now.Unix() >= l.ExpiresAt:
 		p := request.Unauthorized()
-		p.Code, p.Detail = api.CodeSetupLinkExpired, "this set-up link has expired: ask the sender for another"
+		p.Code = api.CodeSetupLinkExpired
+		p.Detail = "this set-up link has expired: ask the sender for another"
 		p.CanRequestLink = slices.ContainsFunc(st.Accounts().Webhooks(), func(h accounts.Webhook) bool {
 			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.link_wanted")
 		})
@@ -168,7 +169,8 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 		return nil, err
 	}
 	command := state.AddSetupLink{Domain: d.ID} // the default expiry uses cluster time, because this node's clock may be wrong
-	if expiresAt, now := in.Body.ExpiresAt, h.now(); expiresAt != nil {
+	expiresAt, now := in.Body.ExpiresAt, h.now()
+	if expiresAt != nil {
 		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
 			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
 		}

@@ -19,8 +19,10 @@ import (
 func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.customer.example", "delegated")
-	first, second := h.AddSetupLink(d.ID), h.AddSetupLink(d.ID)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	other := h.AddDomain("globex", "send.customer.example", "delegated")
+	first := h.AddSetupLink(d.ID)
+	second := h.AddSetupLink(d.ID)
 	if len(first) > 64 || strings.Trim(first, "abcdefghijklmnopqrstuvwxyz234567") != "" {
 		t.Errorf("secret = %s, want at most 64 characters from a-z and 2-7", first)
 	}

@@ -90,7 +90,9 @@ func isAllowedReturnURL(st state.State, tenant, address string) bool {
 	if u == nil {
 		return false
 	}
-	brand, custom, origin := platformAppearance(st), tenantAppearance(st, tenant), u.Scheme+"://"+u.Host
+	brand := platformAppearance(st)
+	custom := tenantAppearance(st, tenant)
+	origin := u.Scheme + "://" + u.Host
 	for _, trusted := range []string{brand.Address, brand.HomeURL, brand.ReturnURL, custom.HomeURL, custom.ReturnURL} {
 		if site := request.ParseWebURL(trusted); trusted != "" && site != nil && site.Scheme+"://"+site.Host == origin {
 			return true
@@ -135,7 +137,8 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	view := domains.ViewDomain(req.State, d)
-	if h.dnsChecker.FillLastCheck(ctx, d, &view); domains.HasRecordsInOtherZone(&view) {
+	h.dnsChecker.FillLastCheck(ctx, d, &view)
+	if domains.HasRecordsInOtherZone(&view) {
 		out.Detail = "another company answers for some of the names, so the DNS provider of " + preflight.Zone + " cannot add all records"
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
@@ -149,7 +152,8 @@ func (h *oneClickHandler) showOneClick(ctx context.Context, in *struct {
 		return &struct{ Body api.OneClickSetup }{out}, nil
 	}
 	offer := h.queryProvider(ctx, a)
-	out.Provider, out.Detail = offer.settings.Name, offer.detail
+	out.Provider = offer.settings.Name
+	out.Detail = offer.detail
 	if offer.detail == "" {
 		out.URL, err = k.signedURL(offer.settings, a, in.ReturnURL)
 		out.Detail = "send the customer to this address"

@@ -134,7 +134,8 @@ func (h *oneClickHandler) rotateConnectKey(ctx context.Context, wait request.Wai
 	if err != nil {
 		return fmt.Errorf("generate Domain Connect key: %w", err)
 	}
-	k.Public, k.Private = pair.Payload(), pair.CompactPrivateKey()
+	k.Public = pair.Payload()
+	k.Private = pair.CompactPrivateKey()
 	texts, err := domainconnect.PublicKeyRecords(pair.Signer().Public())
 	if err != nil {
 		return err

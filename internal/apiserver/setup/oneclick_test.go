@@ -160,7 +160,8 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 			return nil
 		}
 		o := h.GetOneClick(d)
-		if details[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, host) {
+		details[o.Detail] = true
+		if o.URL != "" || strings.Contains(o.Detail, host) {
 			t.Errorf("provider at %s: one-click = %+v, want no URL and no mention of the address", host, o)
 		}
 	}

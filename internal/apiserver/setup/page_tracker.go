@@ -151,14 +151,16 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 		s = &preflightEntry{}
 		t.preflights[key] = s
 	}
-	st, ctx := t.dnsChecker.Replica.State(), context.WithoutCancel(ctx)
+	st := t.dnsChecker.Replica.State()
+	ctx = context.WithoutCancel(ctx)
 	_, hasConnectKey := st.Nodes().Secret(connectSecretName)
 	bucket := request.TenantBucket(st, d.Tenant)
 	bucket, reservedQuarters := request.TenantQuota(bucket, bucket, d.Tenant)
 	if now.Before(s.refreshAt) && hasConnectKey == s.hadConnectKey || !t.running.TryAcquireReserving(reservedQuarters*t.running.Limit()/4, bucket, 1) {
 		return *s
 	}
-	s.refreshAt, s.hadConnectKey = now.Add(preflightTimeout), hasConnectKey
+	s.refreshAt = now.Add(preflightTimeout)
+	s.hadConnectKey = hasConnectKey
 	waitCtx, stopWaiting := context.WithTimeout(ctx, t.waitTimeout)
 	s.waitCtx = waitCtx
 	go func() {
@@ -176,7 +178,8 @@ func (t *pageTracker) startPreflight(ctx context.Context, d *state.Domain) prefl
 		}
 		defer t.mu.Unlock()
 		t.running.Release(bucket, 1)
-		if s.refreshAt = t.now().Add(preflightRetryDelay); err == nil && result.IsConflictFree() {
+		s.refreshAt = t.now().Add(preflightRetryDelay)
+		if err == nil && result.IsConflictFree() {
 			// Cache conflicts only briefly, so that a customer who deletes the records soon sees
 			// the effect.
 			s.refreshAt = t.now().Add(preflightTTL)

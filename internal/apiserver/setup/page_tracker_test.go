@@ -6,7 +6,8 @@ import (
 )
 
 func TestPageTrackerSizeIsBounded(t *testing.T) {
-	tracker, now := pageTracker{}, time.Unix(1_800_000_000, 0)
+	tracker := pageTracker{}
+	now := time.Unix(1_800_000_000, 0)
 	for i := range maxTrackedEntries + 100 {
 		tracker.allow(actionCheckDNS, [16]byte{byte(i), byte(i >> 8)}, minCheckInterval, now)
 	}

@@ -95,7 +95,8 @@ func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []str
 
 // showSetup returns the setup page's data for the domain of the caller's link.
 func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
-	st, link := h.Replica.State(), request.FromContext(ctx).Caller.SetupLink
+	st := h.Replica.State()
+	link := request.FromContext(ctx).Caller.SetupLink
 	d, ok := st.Domain(link.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
@@ -107,7 +108,8 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.Modes = append(out.Modes, domains.ModeName(mode))
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok {
-		out.Account, out.FrameAncestors = tenantDisplayName(st, t.ID), strings.Fields(t.FrameAncestors)
+		out.Account = tenantDisplayName(st, t.ID)
+		out.FrameAncestors = strings.Fields(t.FrameAncestors)
 	}
 	if site := request.ParseWebURL(st.Accounts().Appearance().ReturnURL); site != nil {
 		// The platform's own site may embed the page for any tenant.
@@ -120,7 +122,8 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	}
 	lastCheck := h.fillLastCheck(ctx, d, &out.Domain)
 	out.Domain.SetupDone = out.Domain.IsSetupComplete()
-	if entry := h.addPreflight(ctx, d, &out); out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
+	entry := h.addPreflight(ctx, d, &out)
+	if out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
 		out.OneClickURL = h.oneClick.pageURL(ctx, d, entry.result.Zone, entry.offer)
 	}
 	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, st, d, lastCheck).Ready()
@@ -174,14 +177,17 @@ func (h *API) addPreflight(ctx context.Context, d *state.Domain, out *api.Setup)
 		if n, err := zone.ParseHost(preflight.Zone); err == nil && d.ZoneLabels == 0 {
 			apex = n // no DNS check has recorded the zone yet
 		}
-		out.Provider, out.NeedsTrailingDot, out.ProviderHints = preflight.Provider, preflight.NeedsTrailingDot, preflight.ProviderHints
+		out.Provider = preflight.Provider
+		out.NeedsTrailingDot = preflight.NeedsTrailingDot
+		out.ProviderHints = preflight.ProviderHints
 		if !out.Domain.SetupDone {
 			// Records are missing, either still or again.
 			out.Preflight = preflight
 		}
 	}
 	domains.SetCustomerZone(&out.Domain, apex)
-	out.Zone, out.SendsAs = apex.Host(), d.ExpectedSigningScope(apex).Host()
+	out.Zone = apex.Host()
+	out.SendsAs = d.ExpectedSigningScope(apex).Host()
 	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.RequiresExactFrom {
 		out.SendsAs = d.Name.Host()
 	}
@@ -216,13 +222,18 @@ func (h *API) checkNow(ctx context.Context) (*setupResponse, error) {
 	out, err := h.showSetup(ctx)
 	if err == nil && verified != nil {
 		checked := verified.Body.Domain
-		out.Body.Zone, out.Body.Domain.Records, out.Body.Domain.Notes, out.Body.Domain.NotesData = verified.Body.Zone, checked.Records, checked.Notes, checked.NotesData
+		out.Body.Zone = verified.Body.Zone
+		out.Body.Domain.Records = checked.Records
+		out.Body.Domain.Notes = checked.Notes
+		out.Body.Domain.NotesData = checked.NotesData
 		at := h.now()
 		if out.Body.Domain.DNSCheck == nil {
 			out.Body.Domain.DNSCheck = &api.DNSCheck{}
 		}
-		out.Body.Domain.DNSCheck.At, out.Body.Domain.DNSCheck.UnreachableServers = &at, verified.Body.UnreachableServers
-		if out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete(); out.Body.Domain.SetupDone {
+		out.Body.Domain.DNSCheck.At = &at
+		out.Body.Domain.DNSCheck.UnreachableServers = verified.Body.UnreachableServers
+		out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete()
+		if out.Body.Domain.SetupDone {
 			out.Body.Preflight, out.Body.OneClickURL = nil, ""
 		}
 	}

@@ -93,12 +93,17 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 	records := h.GetSetup().Domain.Records
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
 	check.Records = slices.Grow(check.Records, 2)[:2]
-	check.Records[0].Status, check.Records[0].Name, check.Records[0].Value = state.StatusFound, records[0].Name, records[0].Value
-	check.Records[1].Name, check.Records[1].Value = records[1].Name, records[1].Value
+	check.Records[0].Status = state.StatusFound
+	check.Records[0].Name = records[0].Name
+	check.Records[0].Value = records[0].Value
+	check.Records[1].Name = records[1].Name
+	check.Records[1].Value = records[1].Value
 	other := check
 	other.Records = slices.Clone(check.Records)
 	other.Records[1].Value = "k1.p-dns.test."
-	check.Records[1].Status, check.Records[1].Fix, check.Records[1].Advice = state.StatusWrong, "value", i18n.Message{Text: "Change it."}
+	check.Records[1].Status = state.StatusWrong
+	check.Records[1].Fix = "value"
+	check.Records[1].Advice = i18n.Message{Text: "Change it."}
 	for name, c := range map[string]struct {
 		check leader.DNSCheckStatus
 		want  [2]string
@@ -183,7 +188,8 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []string{"delegated"}) || s.Preflight != nil {
 		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
-	h.Now, h.DNS.Err = h.Now.Add(setup.MinCheckInterval), fmt.Errorf("time-out")
+	h.Now = h.Now.Add(setup.MinCheckInterval)
+	h.DNS.Err = fmt.Errorf("time-out")
 	if s := check(); s.Domain.State != "verified" {
 		t.Errorf("domain after a check without answers = %+v, want it still verified", s.Domain)
 	}
@@ -285,12 +291,14 @@ func TestAppearanceIsValidated(t *testing.T) {
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
 	got := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
-	if good.Address = "https://setup.acme.example"; got != good {
+	good.Address = "https://setup.acme.example"
+	if got != good {
 		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client may know only some fields
 	got = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
-	if good.Tagline, good.TaglineLanguage = "", ""; got != good {
+	good.Tagline, good.TaglineLanguage = "", ""
+	if got != good {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
@@ -427,7 +435,8 @@ func TestSetupCheckRefreshesConflicts(t *testing.T) {
 		t.Fatalf("preflight = %+v, want one conflicting record", s.Preflight)
 	}
 	h.DNS.NS = nil
-	if s = servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", "")); s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
+	s = servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+	if s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
 		t.Errorf("preflight after the record was deleted = %+v, want no conflicts", s.Preflight)
 	}
 }

@@ -75,7 +75,8 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	for n.Leader() == "" && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
-	domain, apex := mustParseHost(b, "customer.example"), mustParseHost(b, "p-dns.example")
+	domain := mustParseHost(b, "customer.example")
+	apex := mustParseHost(b, "p-dns.example")
 	id, err := n.Keyring.NewID()
 	must(err)
 	active, _, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
@@ -146,7 +147,8 @@ func BenchmarkSignerRequest(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	r.RemoteAddr, r.RequestURI = "192.0.2.7:1234", r.URL.Path
+	r.RemoteAddr = "192.0.2.7:1234"
+	r.RequestURI = r.URL.Path
 	r.Header.Set("X-Vault-Token", secret)
 	b.ReportAllocs()
 	before := cpuTime(b, syscall.RUSAGE_SELF)

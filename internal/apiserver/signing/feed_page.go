@@ -76,7 +76,8 @@ func (f *feedPage) read(c feedCursor) (feedCursor, error) {
 		}
 		f.addEvent(e)
 		last = e.Seq
-		if scanned++; scanned == maxEventsPerPage || len(f.items) >= f.limit {
+		scanned++
+		if scanned == maxEventsPerPage || len(f.items) >= f.limit {
 			f.hasMore = true
 			break
 		}
@@ -228,24 +229,30 @@ type feedItem struct {
 func (f *feedPage) itemFor(n zone.Name, tenant string) (item feedItem) {
 	sender := f.sender
 	if f.perTenant {
-		sender, item.Tenant = sender.ForTenant(tenant), tenant
+		sender = sender.ForTenant(tenant)
+		item.Tenant = tenant
 	}
-	item.From, item.Selectors = n.Host(), []api.SigningSelector{}
+	item.From = n.Host()
+	item.Selectors = []api.SigningSelector{}
 	if f.st.IsBlockedBySuspension(n, sender) {
 		item.NoKey = api.NoKeyReject
 		return item
 	}
-	if item.signingDomain = f.st.BestSigningDomain(n, sender); item.signingDomain == nil || !item.signingDomain.Name.In(n) {
-		if item.signingDomain = nil; f.st.HasPendingSigningDomain(n, sender) {
+	item.signingDomain = f.st.BestSigningDomain(n, sender)
+	if item.signingDomain == nil || !item.signingDomain.Name.In(n) {
+		item.signingDomain = nil
+		if f.st.HasPendingSigningDomain(n, sender) {
 			item.NoKey = api.NoKeyDelay
 		}
 		return item
 	}
-	item.Domain, item.Delegated = item.signingDomain.Name.Host(), item.signingDomain.Mode == zone.ModeDelegated
+	item.Domain = item.signingDomain.Name.Host()
+	item.Delegated = item.signingDomain.Mode == zone.ModeDelegated
 	if item.signingDomain.PaidDomain != "" && item.signingDomain.PaidDomain != n {
 		item.RegisteredDomain = item.signingDomain.PaidDomain.Host()
 	}
-	if item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain); len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
+	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
+	if len(item.Selectors) == 0 && len(item.signingDomain.Ring().SigningKeys()) > 0 {
 		item.NoKey = api.NoKeyDelay
 	}
 	item.Imported = signsWithImportedKey(item.signingDomain.Ring())

@@ -46,12 +46,19 @@ func TestFeedWithManyDomains(t *testing.T) {
 		return int64(m.HeapAlloc)
 	}
 	before, start := heap(), time.Now()
-	items, bytes, pages, longest, after := 0, 0, 0, time.Duration(0), ""
+	items := 0
+	bytes := 0
+	pages := 0
+	longest := time.Duration(0)
+	after := ""
 	for {
 		requestStart := time.Now()
 		page, size := readPage(after)
 		longest = max(longest, time.Since(requestStart))
-		items, bytes, pages, after = items+len(page.Items), bytes+size, pages+1, page.Next
+		items = items + len(page.Items)
+		bytes = bytes + size
+		pages = pages + 1
+		after = page.Next
 		if page.Complete {
 			break
 		}

@@ -176,7 +176,8 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 					env.AdvanceTime(8 * time.Hour)
 				}
 				env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"stolen too","old":"retire","from":"`+old+`"}`)
-				if f.catchUp(); len(f.known[" send.customer.example"].Replaced) > 0 {
+				f.catchUp()
+				if len(f.known[" send.customer.example"].Replaced) > 0 {
 					t.Error("Replaced lists a key that was reported stolen after its replacement, want none")
 				}
 			})

@@ -161,7 +161,8 @@ func (c *keyCache) sweep() {
 		}
 		k.used = false
 	}
-	if c.sweepScheduled = len(c.keys) > 0; c.sweepScheduled {
+	c.sweepScheduled = len(c.keys) > 0
+	if c.sweepScheduled {
 		time.AfterFunc(cacheSweepInterval, c.sweep)
 	}
 }

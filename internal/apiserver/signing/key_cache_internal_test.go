@@ -57,7 +57,8 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 
 // The cache must never return the encoding of a different document.
 func TestReplyCacheReencodesChangedDocument(t *testing.T) {
-	cache, q := newKeyCache(), replyCacheKey{"mta", "", "customer.example"}
+	cache := newKeyCache()
+	q := replyCacheKey{"mta", "", "customer.example"}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
@@ -77,7 +78,9 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	} {
 		other := doc
 		change(&other)
-		if got, want := string(cache.putReply(after, q, &other, nil).body), string(bytes.TrimSpace(request.EncodeJSON(other))); got != want {
+		got := string(cache.putReply(after, q, &other, nil).body)
+		want := string(bytes.TrimSpace(request.EncodeJSON(other)))
+		if got != want {
 			t.Errorf("%s: body = %s, want %s", name, got, want)
 		}
 	}

@@ -106,7 +106,8 @@ func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identit
 // setMailHosts sets the bounce and tracking hosts that currently work for d. SPF is checked against
 // the bounce host, so it aligns if that host is in the customer's domain (RFC 7489, section 3.1.2).
 func setMailHosts(out *api.SigningDocument, d *state.Domain) {
-	if out.BounceHost, out.SPFAligns = d.EffectiveHost(state.PurposeBounce); out.SPFAligns && d.SendingTenant != "" {
+	out.BounceHost, out.SPFAligns = d.EffectiveHost(state.PurposeBounce)
+	if out.SPFAligns && d.SendingTenant != "" {
 		out.BounceHost = d.Name.Host() // a fallback domain's DMARC policy requires strict alignment
 	}
 	out.TrackingHost, _ = d.EffectiveHost(state.PurposeTracking)
@@ -265,7 +266,9 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 	pem := api.SecretString(pair.PKCS8())
 	key := api.SigningKey{Selector: d.Selector(*k), Domain: d.Name.Host(), Key: pem, Algorithm: "rsa", PublicKey: publicKeyTag(k.Payload)}
 	if k.Algorithm == keys.Ed25519 {
-		key.Key, key.Algorithm, key.Bits = api.SecretString(pair.SeedBase64()), "ed25519", 256
+		key.Key = api.SecretString(pair.SeedBase64())
+		key.Algorithm = "ed25519"
+		key.Bits = 256
 	} else if public, ok := pair.Signer().Public().(*rsa.PublicKey); ok {
 		key.Bits = public.N.BitLen()
 	}

@@ -53,7 +53,8 @@ func (h *signatureHandler) Register(routes *request.Routes) {
 func (h *signatureHandler) listSignatureCounts(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
 }) (*struct{ Body api.SignatureCountList }, error) {
-	st, createdAt := request.FromContext(ctx).State, int64(0)
+	st := request.FromContext(ctx).State
+	createdAt := int64(0)
 	if t, ok := st.Accounts().Token(in.ID); ok {
 		createdAt = t.CreatedAt
 	}
@@ -75,7 +76,8 @@ func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if now := h.now().Unix() / 60; now != h.minute {
-		h.minute, h.countByToken = now, map[string]uint32{}
+		h.minute = now
+		h.countByToken = map[string]uint32{}
 	}
 	h.countByToken[t.ID]++
 	return t.MaxSignaturesPerMinute == 0 || h.countByToken[t.ID] <= t.MaxSignaturesPerMinute

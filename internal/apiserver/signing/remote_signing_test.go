@@ -71,7 +71,9 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		want   int
 	}{
 		"another tenant's key": {"keyless", func(q *api.SignRequest) {
-			q.From, q.Domain, q.Selector = other.Domain, other.Domain, other.Keys[0].Selector
+			q.From = other.Domain
+			q.Domain = other.Domain
+			q.Selector = other.Keys[0].Selector
 		}, http.StatusConflict},
 		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.Domain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
 		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
@@ -98,7 +100,8 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	}
 	env.Lag = 0
 	limited := env.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
-	env.Tokens["limited"], env.Tokens["signer"] = limited, signerToken
+	env.Tokens["limited"] = limited
+	env.Tokens["signer"] = signerToken
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if resp := sign("limited", unchanged); resp.Code != want {
 			t.Errorf("signature %d of this minute = %d %s, want %d", i+1, resp.Code, resp.Body, want)

@@ -76,7 +76,9 @@ func TestListSigners(t *testing.T) {
 
 	now := env.Now.Unix()
 	active := slices.Collect(maps.Keys(env.RecordedSigners))[0]
-	old, expired, expiredWithOldKey := keyusage.Signer{Token: "revoked", Name: "mx-2"}, keyusage.Signer{Token: "x", Name: "mx-3"}, keyusage.Signer{Token: "x", Name: "mx-4"}
+	old := keyusage.Signer{Token: "revoked", Name: "mx-2"}
+	expired := keyusage.Signer{Token: "x", Name: "mx-3"}
+	expiredWithOldKey := keyusage.Signer{Token: "x", Name: "mx-4"}
 	const week = 7 * 24 * 3600
 	env.SignerStatuses = []keyusage.SignerStatus{
 		{Signer: active, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, SyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},

@@ -38,7 +38,8 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	}
 	status, detail := p.Status, p.Detail
 	if status == http.StatusUnauthorized {
-		status, detail = http.StatusForbidden, "permission denied"
+		status = http.StatusForbidden
+		detail = "permission denied"
 	}
 	for name, values := range p.GetHeaders() {
 		w.Header()[name] = values

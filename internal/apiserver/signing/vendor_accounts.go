@@ -120,7 +120,8 @@ func vendorsWithoutConnector(st state.State) (kinds []string) {
 	}
 	for p := range st.PlatformConfig().Pools() {
 		if !hasConnector[p.Vendor] && p.DomainCount() > 0 {
-			kinds, hasConnector[p.Vendor] = append(kinds, p.Vendor), true
+			kinds = append(kinds, p.Vendor)
+			hasConnector[p.Vendor] = true
 		}
 	}
 	return kinds

@@ -131,7 +131,8 @@ func (h *vendorRecordHandler) putWildcardKey(ctx context.Context, w request.Wait
 	for _, item := range items {
 		if _, err := keys.ParsePublic(item.Value); item.Type == zone.TypeTXT.String() && err == nil {
 			// Keep the text unchanged, because the vendor may compare it.
-			payloads, selectors = append(payloads, item.Value), append(selectors, item.Name)
+			payloads = append(payloads, item.Value)
+			selectors = append(selectors, item.Name)
 		}
 	}
 	if len(payloads) == 0 {
@@ -243,7 +244,8 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
 		}) {
-			sets, changesKey = append(sets, set), changesKey || isKey
+			sets = append(sets, set)
+			changesKey = changesKey || isKey
 		}
 	}
 	return sets, changesKey, nil
@@ -302,7 +304,8 @@ func (h *vendorRecordHandler) countKeyChange(token string, d *state.Domain, now 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if now.Sub(h.periodStart) >= keyChangePeriod {
-		h.periodStart, h.changedByToken = now, map[string]map[tenantRegistration]bool{}
+		h.periodStart = now
+		h.changedByToken = map[string]map[tenantRegistration]bool{}
 	}
 	if h.changedByToken[token] == nil {
 		h.changedByToken[token] = map[tenantRegistration]bool{}

@@ -111,7 +111,8 @@ func (env *testEnv) checkNoWildcardAlternative(d api.Domain) {
 				alternatives++
 			}
 		}
-		text, chosen := env.Do("GET", "/v1/domains/"+d.ID+"/snippet?paste=true", ""), env.Do("POST", "/v1/domains", customSelectors)
+		text := env.Do("GET", "/v1/domains/"+d.ID+"/snippet?paste=true", "")
+		chosen := env.Do("POST", "/v1/domains", customSelectors)
 		if vendor != "" && (alternatives > 0 || text.Problem.Field != "paste" || chosen.Problem.Field != "names.dkim") {
 			env.Errorf("%d TXT alternatives with vendor %s, snippet = %d %s, custom selectors = %d %s; want none and both rejected", alternatives, vendor, text.Code, text.Body, chosen.Code, chosen.Body)
 		}
@@ -173,7 +174,8 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	// The key was stolen. An operator deletes the domain at the vendor, and the connector adds it
 	// again with a new key.
 	next := keystest.Pair(61).Payload()
-	newKey, stolenAt := strings.Replace(postmarkRecords(24), postmarkKey(), next, 1), env.ClusterTime
+	newKey := strings.Replace(postmarkRecords(24), postmarkKey(), next, 1)
+	stolenAt := env.ClusterTime
 	for env.As("vendor", "PUT", path, newKey).Code != http.StatusNoContent {
 		if text := env.lookupWildcardKey(d); !strings.HasSuffix(text, "p=") || env.ClusterTime-stolenAt > 2*3600 {
 			t.Fatalf("%d s after the vendor dropped its key, the wildcard serves %q; want a revoked key, replaced within two hours", env.ClusterTime-stolenAt, text)
@@ -181,7 +183,9 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		env.AdvanceTime(time.Minute)
 		env.removeRevokedKeys(d)
 	}
-	if text, minutes := env.lookupWildcardKey(d), (env.ClusterTime-stolenAt)/60; text != next || minutes != 65 {
+	text := env.lookupWildcardKey(d)
+	minutes := (env.ClusterTime - stolenAt) / 60
+	if text != next || minutes != 65 {
 		t.Errorf("after %d minutes the wildcard serves %q, want the new key after 65 minutes (docs/vendors.md)", minutes, text)
 	}
 
@@ -234,7 +238,8 @@ func TestImportVendorKeyForWildcard(t *testing.T) {
 		t.Helper()
 		env.MustDo(code, "POST", "/v1/domains/"+domain+"/keys", servertest.MustJSON(t, api.ImportedKey{PublicKey: public, Selector: selector}))
 	}
-	resend, brevo := strings.TrimPrefix(postmarkKey(), "k=rsa;"), keystest.Pair(61).Payload()
+	resend := strings.TrimPrefix(postmarkKey(), "k=rsa;")
+	brevo := keystest.Pair(61).Payload()
 	ownSelector, _, _ := strings.Cut(d.Records[0].Name, ".")
 	importKey(http.StatusUnprocessableEntity, d.ID, resend, "resend") // the pool does not ask for the wildcard
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)

@@ -61,9 +61,11 @@ func (r *vendorReport) addDomain(d *state.Domain, item *api.DomainKeyUsage) {
 	reported := state.VendorReport{Keys: reportedKeyIDs(d, item)}
 	switch {
 	case item.Vendor != nil:
-		reported.State, reported.Reason = reportableVendorStates[item.Vendor.State], sanitizeReason(item.Vendor.Reason)
+		reported.State = reportableVendorStates[item.Vendor.State]
+		reported.Reason = sanitizeReason(item.Vendor.Reason)
 	case len(item.Selectors) > 0:
-		reported.State, reported.Reason = prev.State, prev.Reason
+		reported.State = prev.State
+		reported.Reason = prev.Reason
 	}
 	isSameDomain := func(o state.VendorDomainReport) bool { return o.Domain == d.ID }
 	r.Domains = append(slices.DeleteFunc(r.Domains, isSameDomain), state.VendorDomainReport{Domain: d.ID, VendorReport: reported})

@@ -43,7 +43,8 @@ func TestDomainShowsVendorStatus(t *testing.T) {
 		t.Errorf("Vendors of an unreported domain = %+v, want nil", other.Vendors)
 	}
 	index := env.State().Index()
-	if env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", selector)); env.State().Index() != index {
+	env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", selector))
+	if env.State().Index() != index {
 		t.Error("repeating a report added a log entry, want none")
 	}
 	list := servertest.Decode[api.SignerList](env, env.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors
@@ -154,7 +155,8 @@ func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 // not be able to report for it.
 func TestLimitedTokenReportsOnlyForOwnVendor(t *testing.T) {
 	env := newTestEnv(t)
-	own, other := env.AddDelegatedDomain("acme", "send.customer.example").Domain, env.AddDelegatedDomain("globex", "mail.other.example").Domain
+	own := env.AddDelegatedDomain("acme", "send.customer.example").Domain
+	other := env.AddDelegatedDomain("globex", "mail.other.example").Domain
 	for _, pool := range []string{"ses", "mailgun"} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"`+pool+`"}`)
 	}
@@ -250,11 +252,13 @@ func TestBulkRotationETAFollowsSlowestVendor(t *testing.T) {
 		}
 	}
 	env.RotationSignersResult = keyusage.RotationSigners{At: env.Now, OnOldKeys: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
-	if r = env.GetRotation(r.ID); r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
+	r = env.GetRotation(r.ID)
+	if r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
 		t.Errorf("rotation ETA = %v for vendor %q, want 2031 for ses-us", r.ETA, r.Vendor)
 	}
 	env.RotationSignersResult.OnOldKeys = nil
-	if r = env.GetRotation(r.ID); r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
+	r = env.GetRotation(r.ID)
+	if r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
 		t.Errorf("rotation ETA with no vendor on old keys = %v for vendor %q, want before 2030 and no vendor", r.ETA, r.Vendor)
 	}
 }

@@ -151,7 +151,8 @@ func (h *API) parseNewToken(st state.State, in api.NewToken) (accounts.AccessTok
 		Tenant: in.Tenant, Pools: in.Pools, EnforcesFrom: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
 	}
 	if vendor, ok := strings.CutPrefix(in.Scope, vendorScopePrefix); ok {
-		out.Scope, out.Vendor = accounts.ScopeVendor, vendor
+		out.Scope = accounts.ScopeVendor
+		out.Vendor = vendor
 		if !slices.Contains(h.Vendors, vendor) {
 			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Truncate(in.Scope), strings.Join(h.Vendors, " or vendor:"))
 		}

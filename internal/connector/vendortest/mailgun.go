@@ -141,7 +141,8 @@ func (m *Mailgun) handleDomain(request string, d *mailgunDomain, selector []stri
 
 // listDomains returns a page of domains, newest first.
 func (m *Mailgun) listDomains(form url.Values) reply {
-	limit, skip := parseIntOrDefault(form.Get("limit"), "100"), parseIntOrDefault(form.Get("skip"), "0")
+	limit := parseIntOrDefault(form.Get("limit"), "100")
+	skip := parseIntOrDefault(form.Get("skip"), "0")
 	if limit < 1 || limit > 1000 || skip < 0 {
 		return mailgunReply(http.StatusBadRequest, "limit must be from 1 to 1000, and skip from 0")
 	}
@@ -174,7 +175,8 @@ var (
 // createDomain creates a domain with an active key that Mailgun generates. The platform has no
 // record for that key.
 func (m *Mailgun) createDomain(form url.Values) reply {
-	name, selector := strings.ToLower(form.Get("name")), cmp.Or(form.Get("dkim_selector"), "mx")
+	name := strings.ToLower(form.Get("name"))
+	selector := cmp.Or(form.Get("dkim_selector"), "mx")
 	for field := range form {
 		if !slices.Contains(mailgunDomainFields, field) {
 			return mailgunReply(http.StatusBadRequest, "unknown parameter "+field) // not documented
@@ -208,7 +210,8 @@ func (m *Mailgun) findAuthority(d *mailgunDomain, self bool) *mailgunDomain {
 
 // handleKeys handles the requests under /v1/dkim/keys, which name the domain in a form field.
 func (m *Mailgun) handleKeys(r *http.Request) reply {
-	d, selector := m.findDomain(r.Form.Get("signing_domain")), r.Form.Get("selector")
+	d := m.findDomain(r.Form.Get("signing_domain"))
+	selector := r.Form.Get("selector")
 	switch {
 	case r.Method == http.MethodGet:
 		return m.listKeys(r.Form)
@@ -225,7 +228,8 @@ func (m *Mailgun) handleKeys(r *http.Request) reply {
 
 // listKeys returns a page of keys, ten by default. Even the last page links to a next one.
 func (m *Mailgun) listKeys(form url.Values) reply {
-	limit, offset := parseIntOrDefault(form.Get("limit"), "10"), parseIntOrDefault(form.Get("page"), "0")
+	limit := parseIntOrDefault(form.Get("limit"), "10")
+	offset := parseIntOrDefault(form.Get("page"), "0")
 	if limit < 1 || limit > 100 || offset < 0 {
 		return mailgunReply(http.StatusBadRequest, "limit must be from 1 to 100, and page from a link")
 	}
@@ -260,7 +264,8 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 		return mailgunReply(http.StatusBadRequest, "pem must be an RSA key of 1024 or 2048 bits")
 	}
 	k := &mailgunKey{dkimKey: dkimKey{selector: selector, private: private}}
-	if m.checkKeyRecord(d, k); k.valid != "valid" {
+	m.checkKeyRecord(d, k)
+	if k.valid != "valid" {
 		return mailgunReply(http.StatusBadRequest, "the key does not match its DNS record")
 	}
 	d.keys = append(d.keys, k)
@@ -270,7 +275,9 @@ func (m *Mailgun) importKey(d *mailgunDomain, selector string, form url.Values) 
 // setKeyActive activates or deactivates a key. Activation fails if the key's record is missing. The
 // status of that reply is not documented.
 func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) reply {
-	k, message, active := d.findKey(selector), "domain key deactivated", 0
+	k := d.findKey(selector)
+	message := "domain key deactivated"
+	active := 0
 	if k == nil {
 		return mailgunReply(http.StatusNotFound, "domain key not found")
 	}
@@ -280,7 +287,8 @@ func (m *Mailgun) setKeyActive(d *mailgunDomain, selector string, enable bool) r
 				active++
 			}
 		}
-		if m.checkKeyRecord(d, k); k.valid != "valid" || active >= mailgunMaxActiveKeys {
+		m.checkKeyRecord(d, k)
+		if k.valid != "valid" || active >= mailgunMaxActiveKeys {
 			return mailgunReply(http.StatusBadRequest, "the DNS records of the key are not valid, or too many keys are active")
 		}
 		message = "domain key activated"

@@ -34,7 +34,8 @@ func newKey(t *testing.T, bits int) (string, string) {
 }
 
 func TestMailgunAlternatesActiveKeys(t *testing.T) {
-	clk, txt := newFakeClock(), fakeDNS{"shop.test": {"v=spf1 include:mailgun.org ~all", "other=1"}}
+	clk := newFakeClock()
+	txt := fakeDNS{"shop.test": {"v=spf1 include:mailgun.org ~all", "other=1"}}
 	m := NewMailgun("secret", txt.lookup)
 	m.Now = clk.now
 	expect := func(want int, method, path string, fields ...string) map[string]any {
@@ -72,7 +73,9 @@ func TestMailgunAlternatesActiveKeys(t *testing.T) {
 	if s := state(); s != "active" {
 		t.Fatalf("state after deactivating Mailgun's key = %v, want active", s)
 	}
-	if a, b := mustSign(t, m, "shop.test", txt.lookup), mustSign(t, m, "shop.test", txt.lookup); a == b {
+	a := mustSign(t, m, "shop.test", txt.lookup)
+	b := mustSign(t, m, "shop.test", txt.lookup)
+	if a == b {
 		t.Errorf("both messages were signed with %s, want the two active keys to alternate", a)
 	}
 	expect(200, "PUT", "/v4/domains/shop.test/keys/a1/deactivate")
@@ -157,7 +160,8 @@ func TestMailgunPaginatesKeys(t *testing.T) {
 		if want := []int{10, 10, 5, 0}[page]; n != want {
 			t.Errorf("page %d has %d keys, want %d", page, n, want)
 		}
-		total, next = total+n, got["paging"].(map[string]any)["next"].(string)
+		total = total + n
+		next = got["paging"].(map[string]any)["next"].(string)
 	}
 	if total != 25 {
 		t.Errorf("listed %d keys in total, want 25", total)

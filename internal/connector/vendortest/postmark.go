@@ -204,7 +204,8 @@ func (p *Postmark) editDomain(r *http.Request, d *postmarkDomain) reply {
 		return postmarkError(http.StatusUnprocessableEntity, 522, "ReturnPathDomain must be a subdomain of the domain.")
 	}
 	if !strings.EqualFold(returnPath, d.returnPath) {
-		d.returnPath, d.returnPathFound = strings.ToLower(returnPath), false
+		d.returnPath = strings.ToLower(returnPath)
+		d.returnPathFound = false
 	}
 	return reply{status: http.StatusOK, body: p.details(d)}
 }
@@ -286,7 +287,9 @@ func (p *Postmark) verifyKey(d *postmarkDomain) {
 	if d.active != nil {
 		d.revoked, d.revokedAt = d.active, p.Now()
 	}
-	d.active, d.pending, d.verified = d.pending, nil, true
+	d.active = d.pending
+	d.pending = nil
+	d.verified = true
 }
 
 const postmarkBounceTarget = "pm.mtasv.net"
@@ -344,7 +347,9 @@ func (p *Postmark) details(d *postmarkDomain) map[string]any {
 	for name, value := range postmarkSummary(d) {
 		fields[name] = value
 	}
-	fields["SPFHost"], fields["SPFTextValue"] = d.name, "v=spf1 a mx include:spf.mtasv.net ~all"
-	fields["ReturnPathDomain"], fields["ReturnPathDomainCNAMEValue"] = d.returnPath, postmarkBounceTarget
+	fields["SPFHost"] = d.name
+	fields["SPFTextValue"] = "v=spf1 a mx include:spf.mtasv.net ~all"
+	fields["ReturnPathDomain"] = d.returnPath
+	fields["ReturnPathDomainCNAMEValue"] = postmarkBounceTarget
 	return fields
 }

@@ -63,7 +63,9 @@ func TestPostmarkRejectsInvalidRequests(t *testing.T) {
 }
 
 func TestPostmarkActivatesKeyOnceRecordFound(t *testing.T) {
-	clk, txt, cname := newFakeClock(), fakeDNS{}, fakeDNS{}
+	clk := newFakeClock()
+	txt := fakeDNS{}
+	cname := fakeDNS{}
 	p := NewPostmark("secret", txt.lookup, cname.lookup)
 	p.Now = clk.now
 	_, d := callPostmark(t, p, "POST", "/domains/", `{"Name":"shop.test","ReturnPathDomain":"pm-bounces.shop.test"}`)

@@ -213,7 +213,8 @@ func (s *SES) listIdentities(size int, token string) reply {
 		return sesBadRequest
 	}
 	n := cmp.Or(size, 100)
-	names, page := slices.Sorted(maps.Keys(s.identities)), []any{}
+	names := slices.Sorted(maps.Keys(s.identities))
+	page := []any{}
 	for _, name := range names[min(offset, len(names)):min(offset+n, len(names))] {
 		page = append(page, map[string]any{"IdentityType": "DOMAIN", "IdentityName": name, "SendingEnabled": s.identities[name].verified})
 	}
@@ -241,8 +242,10 @@ func (s *SES) setKey(id *sesIdentity, in sesKey) bool {
 	if private == nil || private.N.BitLen() < 1024 || private.N.BitLen() > 2048 {
 		return false
 	}
-	id.key, id.status = &dkimKey{selector: in.DomainSigningSelector, private: private}, "PENDING"
-	id.since, id.nextCheck = s.Now(), s.Now().Add(s.DNSCheckInterval)
+	id.key = &dkimKey{selector: in.DomainSigningSelector, private: private}
+	id.status = "PENDING"
+	id.since = s.Now()
+	id.nextCheck = s.Now().Add(s.DNSCheckInterval)
 	return true
 }
 

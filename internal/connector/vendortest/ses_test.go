@@ -53,7 +53,9 @@ func awsErrorCode(err error) string {
 }
 
 func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
-	clk, txt, ctx := newFakeClock(), fakeDNS{}, t.Context()
+	clk := newFakeClock()
+	txt := fakeDNS{}
+	ctx := t.Context()
 	s := NewSES("AKIDEXAMPLE", "secret", "eu-central-1", txt.lookup)
 	s.Now, s.MinRequestInterval = clk.now, 0
 	c := newSESClient(t, s, "secret")
@@ -104,7 +106,8 @@ func TestSESSignsOnlyWhileRecordIsVerified(t *testing.T) {
 	if hasSignature() {
 		t.Error("mail is signed before the new key's record was checked, want it unsigned")
 	}
-	if status(); mustSign(t, s, "shop.test", txt.lookup) != "a2" {
+	status()
+	if mustSign(t, s, "shop.test", txt.lookup) != "a2" {
 		t.Error("mail is not signed with the new key, want selector a2")
 	}
 

@@ -94,9 +94,11 @@ func Listen(c Config) (*Server, error) {
 		return &session{server: s, network: networkOf(c.Conn().RemoteAddr()).String()}, nil
 	}))
 	s.smtp.Domain = "authd"
-	s.smtp.MaxMessageBytes, s.smtp.MaxRecipients = c.limits.maxMessageSize, 10
+	s.smtp.MaxMessageBytes = c.limits.maxMessageSize
+	s.smtp.MaxRecipients = 10
 	s.smtp.MaxLineLength = 64 << 10 // some receivers put a whole report on one line
-	s.smtp.ReadTimeout, s.smtp.WriteTimeout = c.limits.readTimeout, c.limits.readTimeout
+	s.smtp.ReadTimeout = c.limits.readTimeout
+	s.smtp.WriteTimeout = c.limits.readTimeout
 	s.smtp.ErrorLog = log.New(io.Discard, "", 0) // attackers could flood the log
 	if c.Certificate != nil {
 		s.smtp.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate(), nil }}
@@ -243,7 +245,8 @@ func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 // many addresses.
 func networkOf(client net.Addr) netip.Prefix {
 	addrPort, _ := netip.ParseAddrPort(client.String())
-	addr, bits := addrPort.Addr().Unmap().WithZone(""), 24
+	addr := addrPort.Addr().Unmap().WithZone("")
+	bits := 24
 	if addr.Is6() {
 		bits = 48
 	}

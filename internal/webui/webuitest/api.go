@@ -39,7 +39,8 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !ok {
 		response = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
 	}
-	status, header := http.StatusOK, http.Header{"Content-Type": {"application/json"}}
+	status := http.StatusOK
+	header := http.Header{"Content-Type": {"application/json"}}
 	if p, ok := response.(*api.Problem); ok {
 		status = p.Status
 		header.Set("Content-Type", "application/problem+json")

@@ -96,7 +96,8 @@ func Text(root *html.Node) string {
 	walk(root)
 	var lines []string
 	for line := range strings.Lines(b.String()) {
-		if line = strings.Join(strings.Fields(line), " "); line != "" {
+		line = strings.Join(strings.Fields(line), " ")
+		if line != "" {
 			lines = append(lines, line)
 		}
 	}
