@@ -31,7 +31,7 @@ func WithPublicKeys() Option { return func(r *request) { r.query.Set("keys", "tr
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
 type DomainFilter struct {
 	Tenant, Pool string
-	State        string // pending, verified, degraded, lost or leaving
+	State        DomainState
 	// Incomplete selects verified domains whose DNS lacks a record that a future key needs.
 	Incomplete bool
 	// Misconfigured selects pending domains whose customer has added incorrect records.
@@ -52,7 +52,7 @@ type DomainFilter struct {
 }
 
 func (f DomainFilter) query() url.Values {
-	q := url.Values{"tenant": {f.Tenant}, "pool": {f.Pool}, "state": {f.State}}
+	q := url.Values{"tenant": {f.Tenant}, "pool": {f.Pool}, "state": {string(f.State)}}
 	if f.Incomplete {
 		q.Set("incomplete", "true")
 	}

@@ -396,7 +396,7 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
 	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
-	if _, err := c.Preflight(t.Context(), "send.customer.example", "cname"); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
+	if _, err := c.Preflight(t.Context(), "send.customer.example", ModeCNAME); err != nil || requestURI != "/v1/preflight/send.customer.example?mode=cname" {
 		t.Errorf("Preflight() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
 	}
 }

@@ -7,16 +7,48 @@ import (
 	"time"
 )
 
+// A DomainState is a domain's position in its life cycle.
+type DomainState string
+
+// The values of [DomainState].
+const (
+	// DomainPending means that the customer has not added the records yet.
+	DomainPending DomainState = "pending"
+	// DomainVerified means that the customer's records point to authd.
+	DomainVerified DomainState = "verified"
+	// DomainDegraded means that the records are gone, or that the customer's DNS has not answered
+	// for a day. The domain still signs.
+	DomainDegraded DomainState = "degraded"
+	// DomainLost means that the records have been gone for three days, or point to another tenant's
+	// domain. The domain no longer signs.
+	DomainLost DomainState = "lost"
+	// DomainDeleting means that the domain was removed, but can still be restored.
+	DomainDeleting DomainState = "leaving"
+	// DomainRemoved means that the domain no longer exists. It appears only in a [DomainEvent].
+	DomainRemoved DomainState = "removed"
+)
+
+// A DomainMode is the way in which a customer's DNS points to authd.
+type DomainMode string
+
+// The values of [DomainMode].
+const (
+	// ModeDelegated means that the customer adds NS records, and authd serves the whole zone.
+	ModeDelegated DomainMode = "delegated"
+	// ModeCNAME means that the customer adds CNAME records, and authd serves their targets.
+	ModeCNAME DomainMode = "cname"
+)
+
 // A Domain is a customer's mail domain, as added by one tenant.
 type Domain struct {
 	ETagged
 
-	Domain string `json:"domain" example:"send.customer.example"`
-	Tenant string `json:"tenant" example:"acme"`
-	Mode   string `json:"mode" enum:"delegated,cname"`
-	Pool   string `json:"pool" example:"default"`
-	ID     string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
-	State  string `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
+	Domain string      `json:"domain" example:"send.customer.example"`
+	Tenant string      `json:"tenant" example:"acme"`
+	Mode   DomainMode  `json:"mode" enum:"delegated,cname"`
+	Pool   string      `json:"pool" example:"default"`
+	ID     string      `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
+	State  DomainState `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
 	// UsableForSigning reports whether receivers can verify signatures. It does not indicate
 	// whether mail servers can fetch keys.
 	UsableForSigning    bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
@@ -55,7 +87,7 @@ type Domain struct {
 // IsSetupComplete reports whether the customer has nothing left to do. A domain can be verified
 // earlier, because one record proves ownership, while bounces and tracking links need the others.
 func (d *Domain) IsSetupComplete() bool {
-	if d.State != "verified" || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
+	if d.State != DomainVerified || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
 		return false
 	}
 	hasKey := !d.UsesTXTKeys
@@ -205,7 +237,7 @@ type NewDomain struct {
 
 	From                string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is the part after the @. Give either from or domain."`
 	Domain              string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exactly this domain, with a mode."`
-	Mode                string            `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
+	Mode                DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
 	Pool                string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Left out: the pool default."`
 	Labels              map[string]string `json:"labels,omitempty" maxProperties:"32"`
 	DMARC               string            `json:"dmarc,omitempty" maxLength:"1000" doc:"A policy of this domain's own. It also applies to the domain above a delegated one, if the customer added the DMARC record that authd offers."`
@@ -241,7 +273,7 @@ type DomainPatch struct {
 	DMARC        *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"Empty: no policy of its own."`
 	SigningScope *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Lowers the highest From: domain that this domain signs for. Empty: as high as the customer's DNS allows."`
 	Names        *CNAMELabels       `json:"names,omitempty" doc:"Until the domain is first verified."`
-	Mode         *string            `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
+	Mode         *DomainMode        `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
 	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
 }
 

@@ -177,8 +177,8 @@ type WebhookEvent struct {
 
 // DomainEvent is the data of domain.* events.
 type DomainEvent struct {
-	State          string            `json:"state" enum:"pending,verified,degraded,lost,leaving,removed"`
-	Mode           string            `json:"mode" enum:"delegated,cname"`
+	State          DomainState       `json:"state" enum:"pending,verified,degraded,lost,leaving,removed"`
+	Mode           DomainMode        `json:"mode" enum:"delegated,cname"`
 	Pool           string            `json:"pool" example:"default"`
 	VerifiedAt     *time.Time        `json:"verified_at,omitempty" doc:"When the customer's DNS first pointed to authd."`
 	Unresolvable   bool              `json:"unresolvable,omitempty" doc:"The domain is degraded, and the customer's name servers do not answer for it."`
@@ -227,7 +227,7 @@ type SignerEvent struct {
 // KeyEvent is the data of key.* events.
 type KeyEvent struct {
 	Selector     string     `json:"selector,omitempty" example:"2611-rhrzwr" doc:"Absent in key.replacing where no key signs yet."`
-	Stage        string     `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
+	Stage        KeyStage   `json:"stage,omitempty" enum:"standby,active,retired,revoked,removed"`
 	Algorithm    string     `json:"algorithm" example:"rsa2048"`
 	Imported     bool       `json:"imported,omitempty" doc:"An operator brought it."`
 	PublicOnly   bool       `json:"public_only,omitempty" doc:"Its private key is elsewhere."`

@@ -21,7 +21,7 @@ type Grant struct {
 	Type          string   `json:"type" example:"TXT"`
 	Values        []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
 	Selector      string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Stage         string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
+	Stage         KeyStage `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
 	Imported      bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
 	HasTXTCopy    bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
 	Tokens        []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`

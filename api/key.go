@@ -2,13 +2,25 @@ package api
 
 import "time"
 
+// A KeyStage is a DKIM key's position in its life cycle.
+type KeyStage string
+
+// The values of [KeyStage], in the order in which a key passes through them.
+const (
+	KeyStandby KeyStage = "standby" // published, but not signing yet
+	KeyActive  KeyStage = "active"  // signing
+	KeyRetired KeyStage = "retired" // still published, but no longer signing
+	KeyRevoked KeyStage = "revoked" // published with an empty p= tag (RFC 6376, section 3.6.1)
+	KeyRemoved KeyStage = "removed" // no longer published; appears only in a [KeyEvent]
+)
+
 // Key is one DKIM key of a domain.
 type Key struct {
 	ID        uint32     `json:"id"`
 	Selector  string     `json:"selector" example:"2601-3kfkxn"`
 	Slot      string     `json:"slot" example:"" doc:"Label of its target in CNAME mode; empty in delegated mode."`
 	Algorithm string     `json:"algorithm" example:"rsa2048"`
-	Stage     string     `json:"stage" example:"active"`
+	Stage     KeyStage   `json:"stage" example:"active"`
 	CreatedAt time.Time  `json:"created_at"`
 	ReadyAt   *time.Time `json:"ready_at" doc:"When it may become active."`
 	DueAt     *time.Time `json:"due_at" doc:"When its next step is due. For an old key after an emergency: when it is revoked at the latest."`

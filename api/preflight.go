@@ -44,11 +44,12 @@ type ExistingRecord struct {
 	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
 }
 
-// Preflight checks a customer's DNS before a domain is added. An empty mode means "delegated".
-func (c *Client) Preflight(ctx context.Context, domain, mode string) (Preflight, error) {
+// Preflight checks a customer's DNS before a domain is added. An empty mode means
+// [ModeDelegated].
+func (c *Client) Preflight(ctx context.Context, domain string, mode DomainMode) (Preflight, error) {
 	req := newRequest(http.MethodGet, v1Path("preflight", domain))
 	if mode != "" {
-		req.query.Set("mode", mode)
+		req.query.Set("mode", string(mode))
 	}
 	return doJSON[Preflight](ctx, c, req, nil)
 }

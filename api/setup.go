@@ -66,7 +66,7 @@ type Setup struct {
 	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"The provider's DNS panel needs a dot at the end of each value that is a name."`
 	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of the provider's DNS settings."`
 	OneClickURL      string            `json:"one_click,omitempty" doc:"An address at the provider where the customer agrees to the change, instead of copying records."`
-	Modes            []string          `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
+	Modes            []DomainMode      `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
 	Preflight        *Preflight        `json:"preflight,omitempty" doc:"What is at the name now, and what would stop. Absent while it is not known."`
 	DMARCPolicy      string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Customers without a DMARC record are offered a CNAME record that points to this name. Customers who undo the set-up delete it too."`
 	FrameAncestors   []string          `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
@@ -78,7 +78,7 @@ type Setup struct {
 // anyone can create an account with any name and claim any domain. It does not apply to a tenant
 // with its own appearance.
 func (s *Setup) IsUnproven() bool {
-	return !s.Appearance.TenantSpecific && s.Domain.VerifiedAt == nil && (s.Domain.State == "pending" || s.Domain.State == "leaving")
+	return !s.Appearance.TenantSpecific && s.Domain.VerifiedAt == nil && (s.Domain.State == DomainPending || s.Domain.State == DomainDeleting)
 }
 
 // UnprovenMessageCode returns the message code of the warning for an unproven domain. See
@@ -92,7 +92,7 @@ func (s *Setup) UnprovenMessageCode() string {
 
 // A SetupMode is the body of PUT /v1/setup/way.
 type SetupMode struct {
-	Mode string `json:"mode" enum:"delegated,cname"`
+	Mode DomainMode `json:"mode" enum:"delegated,cname"`
 }
 
 // Appearance returns the platform's branding. It needs no token.

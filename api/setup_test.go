@@ -30,14 +30,14 @@ func TestIsSetupComplete(t *testing.T) {
 		"a pasted key that is replaced":                   {records: []Record{key("found", true), key("missing", false)}, needsRecord: true},
 		"a pasted key that must be deleted":               {records: []Record{old, key("found", true)}},
 	} {
-		d := Domain{State: "verified", Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
+		d := Domain{State: DomainVerified, Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
 		if c.needsRecord {
 			d.NeedsRecord = &NeededRecord{}
 		}
 		if got := d.IsSetupComplete(); got != c.want {
 			t.Errorf("%s: IsSetupComplete() = %t, want %t", name, got, c.want)
 		}
-		d.State = "degraded"
+		d.State = DomainDegraded
 		if d.IsSetupComplete() {
 			t.Errorf("%s: IsSetupComplete() = true for a degraded domain, want false", name)
 		}

@@ -41,7 +41,7 @@ type SigningKey struct {
 // by URL path.
 type KeyDocument struct {
 	SigningKey
-	Stage string `json:"stage" enum:"active,retired"`
+	Stage KeyStage `json:"stage" enum:"active,retired"`
 }
 
 // A SignRequest asks a node to sign a message digest for a mail server that has no private keys.

@@ -11,6 +11,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"authd/api"
 )
 
 const (
@@ -280,7 +282,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 	op := operation{client: c.id, key: name, kind: opAddDomain}
 	var node int
 	if id == "" {
-		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": "cname"}, "")
+		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": api.ModeCNAME}, "")
 		switch {
 		case o == outcomeApplied:
 			op.value = parseDomainID(r)
@@ -315,7 +317,7 @@ func (c *client) toggleContestedDomain(ctx context.Context) outcome {
 func (c *client) addUniqueDomain(ctx context.Context) outcome {
 	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.serial.Add(1))
 	start := time.Now()
-	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": "cname"})
+	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": api.ModeCNAME})
 	op := operation{client: c.id, key: name, kind: opAddDomain, start: start, end: time.Now(), outcome: o}
 	if o == outcomeApplied {
 		op.value = parseDomainID(r)

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"authd/api"
 )
 
 // All pools use these defaults for the settings that protect mail in transit. Their other settings
@@ -239,9 +241,9 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 
 func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesSlots, watched, allowRevocation bool) error {
 	name := "send." + customerZoneName(i)
-	mode := "delegated"
+	mode := api.ModeDelegated
 	if usesSlots {
-		name, mode = customerZoneName(i), "cname"
+		name, mode = customerZoneName(i), api.ModeCNAME
 	}
 	name = strings.TrimSuffix(name, ".")
 	n := l.cluster.nodes[i%numNodes]
@@ -263,7 +265,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, usesS
 	}
 	l.mu.Lock()
 	for _, k := range v.Keys {
-		if k.Stage == "active" {
+		if k.Stage == api.KeyActive {
 			d.initialKeys[k.ID] = true
 			l.activatedKeys[v.ID+k.Selector] = true
 		}

@@ -17,27 +17,29 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/api"
 )
 
 // An apiKey is a DKIM key as the API returns it.
 type apiKey struct {
-	ID          uint32     `json:"id"`
-	Selector    string     `json:"selector"`
-	Stage       string     `json:"stage"`
-	Public      string     `json:"public"`
-	ReadyAt     *time.Time `json:"ready_at"`
-	DueAt       *time.Time `json:"due_at"`
-	Next        string     `json:"next"`
-	CreatedAt   time.Time  `json:"created_at"`
-	ActivatedAt *time.Time `json:"activated_at"`
+	ID          uint32       `json:"id"`
+	Selector    string       `json:"selector"`
+	Stage       api.KeyStage `json:"stage"`
+	Public      string       `json:"public"`
+	ReadyAt     *time.Time   `json:"ready_at"`
+	DueAt       *time.Time   `json:"due_at"`
+	Next        string       `json:"next"`
+	CreatedAt   time.Time    `json:"created_at"`
+	ActivatedAt *time.Time   `json:"activated_at"`
 }
 
 // An apiDomain is a domain as the API returns it.
 type apiDomain struct {
-	ID      string      `json:"id"`
-	State   string      `json:"state"`
-	Keys    []apiKey    `json:"keys"`
-	Records []apiRecord `json:"records"`
+	ID      string          `json:"id"`
+	State   api.DomainState `json:"state"`
+	Keys    []apiKey        `json:"keys"`
+	Records []apiRecord     `json:"records"`
 }
 
 // An apiRecord is a DNS record that the API asks the customer to add.
@@ -104,7 +106,7 @@ func (wd *watchedDomain) updateKeyNames(v *apiDomain) {
 	for _, k := range v.Keys {
 		name := wd.keyRecordName(k.Selector)
 		wd.keyNames = append(wd.keyNames, name)
-		if k.Stage == "standby" && k.ReadyAt == nil {
+		if k.Stage == api.KeyStandby && k.ReadyAt == nil {
 			wd.unconfirmedNames = append(wd.unconfirmedNames, name)
 		}
 	}
@@ -210,7 +212,7 @@ func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 // checkActivation checks that an active key was not activated before it was ready, and that no
 // cache held a different record at that moment. It checks each activation once.
 func (l *lifecycleTest) checkActivation(wd *watchedDomain, k *apiKey, kind string) {
-	if k.Stage != "active" || k.ActivatedAt == nil {
+	if k.Stage != api.KeyActive || k.ActivatedAt == nil {
 		return
 	}
 	id := fmt.Sprint(k.ID, k.ActivatedAt.Unix())

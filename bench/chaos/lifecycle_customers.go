@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"authd/api"
 )
 
 // These constants bound the time that authd may take to detect a change in a customer's DNS.
@@ -60,7 +62,7 @@ func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDoma
 			Detail string    `json:"detail"`
 			Domain apiDomain `json:"domain"`
 		}
-		if err := json.Unmarshal(r.body, &reply); err != nil || reply.Domain.State != "verified" || findKeyInStage(&reply.Domain, "active").ID == 0 {
+		if err := json.Unmarshal(r.body, &reply); err != nil || reply.Domain.State != api.DomainVerified || findKeyInStage(&reply.Domain, api.KeyActive).ID == 0 {
 			return fmt.Errorf("%d: %s: %s (%w)", r.status, reply.Domain.State, reply.Detail, err)
 		}
 		*v = reply.Domain

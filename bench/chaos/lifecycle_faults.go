@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"syscall"
 	"time"
+
+	"authd/api"
 )
 
 // injectFaults injects and repairs random faults until ctx is done.
@@ -131,7 +133,7 @@ const rotateActionName = "rotate"
 
 func rollbackAction() operatorAction {
 	return operatorAction{"roll back", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-		k := findKeyInStage(v, "active")
+		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"back": true, "from": k.Selector, "reason": "chaos"}, k
 	}}
 }
@@ -140,7 +142,7 @@ func rollbackAction() operatorAction {
 // parameters.
 func emergencyRequest(old, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-		k := findKeyInStage(v, "active")
+		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
 	}
 }
@@ -151,21 +153,21 @@ func storeCompromisedAction() operatorAction {
 
 func operatorActions() []operatorAction {
 	rotateRequest := func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-		k := findKeyInStage(v, "active")
+		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector}, k
 	}
 	return []operatorAction{
 		{rotateActionName, 6, false, rotateRequest},
 		rollbackAction(),
 		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, "active")
+			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
 		}},
 		{"emergency, retire", 1, true, emergencyRequest("retire", "key")},
 		{"emergency, revoke", 1, true, emergencyRequest("revoke", "key")},
 		{"emergency, revoke when switched", 1, true, emergencyRequest("revoke_when_switched", "key")},
 		storeCompromisedAction(),
 		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
-			k := findKeyInStage(v, "retired")
+			k := findKeyInStage(v, api.KeyRetired)
 			return "/v1/domains/" + wd.id + "/keys/" + k.Selector + "/revoke", map[string]any{"reason": "chaos"}, k
 		}},
 	}
@@ -173,7 +175,7 @@ func operatorActions() []operatorAction {
 
 // findKeyInStage returns the domain's first key in the given stage, or the zero apiKey if there is
 // none.
-func findKeyInStage(v *apiDomain, stage string) apiKey {
+func findKeyInStage(v *apiDomain, stage api.KeyStage) apiKey {
 	for _, k := range v.Keys {
 		if k.Stage == stage {
 			return k
@@ -240,7 +242,7 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 		// a slot.
 		wd.mu.Lock()
 		for _, k := range v.Keys {
-			if k.ID == key.ID && body["old"] != "retire" || wd.usesSlots && body["emergency"] != nil && k.Stage == "retired" {
+			if k.ID == key.ID && body["old"] != "retire" || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
 				wd.maybeRevoked[publicKeyTag(k.Public)] = true
 			}
 		}

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"authd/api"
 )
 
 // The workload writes records in a few delegated domains, adds and deletes domains whose names the
@@ -79,7 +81,7 @@ func (w *workload) setUp(ctx context.Context) error {
 		steps = append(steps, struct {
 			method, path string
 			body         any
-		}{"POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": delegatedName(i), "mode": "delegated"}})
+		}{"POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": delegatedName(i), "mode": api.ModeDelegated}})
 	}
 	for _, s := range steps {
 		if err := w.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {

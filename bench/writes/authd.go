@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 const (
@@ -160,7 +162,7 @@ func (b *benchmark) measureAuthd() error {
 	}
 	if err := b.measureChanges("authd domain", 64, func(_ int, n uint64) error {
 		return c.call("POST", "/v1/domains", map[string]any{"tenant": "acme",
-			"domain": fmt.Sprintf("send.added%d.example", n), "mode": "delegated", "pool": "default"}, nil)
+			"domain": fmt.Sprintf("send.added%d.example", n), "mode": api.ModeDelegated, "pool": "default"}, nil)
 	}); err != nil {
 		return err
 	}

@@ -185,7 +185,7 @@ func (h *vaultHandler) selectorDocument(r *http.Request, set *keySet, selectorDo
 				return nil, err
 			}
 			k.Key = text // a single key is always PEM, which every client can read
-			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: "active"})
+			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: api.KeyActive})
 		}
 	}
 	k, err := keyclient.CallWithFailover(r.Context(), h.store.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {

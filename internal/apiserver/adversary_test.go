@@ -153,7 +153,7 @@ func newAttack(w *world, s scenario, seed uint64) *attack {
 		// Prefer a delegated domain, because only those have extra records.
 		if d, ok := a.pickAuthorized(); ok {
 			a.favorite = d.Domain
-			if d.Mode == "delegated" {
+			if d.Mode == api.ModeDelegated {
 				break
 			}
 		}
@@ -411,7 +411,7 @@ func (a *attack) waitForKeySwitch() { a.passTime(4*time.Hour, 12) }
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
 func (a *attack) removeSubzones(d api.Domain) {
 	for _, other := range a.listDomains() {
-		if other.Mode == "delegated" && strings.HasSuffix(other.Domain, "."+d.Domain) {
+		if other.Mode == api.ModeDelegated && strings.HasSuffix(other.Domain, "."+d.Domain) {
 			a.mustDoAsStaff("DELETE", "/v1/domains/"+other.ID+"?now=true&reason=transfer", "")
 		}
 	}

@@ -102,20 +102,20 @@ func newFixture(t *testing.T) *fixture {
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["evil"],"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
 		return api.NewDomain{
-			Tenant: tenant, Domain: name, Mode: "cname", Pool: pool,
+			Tenant: tenant, Domain: name, Mode: api.ModeCNAME, Pool: pool,
 			Names: &api.CNAMELabels{DKIM: []string{importedSelector, "hd2", "hd3"}},
 			Keys:  []api.NewKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
 		}
 	}
 	for _, in := range []api.NewDomain{
-		{Tenant: "bank", Domain: "bank.example", Mode: "cname", Pool: "both"},
-		{Tenant: "bank", Domain: "paste.example", Mode: "cname", Pool: "default"},
-		{Tenant: "bank", Domain: "send.shop.example", Mode: "delegated", Pool: "default"},
-		{Tenant: "card", Domain: "post.example", Mode: "cname", Pool: "postmark"},
-		{Tenant: "card", Domain: "send.card.example", Mode: "delegated", Pool: "postmark"},
-		{Tenant: "news", Domain: "send.news.example", Mode: "delegated", Pool: "bulk"},
-		{Tenant: "platform", Domain: "platform.example", Mode: "cname", Pool: "default"},
-		{Tenant: "evil", Domain: "send.evil.example", Mode: "delegated", Pool: "dedicated"},
+		{Tenant: "bank", Domain: "bank.example", Mode: api.ModeCNAME, Pool: "both"},
+		{Tenant: "bank", Domain: "paste.example", Mode: api.ModeCNAME, Pool: "default"},
+		{Tenant: "bank", Domain: "send.shop.example", Mode: api.ModeDelegated, Pool: "default"},
+		{Tenant: "card", Domain: "post.example", Mode: api.ModeCNAME, Pool: "postmark"},
+		{Tenant: "card", Domain: "send.card.example", Mode: api.ModeDelegated, Pool: "postmark"},
+		{Tenant: "news", Domain: "send.news.example", Mode: api.ModeDelegated, Pool: "bulk"},
+		{Tenant: "platform", Domain: "platform.example", Mode: api.ModeCNAME, Pool: "default"},
+		{Tenant: "evil", Domain: "send.evil.example", Mode: api.ModeDelegated, Pool: "dedicated"},
 		imported("old", "old.example", "default", shared),
 		imported("evil", "evil-old.example", "bulk", shared),
 		imported("evil", "evil-early.example", "bulk", early),

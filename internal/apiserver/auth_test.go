@@ -169,8 +169,8 @@ func TestTenantCannotSetAdminOnlyFields(t *testing.T) {
 
 func TestListsAreFilteredByTenant(t *testing.T) {
 	env := newTestEnv(t)
-	own := env.AddDomain("acme", "send.customer.example", "delegated")
-	env.AddDomain("globex", "send.customer2.example", "delegated")
+	own := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	env.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
 	domains := servertest.Decode[api.DomainList](env, env.As("tenant:acme", "GET", "/v1/domains", ""))
 	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
 		t.Errorf("tenant's domain list = %+v, want only its own domain", domains.Items)
@@ -188,8 +188,8 @@ func TestListsAreFilteredByTenant(t *testing.T) {
 func TestNameIsAmbiguousOnlyAmongVisibleDomains(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
-	acmeDomain := env.AddDomain("acme", "send.customer.example", "delegated")
-	globexDomain := env.AddDomain("globex", "send.customer.example", "delegated")
+	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	globexDomain := env.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
 	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.Conflicts) != 2 {
 		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous with 2 conflicts", got.Code, got.Body)

@@ -18,7 +18,7 @@ import (
 func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.AddDomain("acme", "customer.example", "cname")
+	env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
 	addDomain := func(body string) [3]string {
 		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}

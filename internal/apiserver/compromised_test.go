@@ -106,10 +106,10 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 		}
 	})
 	for _, d := range []api.Domain{
-		w.AddDelegatedDomain("acme", "send.a.example"), w.AddDomain("acme", "b.example", "cname"), w.AddDomain("globex", "c.example", "cname"),
+		w.AddDelegatedDomain("acme", "send.a.example"), w.AddDomain("acme", "b.example", api.ModeCNAME), w.AddDomain("globex", "c.example", api.ModeCNAME),
 	} {
 		v := &theftVictim{name: d.Domain, id: w.DomainByName(d.Domain).ID, cache: map[string]map[string]int64{}, forgeries: map[uint32]*forgedMail{}}
-		if d.Mode == "cname" {
+		if d.Mode == api.ModeCNAME {
 			v.targets = map[string]string{}
 			for _, r := range d.Records[:3] {
 				v.targets[strings.TrimSuffix(r.Name, ".")] = strings.TrimSuffix(r.Value, ".")

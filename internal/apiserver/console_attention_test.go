@@ -38,9 +38,9 @@ func (env *testEnv) setLastDNSCheck(name string, unconfirmed bool, modify func(*
 // servers, and one has a mistyped record that its state does not reflect.
 func (env *testEnv) addDomainsWithDNSProblems() {
 	env.Helper()
-	healthy := env.AddDomain("acme", "well.example", "cname")
-	unreachable := env.AddDomain("acme", "silent.example", "cname")
-	typo := env.AddDomain("acme", "typo.example", "cname")
+	healthy := env.AddDomain("acme", "well.example", api.ModeCNAME)
+	unreachable := env.AddDomain("acme", "silent.example", api.ModeCNAME)
+	typo := env.AddDomain("acme", "typo.example", api.ModeCNAME)
 	env.SetVerification(true)
 	env.AddMailServers()
 	env.ObserveRecords(healthy, state.StatusFound)
@@ -93,7 +93,7 @@ func TestConsoleShowsUnconfirmedDNSProblems(t *testing.T) {
 func TestAttentionListIsSortedBySeverity(t *testing.T) {
 	env := newTestEnv(t)
 	env.addDomainsWithDNSProblems()
-	env.ObserveRecords(env.AddDomain("globex", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
+	env.ObserveRecords(env.AddDomain("globex", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]string{"admin": "lacks silent typo", "tenant:acme": "silent typo", "tenant:globex": "lacks"} {
 		var names []string
 		for cursor := ""; ; {
@@ -146,7 +146,7 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 func TestConsoleCheckShowsUnreachableNameServers(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
-	d := env.AddDomain("acme", "silent.example", "cname")
+	d := env.AddDomain("acme", "silent.example", api.ModeCNAME)
 	env.DNS.Err = errors.New("ns1.dns.example./192.0.2.1: answers REFUSED")
 	b := newBrowser(env)
 	b.signIn(env.Tokens["support"])
@@ -165,7 +165,7 @@ func TestConsoleListsRecentlyBrokenDomains(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
 	for _, name := range []string{"well.example", "lacks.example"} {
-		env.ObserveRecords(env.AddDomain("acme", name, "cname"), state.StatusFound)
+		env.ObserveRecords(env.AddDomain("acme", name, api.ModeCNAME), state.StatusFound)
 	}
 	d := env.DomainByName("lacks.example")
 	check := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}

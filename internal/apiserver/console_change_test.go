@@ -36,7 +36,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 	p := submitForm("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain is added")
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
 	pagePath := "/domains/" + d.ID
-	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != "cname" {
+	if !strings.HasPrefix(p.path, pagePath) || d.Tenant != "initech" || d.Mode != api.ModeCNAME {
 		t.Fatalf("adding a domain led to %s with domain %+v, want its page, tenant initech and mode cname", p.path, d)
 	}
 	if p := b.open("GET", pagePath+"/rotate", nil); !strings.Contains(p.text, "not ready yet") || len(p.elements("form")) != 3 {
@@ -99,7 +99,7 @@ func TestConsoleFormsApplyChanges(t *testing.T) {
 // once, even if both submit the form.
 func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "send.customer.example", "delegated")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	pagePath := "/domains/" + d.ID + "/replace"
@@ -112,8 +112,8 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 	}
 	env.ConfirmStandbys(d.ID)
 	submit()
-	before := servertest.SelectorsByStage(d)["active"]
-	after := servertest.SelectorsByStage(env.GetDomainWithKeys(d))["active"]
+	before := servertest.SelectorsByStage(d)[api.KeyActive]
+	after := servertest.SelectorsByStage(env.GetDomainWithKeys(d))[api.KeyActive]
 	if before[0] == after[0] {
 		t.Errorf("active selectors after the replacement = %s, want a new one", after)
 	}
@@ -129,7 +129,7 @@ func TestConsoleReplacesStolenKeyOnlyOnce(t *testing.T) {
 func TestConsoleConfirmsBulkChanges(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 10 {
-		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
+		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
@@ -154,7 +154,7 @@ func TestConsoleConfirmsBulkChanges(t *testing.T) {
 	} {
 		p := wantConfirmation(b.open("GET", c.path, nil), c.path, c.values, fmt.Sprintf("%d domains of 1 tenant", numDomains))
 		if c.path == "/new/rotation" {
-			env.AddDomain("acme", "one-more.example", "cname")
+			env.AddDomain("acme", "one-more.example", api.ModeCNAME)
 			numDomains++
 			p = wantConfirmation(p, c.path, nil, "11 domains of 1 tenant")
 		}

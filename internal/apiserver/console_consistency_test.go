@@ -47,12 +47,12 @@ func (env *testEnv) addDomainsNeedingAttention() {
 	env.addPendingDomains()
 	env.AddMailServers() // the earlier mail servers have been inactive for days
 	for _, name := range []string{"stopped.example", "refused.example"} {
-		env.ObserveRecords(env.AddDomain("globex", name, "cname"), state.StatusFound)
+		env.ObserveRecords(env.AddDomain("globex", name, api.ModeCNAME), state.StatusFound)
 	}
 	env.ReportVendorState("refused.example", "ses-eu", state.VendorFailed, "it has no room")
 	env.ReportVendorAccount("ses-eu", "")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
-	env.ObserveRecords(env.AddDomain("initech", "suspended.example", "cname"), state.StatusFound)
+	env.ObserveRecords(env.AddDomain("initech", "suspended.example", api.ModeCNAME), state.StatusFound)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
 }
 
@@ -108,7 +108,7 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 // of the others.
 func TestExplainListsAllMissingRecords(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomainWithLink("acme", "customer.example", "cname")
+	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
 	for missing, want := range map[string][2]string{
 		".":  {"4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example.", "how to fix all 5 records"},
 		"k1": {"", ""},
@@ -123,7 +123,7 @@ func TestExplainListsAllMissingRecords(t *testing.T) {
 // A result such as "0 of 5 records" must not be styled as a success.
 func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomainWithLink("acme", "customer.example", "cname")
+	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
 	receiver, _ := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
 	b := newBrowser(env)
@@ -154,7 +154,7 @@ func TestConsoleUsesSuccessStyleOnlyForSuccess(t *testing.T) {
 // or the time of the next check.
 func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "customer.example", "cname") // verification is disabled in this environment
+	d := env.AddDomain("acme", "customer.example", api.ModeCNAME) // verification is disabled in this environment
 	env.AdvanceTime(time.Hour)
 	env.ConfirmStandbys(d.ID)
 	env.AddMailServers()
@@ -176,7 +176,7 @@ func TestConsoleShowsUncheckedDomainAsUnchecked(t *testing.T) {
 // has fetched them.
 func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddSigningDomain("customer.example", "cname")
+	d := env.AddSigningDomain("customer.example", api.ModeCNAME)
 	for i := range env.SignerStatuses {
 		env.SignerStatuses[i].SyncedAt = env.Now.Unix()
 	}
@@ -194,7 +194,7 @@ func TestConsoleDistinguishesSyncedFromFetched(t *testing.T) {
 // Staff need to see the settings with which a pool sends mail.
 func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "customer.example", "cname")
+	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"click":{"a":["192.0.2.80"]},"dmarc":"v=DMARC1; p=reject","vendor":"ses","caa":["ca.example"],"also_signs":"","labels":{"team":"mail"}}`)
 	for scope, visible := range map[string]bool{"admin": true, "support": true, "read": true, "tenant:acme": false} {
 		b := newBrowser(env)
@@ -216,7 +216,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 // If every domain's page reports that mail fails, no other page may report that all is well.
 func TestConsoleIsNotHealthyWithoutSigner(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddSigningDomain("customer.example", "cname")
+	d := env.AddSigningDomain("customer.example", api.ModeCNAME)
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	for name, setUp := range map[string]func(){

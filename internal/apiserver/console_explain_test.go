@@ -15,8 +15,8 @@ import (
 // Support staff must be able to answer the question "Why does mail from this address fail?"
 func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddSigningDomain("customer.example", "cname")
-	env.AddDomainWithLink("globex", "waits.example", "cname")
+	env.AddSigningDomain("customer.example", api.ModeCNAME)
+	env.AddDomainWithLink("globex", "waits.example", api.ModeCNAME)
 	b := newBrowser(env)
 	b.signIn(env.Tokens["support"])
 	for address, want := range map[string][]string{
@@ -43,7 +43,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 func TestDNSChangeIsAttributedToChecker(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
-	d := env.AddDomainWithLink("acme", "customer.example", "cname")
+	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
 	env.SetCustomerRecords(d, "")
 	b := newBrowser(env)
 	b.signIn(env.Tokens["support"])
@@ -64,7 +64,7 @@ func TestDNSChangeIsAttributedToChecker(t *testing.T) {
 
 func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	env := newTestEnv(t)
-	add := func(name string) { env.AddDomain("acme", name, "cname") }
+	add := func(name string) { env.AddDomain("acme", name, api.ModeCNAME) }
 	add("first.example")
 	env.AdvanceTime(48 * time.Hour)
 	day := env.Now.UTC()

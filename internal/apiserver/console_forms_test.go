@@ -131,7 +131,7 @@ func (f *htmlForm) variants() []url.Values {
 func TestConsoleIgnoresNoFormField(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	env.AddDomain("acme", "two.example", "cname")
+	env.AddDomain("acme", "two.example", api.ModeCNAME)
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
 	var writes []string
 	b := newBrowserWithConfig(env, func(c *console.Config) {

@@ -21,17 +21,17 @@ import (
 func (env *testEnv) addPendingDomains() {
 	env.Helper()
 	env.SetVerification(true)
-	env.AddDomain("acme", "slow.example", "cname")
+	env.AddDomain("acme", "slow.example", api.ModeCNAME)
 	env.AdvanceTime(8 * 24 * time.Hour)
-	env.AddDomain("acme", "new.example", "cname")
-	d := env.AddDomain("globex", "wrong.example", "cname")
+	env.AddDomain("acme", "new.example", api.ModeCNAME)
+	d := env.AddDomain("globex", "wrong.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
 	check := state.RecordDNSCheck{ID: env.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, env.DomainByName("wrong.example").ObservedCount()), Misconfiguration: state.MisconfigurationFound}
 	for i := range check.Records {
 		check.Records[i].Status = state.StatusMissing
 	}
 	env.MustApply(check)
-	env.ObserveRecords(env.AddDomain("globex", "live.example", "cname"), state.StatusFound)
+	env.ObserveRecords(env.AddDomain("globex", "live.example", api.ModeCNAME), state.StatusFound)
 }
 
 func TestListFiltersPendingDomains(t *testing.T) {

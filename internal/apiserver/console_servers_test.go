@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/cluster/keyusage"
 	"authd/internal/apiserver/servertest"
 )
@@ -18,7 +19,7 @@ var kumoSigner = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"
 func TestConsoleShowsMailServersOnOldKey(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	old := servertest.SelectorsByStage(d)["active"][0]
+	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	late := keyusage.Signer{Token: "mta", Name: "mx-late"}

@@ -194,10 +194,10 @@ func (b *browser) signIn(token string) htmlPage {
 func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.Helper()
 	d = env.AddDelegatedDomain("acme", "send.initech.example")
-	env.AddDomain("globex", "send.initrode.example", "cname")
+	env.AddDomain("globex", "send.initrode.example", api.ModeCNAME)
 	env.SetVerification(true)
-	env.AddDomain("acme", "waits.example", "cname")
-	env.ObserveRecords(env.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
+	env.AddDomain("acme", "waits.example", api.ModeCNAME)
+	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
 	return d, r.ID
@@ -388,7 +388,7 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	env := newTestEnv(t)
 	const evil = `"><script>alert(1)</script><img src=x onerror=alert(2)>`
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
-	d := env.AddDomain("evil", "send.evil.example", "delegated")
+	d := env.AddDomain("evil", "send.evil.example", api.ModeDelegated)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))

@@ -89,7 +89,7 @@ func newFieldEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetVerification(true) // some settings require verification
-	p := env.AddDomain("acme", "mail.pending.example", "cname")
+	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
 	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
 }
 

@@ -37,8 +37,8 @@ func derivedIssueCases() []issueCase {
 	}
 	emergency := func(env *testEnv) (id string) {
 		env.SetVerification(true)
-		env.AddDomain("acme", "one.example", "cname")
-		env.AddDomain("acme", "two.example", "cname")
+		env.AddDomain("acme", "one.example", api.ModeCNAME)
+		env.AddDomain("acme", "two.example", api.ModeCNAME)
 		first := state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
 		second := first
 		second.TXTKeyID, second.TXTKeyChecksum = 2, 2
@@ -106,7 +106,7 @@ func derivedIssueCases() []issueCase {
 		}},
 		{"no_connector", api.UrgencySoon, `the mail vendor ses, and no connector`, func(env *testEnv) {
 			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
-			env.AddDomain("acme", "a.example", "cname")
+			env.AddDomain("acme", "a.example", api.ModeCNAME)
 		}},
 		{"connector_silent", api.UrgencySoon, `ses-eu has been silent`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", ""); env.AdvanceTime(time.Hour) }},
 		{"vendor_account", api.UrgencySoon, `refuses the access key`, func(env *testEnv) { env.ReportVendorAccount("ses-eu", api.AccountKeyRejected) }},
@@ -221,7 +221,7 @@ func readFiles(t *testing.T, patterns ...string) string {
 func TestTenantOverviewShowsCompromisedKey(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
-	env.AddDomain("acme", "one.example", "cname")
+	env.AddDomain("acme", "one.example", api.ModeCNAME)
 	env.ObserveDKIMRecords("one.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 2, TXTKeyChecksum: 2})
 	env.AdvanceTime(2 * time.Hour)
 	env.ConfirmStandbys(env.DomainByName("one.example").ID.String())

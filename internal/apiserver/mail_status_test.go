@@ -97,7 +97,7 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := newTestEnv(t)
-			d := env.AddSigningDomain(domain, "cname")
+			d := env.AddSigningDomain(domain, api.ModeCNAME)
 			secret := env.AddSetupLink(d.Domain)
 			c.setUp(env)
 
@@ -144,7 +144,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 		for _, checks := range []int{1, 2} {
 			env := newTestEnv(t)
 			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+pattern+`"}}`)
-			env.AddSigningDomain(domain, "cname")
+			env.AddSigningDomain(domain, api.ModeCNAME)
 			if m := env.GetDomainAs("admin", domain).Mail; !m.Ready() {
 				t.Fatalf("pattern %s: mail status = %+v with problem %+v, want ready", pattern, m, m.Problem)
 			}
@@ -163,7 +163,7 @@ func TestMissingRecordsAreReportedForAnySelectorPattern(t *testing.T) {
 // The overview shows a problem of the whole vendor account once, not for each of its domains.
 func TestOverviewShowsMailVendors(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddSigningDomain("customer.example", "cname")
+	env.AddSigningDomain("customer.example", api.ModeCNAME)
 	env.ReportVendorState("customer.example", "ses-eu", state.VendorReady, "")
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
@@ -189,7 +189,7 @@ func TestOverviewShowsMailVendors(t *testing.T) {
 // A vendor's messages about the platform's account must be hidden from tenants.
 func TestVendorAccountDetailsAreHiddenFromTenants(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddSigningDomain("customer.example", "cname")
+	env.AddSigningDomain("customer.example", api.ModeCNAME)
 	env.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "")
 	env.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, visible := range map[string]bool{"admin": true, "tenant:acme": false} {

@@ -25,7 +25,7 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 	env := newTestEnv(t)
 	env.wantMetrics(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
 	for _, name := range []string{"a.example", "b.example", "c.example", "d.example"} {
-		env.ConfirmStandbys(env.AddDomain("acme", name, "cname").ID)
+		env.ConfirmStandbys(env.AddDomain("acme", name, api.ModeCNAME).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations",
 		`{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","canary":[50,100],"reason":"leaked"}`))
@@ -45,7 +45,7 @@ func TestMetricsTrackBulkRotationProgress(t *testing.T) {
 // an operator.
 func TestTenantRotationDoesNotPageOperator(t *testing.T) {
 	env := newTestEnv(t)
-	env.ConfirmStandbys(env.AddDomain("acme", "a.example", "cname").ID)
+	env.ConfirmStandbys(env.AddDomain("acme", "a.example", api.ModeCNAME).ID)
 	resp := env.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	if r := servertest.Decode[api.BulkRotation](env, resp); resp.Code != http.StatusAccepted || r.StartedByTenant != "acme" {
 		t.Errorf("POST /v1/rotations = %d %s, want 202, started by tenant acme", resp.Code, resp.Body)

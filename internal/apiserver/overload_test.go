@@ -174,7 +174,7 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 // wait for them.
 func TestConcurrentScansAreLimited(t *testing.T) {
 	env := newTestEnv(t)
-	id := env.AddDomain("acme", "send.customer.example", "cname").ID
+	id := env.AddDomain("acme", "send.customer.example", api.ModeCNAME).ID
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["acme"]}`)
 	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/domains/" + id + "/timeline", "/v1/pools/dedicated"}
 	for range cap(env.Handler.Routes().AdmissionControl.Decoding) {

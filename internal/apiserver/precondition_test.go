@@ -103,7 +103,7 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 // overwrite the other write.
 func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "send.customer.example", "delegated")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	env.AfterNextProposal = func(id state.ID) state.Command {
 		return state.PatchDomain{ID: id, Labels: &map[string]string{"by": "another"}}
 	}

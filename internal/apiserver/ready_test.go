@@ -21,7 +21,7 @@ func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationDisabled {
 		t.Errorf("settings = %+v, want verification disabled", s)
 	}
-	if d := env.AddDomain("acme", "send.customer.example", "delegated"); d.State != "verified" {
+	if d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated); d.State != api.DomainVerified {
 		t.Errorf("new domain = %+v, want state verified", d)
 	}
 	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationDisabled {

@@ -14,18 +14,18 @@ import (
 )
 
 func TestRollbackWithinWindow(t *testing.T) {
-	for _, mode := range []string{"delegated", "cname"} {
-		t.Run(mode, func(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
+		t.Run(string(mode), func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDomain("acme", "send.customer.example", mode)
-			old := servertest.SelectorsByStage(d)["active"][0]
-			next := servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
+			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			env.ConfirmStandbys(d.ID)
 			env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+old+`"}`)
 			body := `{"back":true,"from":"` + next + `","reason":"signers were not ready"}`
 			rolledBack := servertest.Decode[api.RotateResponse](env, env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body))
 			got := servertest.SelectorsByStage(rolledBack.Domain)
-			if got["active"][0] != old || got["retired"][0] != next || !slices.Equal(rolledBack.ActiveSelectors, []string{old}) || !slices.Equal(rolledBack.PreviousSelectors, []string{next}) {
+			if got[api.KeyActive][0] != old || got[api.KeyRetired][0] != next || !slices.Equal(rolledBack.ActiveSelectors, []string{old}) || !slices.Equal(rolledBack.PreviousSelectors, []string{next}) {
 				t.Fatalf("after rollback: stages %v, active %v, previous %v; want active %s and previous %s", got, rolledBack.ActiveSelectors, rolledBack.PreviousSelectors, old, next)
 			}
 			before := env.Snapshot()
@@ -43,17 +43,17 @@ func TestRollbackWithinWindow(t *testing.T) {
 // A compromised key store revokes the standby key, and the response states when the next key will
 // sign. With fixed slots, the old record must first expire from caches.
 func TestStoreCompromiseRevokesStandbyKey(t *testing.T) {
-	for mode, wait := range map[string]int64{"delegated": keys.UniquePublishInterval, "cname": keys.TTLShort + keys.TTLOverrunMargin} {
-		t.Run(mode, func(t *testing.T) {
+	for mode, wait := range map[api.DomainMode]int64{api.ModeDelegated: keys.UniquePublishInterval, api.ModeCNAME: keys.TTLShort + keys.TTLOverrunMargin} {
+		t.Run(string(mode), func(t *testing.T) {
 			env := newTestEnv(t)
 			d := env.AddDomain("acme", "send.customer.example", mode)
-			old := servertest.SelectorsByStage(d)["active"][0]
-			standby := servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
+			standby := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			env.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"compromised":"store","old":"revoke","from":"` + old + `","reason":"a backup was public"}`
 			r := env.EmergencyRotate(d.ID, body)
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
-			if byStage["active"][0] != old || byStage["revoked"][0] != standby || strings.Join(e.Revoked, " ") != standby {
+			if byStage[api.KeyActive][0] != old || byStage[api.KeyRevoked][0] != standby || strings.Join(e.Revoked, " ") != standby {
 				t.Fatalf("stages = %v, emergency = %+v; want %s still active and %s revoked", byStage, e, old, standby)
 			}
 			if e.ReadyAt != nil || e.ExpectedAt == nil || e.ExpectedAt.Unix() != env.ClusterTime+wait || e.ExposureEndsAt != nil {
@@ -81,8 +81,8 @@ func TestStoreCompromiseIncludesRetiredKey(t *testing.T) {
 		"revoke_when_switched": {1, 600 + 3600, "emergency_wait of the pool"},
 	} {
 		env := newTestEnv(t)
-		d := env.AddDomain("acme", "send.customer.example", "delegated")
-		first := servertest.SelectorsByStage(d)["active"][0]
+		d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+		first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 		env.ConfirmStandbys(d.ID)
 		env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
 		env.PublishStandby(d.ID)
@@ -134,7 +134,7 @@ func TestStoreCompromiseCoversAllAlgorithms(t *testing.T) {
 // store too, so it must be replaced.
 func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "send.customer.example", "cname")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
 	id, err := state.ParseID(d.ID)
 	if err != nil {
@@ -151,17 +151,17 @@ func TestStoreCompromiseCoversConcurrentlyActivatedKey(t *testing.T) {
 // change nothing.
 func TestInvalidRotationsAreRejectedWithRemedy(t *testing.T) {
 	env := newTestEnv(t)
-	suspended := env.AddDomain("globex", "suspended.example", "cname")
+	suspended := env.AddDomain("globex", "suspended.example", api.ModeCNAME)
 	env.ConfirmStandbys(suspended.ID)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	deleting := env.AddDomain("acme", "left.example", "cname")
+	deleting := env.AddDomain("acme", "left.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
-	fresh := env.AddDomain("acme", "fresh.example", "cname")
-	old := env.AddDomain("acme", "old.example", "cname")
+	fresh := env.AddDomain("acme", "fresh.example", api.ModeCNAME)
+	old := env.AddDomain("acme", "old.example", api.ModeCNAME)
 	env.ConfirmStandbys(old.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+old.ID+"/rotate", "")
 	env.ClusterTime += 2 * 86400
-	revoked := env.AddDomain("acme", "revoked.example", "cname")
+	revoked := env.AddDomain("acme", "revoked.example", api.ModeCNAME)
 	env.ConfirmStandbys(revoked.ID)
 	env.EmergencyRotate(revoked.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	before := env.Snapshot()
@@ -226,7 +226,7 @@ func TestEmergencyWithoutStandbyIsAccepted(t *testing.T) {
 // other slots are still cached. The rejected restore must state when a slot becomes free.
 func TestRestoreWithoutFreeSlotReportsReadyTime(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDomain("acme", "send.customer.example", "cname")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	env.ClusterTime += 4 * 3600

@@ -59,7 +59,7 @@ func TestTenantDomainQuota(t *testing.T) {
 
 func TestTenantByteQuota(t *testing.T) {
 	env := newTestEnv(t)
-	id := env.AddDomain("acme", "send.customer.example", "delegated").ID
+	id := env.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID
 	www := "/v1/domains/" + id + "/records/www/TXT"
 	text := `{"ttl":300,"values":["` + strings.Repeat("x", 9000) + `"]}`
 	if tenant := servertest.Decode[api.Tenant](env, env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_bytes":1000}`)); tenant.MaxBytes != 1000 || tenant.Bytes != 0 || tenant.MaxDomains != 1100 {

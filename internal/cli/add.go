@@ -12,7 +12,7 @@ import (
 type domainAddCmd struct {
 	Domain string            `arg:"" help:"What the customer typed: a domain, or an address of theirs."`
 	Tenant string            `default:"default" placeholder:"ID" help:"The account at your platform that the domain belongs to: the ID that your application has for it. A new one is added (default: ${default})."`
-	Mode   string            `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname: the customer adds five CNAMEs. delegated: the customer adds NS records for a name such as send.customer.example (default: as the pool says, usually cname)."`
+	Mode   api.DomainMode    `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname: the customer adds five CNAMEs. delegated: the customer adds NS records for a name such as send.customer.example (default: as the pool says, usually cname)."`
 	Pool   string            `default:"default" placeholder:"ID" help:"Pool of domains that share SPF, mail hosts and key rotation (default: ${default})."`
 	Label  map[string]string `placeholder:"NAME=VALUE" help:"Labels of your own, such as plan=pro."`
 	DMARC  string            `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain (default: that of the domain above it applies)."`
@@ -41,7 +41,7 @@ func (c *domainAddCmd) Run(s *session) error {
 	if c.Override { // use the name as given, without deriving a subdomain
 		body.From = ""
 		body.Domain = c.Domain
-		body.Mode = "delegated"
+		body.Mode = api.ModeDelegated
 	}
 	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
 		body.Names = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}
@@ -64,7 +64,7 @@ func (c *domainAddCmd) Run(s *session) error {
 				writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
 			}
 		}
-		if added.Mode == "cname" && mailvendor.HasOwnKeys(pool.Vendor) {
+		if added.Mode == api.ModeCNAME && mailvendor.HasOwnKeys(pool.Vendor) {
 			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
 		}
 		if zoneName, _ := relativeHostNames(added.Records); zoneName != added.RegisteredDomain {

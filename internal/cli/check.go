@@ -14,10 +14,10 @@ import (
 type checkCmd struct {
 	clientFlags
 
-	Address string `arg:"" optional:"" help:"An address, a domain or its ID. - reads a message, or only its headers, from standard input."`
-	Tenant  string `placeholder:"ID" help:"The tenant that sends (default: any tenant)."`
-	Records bool   `alone:"" help:"Check only the records in the customer's DNS, and show what each has."`
-	New     string `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"Before you add the domain: say what would stop working in the customer's DNS if you add it in mode delegated or cname."`
+	Address string         `arg:"" optional:"" help:"An address, a domain or its ID. - reads a message, or only its headers, from standard input."`
+	Tenant  string         `placeholder:"ID" help:"The tenant that sends (default: any tenant)."`
+	Records bool           `alone:"" help:"Check only the records in the customer's DNS, and show what each has."`
+	New     api.DomainMode `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"Before you add the domain: say what would stop working in the customer's DNS if you add it in mode delegated or cname."`
 
 	Outside bool         `alone:"" help:"Check from outside, as receivers of the mail do: needs no token and no node."`
 	Root    []netip.Addr `with:"outside" placeholder:"ADDRESS" help:"With --outside: begin at this root server, for a network with a DNS root of its own (default: those of the Internet)."`

@@ -79,10 +79,10 @@ func printDomain(w io.Writer, d *api.Domain, preflight *api.Preflight) {
 	for _, r := range d.CustomerRecords() {
 		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", fqdn(r.Name), r.TTL, r.Type, formatRecordValue(&r))
 	}
-	if d.Mode == "cname" && !d.UsesTXTKeys {
+	if d.Mode == api.ModeCNAME && !d.UsesTXTKeys {
 		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --paste\n", d.ID)
 	}
-	if d.Mode == "delegated" && d.State == "pending" {
+	if d.Mode == api.ModeDelegated && d.State == api.DomainPending {
 		printDelegationConflicts(w, d.Domain, preflight)
 	}
 	printRecordAdvice(w, d)
@@ -137,20 +137,20 @@ func describeDomainState(d *api.Domain) string {
 		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextAt.Format(time.RFC3339))
 	}
 	switch d.State {
-	case "pending":
+	case api.DomainPending:
 		expiry := ""
 		if d.DeleteAt != nil {
 			expiry = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
 		}
 		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", expiry, next, d.ID)
-	case "degraded":
+	case api.DomainDegraded:
 		if d.Unresolvable {
 			return "degraded: the customer's name servers do not answer." + next
 		}
 		return "degraded: " + d.FailureSummary() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
-	case "lost":
+	case api.DomainLost:
 		return "lost: " + d.FailureSummary() + " So mail is no longer signed. It is signed again when the records are back." + next
-	case "leaving":
+	case api.DomainDeleting:
 		if d.DeleteAt != nil {
 			return fmt.Sprintf("leaving: can be restored until %s", d.DeleteAt.Format(time.RFC3339))
 		}
@@ -211,7 +211,7 @@ type domainSetCmd struct {
 	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Labels. They replace all present ones."`
 	NoLabels  bool              `xor:"labels" help:"Remove all labels."`
 	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain; empty: none."`
-	Mode      string            `enum:"delegated,cname," default:"" placeholder:"MODE" help:"delegated or cname, until the domain is first verified. The customer adds other records then."`
+	Mode      api.DomainMode    `enum:"delegated,cname," default:"" placeholder:"MODE" help:"delegated or cname, until the domain is first verified. The customer adds other records then."`
 	SignsUpTo *string           `placeholder:"NAME" help:"Highest From: domain that this domain signs for; empty: as high as the customer's DNS allows."`
 	Tenant    string            `alone:"" placeholder:"ID" help:"Give the domain to this tenant (admin). Its customer changes nothing. Its keys are replaced as after a theft, and its extra records are removed."`
 	EndLinks  bool              `alone:"" help:"End all links to the domain's set-up page."`
@@ -268,7 +268,7 @@ func (c *domainSetCmd) Run(s *session) error {
 	if c.Mode != "" {
 		return s.showDomain(&d)
 	}
-	if c.DMARC != nil && *c.DMARC != "" && d.Mode == "delegated" && d.RegisteredDomain != d.Domain {
+	if c.DMARC != nil && *c.DMARC != "" && d.Mode == api.ModeDelegated && d.RegisteredDomain != d.Domain {
 		return s.printLine(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
 	}
 	return s.printLine(d, "%s changed", d.Domain)

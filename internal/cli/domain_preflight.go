@@ -58,7 +58,7 @@ func (s *session) showDomain(d *api.Domain) error {
 // preflightDelegation looks up the existing records at and below a domain whose delegation is
 // pending. It returns nil for other domains, for JSON output, and if the lookup fails.
 func (s *session) preflightDelegation(d *api.Domain) *api.Preflight {
-	if s.json || d.Mode != "delegated" || d.State != "pending" {
+	if s.json || d.Mode != api.ModeDelegated || d.State != api.DomainPending {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(s.Ctx, preflightTimeout)

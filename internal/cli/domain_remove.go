@@ -178,7 +178,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 // findRemovedDomains returns the IDs of the domains that are scheduled for deletion and match the
 // command's flags.
 func (c *domainRestoreCmd) findRemovedDomains(s *session) (ids []string, err error) {
-	deleting, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: "leaving"}))
+	deleting, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: api.DomainDeleting}))
 	for _, d := range deleting {
 		inWindow := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
 		if inWindow && (c.By == "" || d.RemovedBy == c.By) {

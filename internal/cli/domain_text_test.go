@@ -16,14 +16,14 @@ func TestPrintDomainExplainsState(t *testing.T) {
 		domain api.Domain
 		want   []string
 	}{
-		{api.Domain{State: "pending", DeleteAt: &deleteAt, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
-		{api.Domain{State: "pending", DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
-		{api.Domain{State: "degraded", DNSCheck: check}, []string{"missing in DNS", "checks again"}},
-		{api.Domain{State: "degraded", Unresolvable: true}, []string{"name servers do not answer"}},
-		{api.Domain{State: "lost"}, []string{"no longer signed"}},
-		{api.Domain{State: "verified", Vendors: []api.DomainVendor{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
-		{api.Domain{State: "leaving", DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
-		{api.Domain{State: "verified", Records: []api.Record{
+		{api.Domain{State: api.DomainPending, DeleteAt: &deleteAt, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: api.DomainPending, DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: api.DomainDegraded, DNSCheck: check}, []string{"missing in DNS", "checks again"}},
+		{api.Domain{State: api.DomainDegraded, Unresolvable: true}, []string{"name servers do not answer"}},
+		{api.Domain{State: api.DomainLost}, []string{"no longer signed"}},
+		{api.Domain{State: api.DomainVerified, Vendors: []api.DomainVendor{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
+		{api.Domain{State: api.DomainDeleting, DeleteAt: &deleteAt}, []string{"restored until 2027-01-03"}},
+		{api.Domain{State: api.DomainVerified, Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: "missing", Advice: "Add a CNAME record."},
 			{Name: "a2._domainkey.customer.example", Status: "found"},
 		}, Notes: []string{"no DMARC"}}, []string{"a1._domainkey.customer.example: missing: Add a CNAME record.", "note: no DMARC"}},
@@ -44,7 +44,7 @@ func TestPrintDomainExplainsState(t *testing.T) {
 
 func TestPrintDomainMentionsPastedKeyRecord(t *testing.T) {
 	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
-	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: "cname", State: "verified", Records: []api.Record{
+	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: api.ModeCNAME, State: api.DomainVerified, Records: []api.Record{
 		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: "found", QuotedTXTValue: `"v=DKIM1; p=" "AAAA"`},
 		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: "missing"},
 		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: "spf", Value: `"v=spf1 include:x.test ~all"`},

@@ -31,7 +31,7 @@ func (s *session) printRemainingGrants(domain string) error {
 	})
 	for i, g := range grants {
 		if g.Selector != "" {
-			grants[i].Type += " (" + g.Stage + " " + g.Selector + ")"
+			grants[i].Type += " (" + string(g.Stage) + " " + g.Selector + ")"
 		}
 	}
 	return s.printTable(nil, func(w io.Writer) {

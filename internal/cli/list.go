@@ -9,13 +9,13 @@ import (
 
 // domainListCmd implements "authd domain list".
 type domainListCmd struct {
-	Wrong     bool   `help:"Only domains that need attention, worst first."`
-	Tenant    string `placeholder:"ID" help:"Only domains of this tenant."`
-	Pool      string `placeholder:"ID" help:"Only domains in this pool."`
-	State     string `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"Only domains that are pending, verified, degraded, lost or leaving."`
-	MailFails bool   `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
-	Pasted    bool   `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
-	Mistaken  bool   `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
+	Wrong     bool            `help:"Only domains that need attention, worst first."`
+	Tenant    string          `placeholder:"ID" help:"Only domains of this tenant."`
+	Pool      string          `placeholder:"ID" help:"Only domains in this pool."`
+	State     api.DomainState `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"Only domains that are pending, verified, degraded, lost or leaving."`
+	MailFails bool            `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
+	Pasted    bool            `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
+	Mistaken  bool            `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
 
 	Compromised bool `help:"Only domains with a stolen or otherwise compromised key whose signatures still verify."`
 }
@@ -64,7 +64,7 @@ func describeDomainProblem(d *api.Domain) string {
 	if d.Mail != nil && d.Mail.Compromised != nil {
 		return d.Mail.Compromised.Message
 	}
-	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.DiagnosisNotMigrated {
+	if d.State == api.DomainDeleting || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.DiagnosisNotMigrated {
 		return ""
 	}
 	return d.Mail.Problem.Message

@@ -186,14 +186,14 @@ func (c *poolMoveCmd) planMove(s *session, from, to *api.Pool, isRollback bool) 
 		}
 		i := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(plan.senders, v.Name) })
 		switch {
-		case d.State == "leaving":
+		case d.State == api.DomainDeleting:
 		case isRollback && !wasMovedFrom(&d, to.ID):
 			plan.numSkipped++
 		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain:
 			// The customer entered the registered domain, and probably uses it in the From header.
 			plan.failures = append(plan.failures, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
 				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
-		case d.State == "pending" || d.State == "lost" || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
+		case d.State == api.DomainPending || d.State == api.DomainLost || to.Vendor == "" || i >= 0 && !unresponsive && d.Vendors[i].State == api.VendorReady:
 			plan.ready = append(plan.ready, d.ID)
 		case i >= 0 && d.Vendors[i].State == api.VendorFailed:
 			plan.failures = append(plan.failures, d.Domain+": "+d.Vendors[i].Reason)

@@ -65,7 +65,7 @@ func TestPoolMoveConfirmsLargeMoves(t *testing.T) {
 			case r.URL.Path == "/v1/signers":
 				out = api.SignerList{Items: []api.SignerStatus{{TokenValid: true}}}
 			case r.URL.Path == "/v1/domains":
-				out = api.DomainList{Items: slices.Repeat([]api.Domain{{ID: "x", State: "verified"}}, count)}
+				out = api.DomainList{Items: slices.Repeat([]api.Domain{{ID: "x", State: api.DomainVerified}}, count)}
 			}
 			w.Header().Set("Content-Type", "application/json")
 			if err := json.NewEncoder(w).Encode(out); err != nil {
@@ -119,7 +119,7 @@ func (p *fakePoolAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (p *fakePoolAPI) addDomain(name, pool string, vendors ...api.DomainVendor) {
 	p.domains = append(p.domains, api.Domain{
-		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: vendors,
+		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: api.DomainVerified, Vendors: vendors,
 	})
 }
 

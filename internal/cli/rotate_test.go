@@ -34,7 +34,7 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	fixture.ConfirmStandbys(fixture.AddDelegatedDomain("acme", "send.good.example").ID)
 	lost := fixture.AddDelegatedDomain("acme", "send.lost.example")
 	fixture.SetVerification(true)
-	fixture.AddDomain("acme", "send.pending.example", "cname")
+	fixture.AddDomain("acme", "send.pending.example", api.ModeCNAME)
 	for range 2 {
 		fixture.ObserveRecords(lost, state.StatusMissing)
 		fixture.AdvanceTime(4 * 24 * time.Hour)

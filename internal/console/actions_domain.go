@@ -69,9 +69,9 @@ func runRevokeLinks(req *request) error {
 func activeAndStandbyKeys(d api.Domain) (active, standby []api.Key) {
 	for _, k := range d.Keys {
 		switch k.Stage {
-		case "active":
+		case api.KeyActive:
 			active = append(active, k)
-		case "standby":
+		case api.KeyStandby:
 			standby = append(standby, k)
 		}
 	}

@@ -75,9 +75,9 @@ func confirmAddDomain(req *request) (confirmPage, error) {
 	}
 	p.Fields = []formField{
 		{Name: "domain", Label: "Domain", Hint: "The part after the @ in the customer’s addresses", Placeholder: "initech.example", Required: true, Value: req.r.FormValue("domain")},
-		{Name: "mode", Label: "The customer adds", Value: "cname", Options: []formOption{
-			{Value: "cname", Text: "Five CNAMEs", Hint: "For any name"},
-			{Value: "delegated", Text: "One delegation", Hint: "Of a name that is used for nothing else, such as send.initech.example"},
+		{Name: "mode", Label: "The customer adds", Value: string(api.ModeCNAME), Options: []formOption{
+			{Value: string(api.ModeCNAME), Text: "Five CNAMEs", Hint: "For any name"},
+			{Value: string(api.ModeDelegated), Text: "One delegation", Hint: "Of a name that is used for nothing else, such as send.initech.example"},
 		}},
 	}
 	if req.ownTenant() != "" {
@@ -108,7 +108,7 @@ func runAddDomain(req *request) error {
 	if tenant == "" {
 		return &api.Problem{Status: 422, Code: api.CodeInvalid, Detail: "a tenant is missing"}
 	}
-	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, From: req.formValue("domain"), Mode: req.formValue("mode"), Pool: req.formValue("pool")})
+	d, err := req.AddDomain(req.ctx, api.NewDomain{Tenant: tenant, From: req.formValue("domain"), Mode: api.DomainMode(req.formValue("mode")), Pool: req.formValue("pool")})
 	if err != nil {
 		return err
 	}

@@ -159,7 +159,7 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 	responses := map[string]any{
 		"GET /v1/domains":            api.DomainList{},
 		"GET /v1/tenants/acme":       api.Tenant{ID: "acme", Name: "Acme"},
-		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: "verified", Keys: []api.Key{{Selector: "k1", Stage: "retired", RetiredAt: &retired}}},
+		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
 		"GET /v1/domains/x/grants":   api.GrantList{Items: []api.Grant{{Kind: api.GrantRecord, Name: "a.send.initech.example", Type: "TXT", Values: []string{"planted"}}}},
 		"GET /v1/domains/x/timeline": api.Timeline{Domain: "send.initech.example", ID: "x", At: webuitest.Now()},
 		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: "running", Direction: "forward", Total: 10},

@@ -86,7 +86,7 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 			continue
 		}
 		switch failed := d.Unresolvable || len(d.Missing)+len(d.Wrong) > 0; {
-		case d.State == "pending": // the customer is still adding the records
+		case d.State == api.DomainPending: // the customer is still adding the records
 		case failed && e.Type != "domain.verified":
 			listed[e.DomainID] = true
 			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})

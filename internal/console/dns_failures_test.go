@@ -20,16 +20,16 @@ func TestFindDNSFailures(t *testing.T) {
 		}
 		events = append(events, api.Event{Time: webuitest.Now().Add(-time.Duration(hoursAgo) * time.Hour), Type: eventType, Domain: domain, DomainID: domain, Actor: "dns-checks", Data: data})
 	}
-	addEvent(1, "back", "domain.dns_changed", api.DomainEvent{State: "verified"})
-	addEvent(2, "silent", "domain.degraded", api.DomainEvent{State: "degraded", Unresolvable: true})
-	addEvent(3, "back", "domain.verified", api.DomainEvent{State: "verified"})
-	addEvent(4, "new", "domain.verified", api.DomainEvent{State: "verified", Missing: []string{"links.new"}})
-	addEvent(5, "new", "domain.dns_changed", api.DomainEvent{State: "pending", Missing: []string{"k1.new", "links.new"}})
-	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: "lost", Wrong: []string{"k1.twice"}})
-	addEvent(7, "back", "domain.degraded", api.DomainEvent{State: "degraded", Missing: []string{"k1.back"}})
-	addEvent(8, "twice", "domain.degraded", api.DomainEvent{State: "degraded", Missing: []string{"k1.twice"}})
-	addEvent(9, "one-record", "domain.dns_changed", api.DomainEvent{State: "verified", Missing: []string{"links.one-record"}})
-	addEvent(10, "well", "domain.verified", api.DomainEvent{State: "verified"})
+	addEvent(1, "back", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified})
+	addEvent(2, "silent", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Unresolvable: true})
+	addEvent(3, "back", "domain.verified", api.DomainEvent{State: api.DomainVerified})
+	addEvent(4, "new", "domain.verified", api.DomainEvent{State: api.DomainVerified, Missing: []string{"links.new"}})
+	addEvent(5, "new", "domain.dns_changed", api.DomainEvent{State: api.DomainPending, Missing: []string{"k1.new", "links.new"}})
+	addEvent(6, "twice", "domain.lost", api.DomainEvent{State: api.DomainLost, Wrong: []string{"k1.twice"}})
+	addEvent(7, "back", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Missing: []string{"k1.back"}})
+	addEvent(8, "twice", "domain.degraded", api.DomainEvent{State: api.DomainDegraded, Missing: []string{"k1.twice"}})
+	addEvent(9, "one-record", "domain.dns_changed", api.DomainEvent{State: api.DomainVerified, Missing: []string{"links.one-record"}})
+	addEvent(10, "well", "domain.verified", api.DomainEvent{State: api.DomainVerified})
 	var got []string
 	for _, r := range findDNSFailures(webuitest.Now(), events) {
 		var description strings.Builder

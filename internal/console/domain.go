@@ -110,7 +110,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 	if err != nil {
 		return err
 	}
-	canSign := (d.State == "verified" || d.State == "degraded") && !tenant.Suspended
+	canSign := (d.State == api.DomainVerified || d.State == api.DomainDegraded) && !tenant.Suspended
 	names := req.loadTokenNames()
 	p := domainPage{
 		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPath(d.Domain, d.Tenant), Badge: domainBadge(d), ShowTXTKeys: d.UsesTXTKeys, Keys: newKeyChart(timeline, canSign, req.now),
@@ -140,9 +140,9 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		p.Summary = strings.TrimSpace(describeCompromise(c, req.now) + " " + p.Summary)
 	}
 	p.CanRollBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
-		return k.Stage == "retired" && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackPeriod)))
+		return k.Stage == api.KeyRetired && k.RetiredAt != nil && req.now.Before(k.RetiredAt.Add(parseDurationOrZero(timeline.Policy.RollbackPeriod)))
 	})
-	if p.CanEdit && d.State != "leaving" {
+	if p.CanEdit && d.State != api.DomainDeleting {
 		p.DangerLinks = p.dangerLinks()
 	}
 	for _, e := range slices.Backward(timeline.Changes) {
@@ -157,7 +157,7 @@ func (req *request) renderDomain(observed *api.Domain) error {
 func (p *domainPage) dangerLinks() []pageLink {
 	list := []pageLink{{p.Path + "/replace", "Replace a stolen key…"}}
 	for _, k := range p.Domain.Keys {
-		if k.Stage == "retired" {
+		if k.Stage == api.KeyRetired {
 			list = append(list, pageLink{urlWithQuery(p.Path+"/revoke", url.Values{"key": {k.Selector}}), "Revoke the key " + k.Selector + "…"})
 		}
 	}
@@ -176,21 +176,21 @@ func (p *domainPage) dangerLinks() []pageLink {
 // problem or its next step.
 func (p *domainPage) summarize(now time.Time) string {
 	d := &p.Domain
-	if p.Tenant.Suspended && d.State != "leaving" {
+	if p.Tenant.Suspended && d.State != api.DomainDeleting {
 		return "The tenant " + p.Tenant.Name + " is suspended, so mail from this domain is not signed."
 	}
 	switch d.State {
-	case "pending":
+	case api.DomainPending:
 		return strings.TrimSpace(cmp.Or(describeDomainProblem(d, now), "The customer has not added the records yet.") + " " + removalNotice(d, now))
-	case "lost":
+	case api.DomainLost:
 		return describeDomainProblem(d, now) + " So mail is no longer signed. It is signed again when the records are right."
-	case "degraded":
+	case api.DomainDegraded:
 		text := describeDomainProblem(d, now) + " Receivers cannot check the mail."
-		if unreachableSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" }) {
+		if unreachableSince(d) == nil && !d.Unresolvable && slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
 			text += " After three days, it is no longer signed."
 		}
 		return text
-	case "leaving":
+	case api.DomainDeleting:
 		if d.DeleteAt == nil {
 			return "Its mail is no longer signed."
 		}
@@ -224,12 +224,12 @@ func (p *domainPage) summarize(now time.Time) string {
 		return ""
 	}
 	for _, k := range d.Keys {
-		if k.Stage == "retired" && k.DueAt != nil && k.DueAt.After(now) {
+		if k.Stage == api.KeyRetired && k.DueAt != nil && k.DueAt.After(now) {
 			return "Nothing to do. The old key ends " + formatOnDay(now, *k.DueAt) + "."
 		}
 	}
 	for _, k := range d.Keys {
-		if k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now) {
+		if k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now) {
 			return "Nothing to do. The next key signs from " + formatDayOrTime(now, *k.DueAt) + "."
 		}
 	}
@@ -248,7 +248,7 @@ func (p *domainPage) mailProblem() string {
 // removalNotice returns a sentence that says when a pending domain will be deleted, or "" if it
 // will not.
 func removalNotice(d *api.Domain, now time.Time) string {
-	if d.State != "pending" || d.DeleteAt == nil {
+	if d.State != api.DomainPending || d.DeleteAt == nil {
 		return ""
 	}
 	return "Without its records, authd removes the domain " + formatOnDay(now, *d.DeleteAt) + "."
@@ -271,7 +271,7 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 	errs := make([]error, len(d.Keys))
 	var wg sync.WaitGroup
 	for i, k := range d.Keys {
-		if k.Stage == "active" || k.Stage == "retired" {
+		if k.Stage == api.KeyActive || k.Stage == api.KeyRetired {
 			wg.Go(func() { details[i], errs[i] = req.Key(ctx, d.ID, k.Selector) })
 		}
 	}
@@ -286,12 +286,12 @@ func (req *request) keyHolders(d api.Domain, names tokenNames) (rows []keyHolder
 		missing = append(missing, detail.Usage.UnreachableNodes...)
 		if errs[i] != nil || detail.Usage.SignersIncomplete {
 			caveat = "a node lost count, as after a crash"
-			mayHaveNewerKey = mayHaveNewerKey || d.Keys[i].Stage == "active"
+			mayHaveNewerKey = mayHaveNewerKey || d.Keys[i].Stage == api.KeyActive
 		}
 	}
 	for _, detail := range details {
 		for _, s := range detail.Usage.Signers {
-			isRetired := detail.Stage == "retired"
+			isRetired := detail.Stage == api.KeyRetired
 			if s.FetchedAt == nil || s.Name == "" && s.FetchedAt.Before(latest[s.Signer].FetchedAt) {
 				continue
 			}

@@ -23,7 +23,7 @@ func unreachableSince(d *api.Domain) *time.Time {
 // isPendingAndUnreachable reports whether d is pending and its last DNS check got no response. A
 // single such check does not set [unreachableSince] yet.
 func isPendingAndUnreachable(d *api.Domain) bool {
-	return d.State == "pending" && slices.ContainsFunc(d.Records, func(r api.Record) bool {
+	return d.State == api.DomainPending && slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
 	})
 }
@@ -46,7 +46,7 @@ func hasStartedSetup(d *api.Domain) bool {
 // d. It returns "" if there is none, or if the customer has not started the setup. If mail does not
 // work, the sentence comes from the API.
 func describeDomainProblem(d *api.Domain, now time.Time) string {
-	notStarted := d.State == "pending" && !hasStartedSetup(d)
+	notStarted := d.State == api.DomainPending && !hasStartedSetup(d)
 	switch at := unreachableSince(d); {
 	case isTenantSuspended(d):
 	case at != nil:
@@ -55,7 +55,7 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 		return "The customer’s name servers do not answer."
 	case notStarted && d.Misconfigured:
 		return "The customer tried to add the records, but something is wrong. The set-up page says what."
-	case notStarted, d.State == "leaving":
+	case notStarted, d.State == api.DomainDeleting:
 		return ""
 	}
 	if d.Mail != nil && d.Mail.Problem != nil {

@@ -17,10 +17,10 @@ func TestDescribeDomainProblem(t *testing.T) {
 	unreachable.AdviceData = &api.AdviceData{Code: "servers-silent"}
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
-		"The API says why.": {State: "degraded", Records: []api.Record{missing("send", "NS")}, Mail: failing},
-		"The record of links.initech.example is missing.": {State: "verified", Records: []api.Record{missing("links", "CNAME")}},
-		"The customer’s name servers do not answer.":      {State: "pending", Records: []api.Record{unreachable, unreachable}},
-		"": {State: "pending", Records: []api.Record{missing("send", "NS"), missing("send", "NS")}, Mail: failing},
+		"The API says why.": {State: api.DomainDegraded, Records: []api.Record{missing("send", "NS")}, Mail: failing},
+		"The record of links.initech.example is missing.": {State: api.DomainVerified, Records: []api.Record{missing("links", "CNAME")}},
+		"The customer’s name servers do not answer.":      {State: api.DomainPending, Records: []api.Record{unreachable, unreachable}},
+		"": {State: api.DomainPending, Records: []api.Record{missing("send", "NS"), missing("send", "NS")}, Mail: failing},
 	} {
 		if got := describeDomainProblem(&d, webuitest.Now()); got != want {
 			t.Errorf("describeDomainProblem() = %q, want %q", got, want)

@@ -28,7 +28,7 @@ func (req *request) serveDomainsCSV() error {
 	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"})
 	for i := range list {
 		d := &list[i]
-		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, ifElse(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, describeDomainProblem(d, req.now)})
+		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, string(d.Mode), string(d.State), ifElse(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, describeDomainProblem(d, req.now)})
 	}
 	w.Flush() // writing to a bytes.Buffer cannot fail
 	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")

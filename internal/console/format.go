@@ -22,19 +22,19 @@ func domainBadge(d api.Domain) badge {
 	switch {
 	case compromiseOf(&d) != nil:
 		return compromisedBadge()
-	case d.State == "leaving":
+	case d.State == api.DomainDeleting:
 		return badge{"off", "Removed"}
 	case isTenantSuspended(&d):
 		return badge{"warn", "Suspended"}
-	case d.State == "degraded":
+	case d.State == api.DomainDegraded:
 		return badge{"bad", "DNS broke"}
-	case d.State == "lost":
+	case d.State == api.DomainLost:
 		return badge{"bad", "Lost"}
 	case unreachableSince(&d) != nil, isPendingAndUnreachable(&d):
 		return badge{"warn", "No answer"}
 	case d.Misconfigured:
 		return badge{"warn", "Mistake"}
-	case d.State == "pending":
+	case d.State == api.DomainPending:
 		return badge{"wait", "Waiting"}
 	case d.Mail == nil, d.Mail.State == api.MailUnknown:
 		return badge{"warn", "Not known"}
@@ -125,15 +125,15 @@ func vendorBadge(state string) badge {
 }
 
 // keyBadge returns the badge for a key stage.
-func keyBadge(stage string) badge {
+func keyBadge(stage api.KeyStage) badge {
 	switch stage {
-	case "active":
+	case api.KeyActive:
 		return badge{"good", "Active"}
-	case "standby":
+	case api.KeyStandby:
 		return badge{"wait", "Standby"}
-	case "retired":
+	case api.KeyRetired:
 		return badge{"wait", "Retired"}
-	case "revoked":
+	case api.KeyRevoked:
 		return badge{"off", "Revoked"}
 	}
 	return badge{"off", "Gone"}

@@ -49,7 +49,7 @@ type axisTick struct{ X, Text string }
 
 // A keySpan is the period that a key spends in one stage.
 type keySpan struct {
-	stage    string
+	stage    api.KeyStage
 	from, to time.Time
 }
 
@@ -97,8 +97,8 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 		var at time.Time
 		row.NextStep, at = describeNextStep(k, t, now)
 		switch {
-		case canSign || k.Stage != "active" && k.NextStep != "activate":
-		case k.Stage == "active":
+		case canSign || k.Stage != api.KeyActive && k.NextStep != "activate":
+		case k.Stage == api.KeyActive:
 			row.NextStep = "Signs when the domain can"
 			at = time.Time{}
 		default:
@@ -164,15 +164,15 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 	activates := actualOrPlanned(k.ActivatedAt, next)
 	var retires time.Time
 	switch k.Stage {
-	case "standby":
+	case api.KeyStandby:
 		retires = activates.Add(parseDurationOrZero(t.Policy.Period))
-	case "active":
+	case api.KeyActive:
 		retires = actualOrPlanned(nil, next) // after a rollback, RetiredAt is from the earlier retirement
 	default:
 		retires = actualOrPlanned(k.RetiredAt, time.Time{})
 	}
 	revoked := retires.Add(parseDurationOrZero(t.Policy.SignerCacheTTL) + parseDurationOrZero(t.Policy.RetireInterval))
-	if k.Stage == "retired" && k.DueAt != nil {
+	if k.Stage == api.KeyRetired && k.DueAt != nil {
 		revoked = *k.DueAt
 		if revoked.Before(t.At) {
 			revoked = t.At // the revocation is overdue and blocked
@@ -180,21 +180,21 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 	}
 	revoked = actualOrPlanned(k.RevokedAt, revoked)
 	removed := revoked.Add(parseDurationOrZero(t.Policy.RevokedPeriod))
-	if k.Stage == "revoked" {
+	if k.Stage == api.KeyRevoked {
 		removed = actualOrPlanned(k.DueAt, removed)
 		retires = actualOrPlanned(k.RetiredAt, revoked) // a standby can be revoked without being retired
 		if k.ActivatedAt == nil {
 			activates = retires
 		}
 	}
-	return []keySpan{{"standby", k.CreatedAt, activates}, {"active", activates, retires}, {"retired", retires, revoked}, {"revoked", revoked, removed}}
+	return []keySpan{{api.KeyStandby, k.CreatedAt, activates}, {api.KeyActive, activates, retires}, {api.KeyRetired, retires, revoked}, {api.KeyRevoked, revoked, removed}}
 }
 
 // nextKeySwitch returns when the standby key for an algorithm will start to sign, or the zero time
 // if that is unknown.
 func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 	for _, k := range t.Keys {
-		if k.Algorithm == algorithm && k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil {
+		if k.Algorithm == algorithm && k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil {
 			if k.DueAt.Before(t.At) {
 				return t.At
 			}
@@ -207,20 +207,20 @@ func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 // describeNextStep returns a description of the next step of k, and its time if known.
 func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
 	switch {
-	case k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now):
+	case k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now):
 		return "Signs from " + formatDayOrTime(now, *k.DueAt), *k.DueAt
-	case k.Stage == "standby" && k.NextStep == "confirm":
+	case k.Stage == api.KeyStandby && k.NextStep == "confirm":
 		return "Waits until all nodes have it", time.Time{}
-	case k.Stage == "standby":
+	case k.Stage == api.KeyStandby:
 		return "Waits", time.Time{}
-	case k.Stage == "active":
+	case k.Stage == api.KeyActive:
 		if at := nextKeySwitch(k.Algorithm, t); at.After(now) {
 			return "Retires " + formatOnDay(now, at), at
 		}
 		return "Signs until the next key can", time.Time{}
-	case k.Stage == "retired" && k.DueAt != nil && k.DueAt.After(now):
+	case k.Stage == api.KeyRetired && k.DueAt != nil && k.DueAt.After(now):
 		return "Revoked " + formatOnDay(now, *k.DueAt), *k.DueAt
-	case k.Stage == "retired":
+	case k.Stage == api.KeyRetired:
 		return "Still in use", time.Time{}
 	case k.DueAt != nil && k.DueAt.After(now):
 		return "Gone " + formatOnDay(now, *k.DueAt), *k.DueAt
@@ -230,8 +230,9 @@ func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Ti
 
 // A chartKey is the input for one row of a [keyChart].
 type chartKey struct {
-	selector, stage string
-	spans           []keySpan
+	selector string
+	stage    api.KeyStage
+	spans    []keySpan
 }
 
 // removedKeys reconstructs the keys that the domain no longer has from its events. Several of them
@@ -245,22 +246,22 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 		}
 		key := bySelector[k.Selector]
 		if key == nil {
-			key = &chartKey{selector: k.Selector, spans: []keySpan{{"standby", t.Changes[0].Time, e.Time}}}
+			key = &chartKey{selector: k.Selector, spans: []keySpan{{api.KeyStandby, t.Changes[0].Time, e.Time}}}
 			bySelector[k.Selector] = key
 		}
 		last := &key.spans[len(key.spans)-1]
 		switch e.Type {
 		case "key.published":
-			*key = chartKey{selector: k.Selector, spans: []keySpan{{"standby", e.Time, e.Time}}}
+			*key = chartKey{selector: k.Selector, spans: []keySpan{{api.KeyStandby, e.Time, e.Time}}}
 		case "key.activated", "key.retired", "key.revoked":
-			stage := map[string]string{"key.activated": "active", "key.retired": "retired", "key.revoked": "revoked"}[e.Type]
+			stage := map[string]api.KeyStage{"key.activated": api.KeyActive, "key.retired": api.KeyRetired, "key.revoked": api.KeyRevoked}[e.Type]
 			last.to = e.Time
 			if last.stage != stage {
 				key.spans = append(key.spans, keySpan{stage, e.Time, e.Time})
 			}
 		case "key.removed":
 			last.to = e.Time
-			key.stage = "gone"
+			key.stage = api.KeyRemoved
 			removed = append(removed, *key)
 			delete(bySelector, k.Selector)
 		}
@@ -271,7 +272,7 @@ func removedKeys(t api.Timeline) (removed []chartKey) {
 // newRow lays out the stages of k as bars.
 func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 	out := keyRow{Selector: k.selector, Badge: keyBadge(k.stage)}
-	if k.stage == "gone" {
+	if k.stage == api.KeyRemoved {
 		out.IsRemoved = true
 		out.NextStep = "Gone since " + formatDayOrTime(now, k.spans[len(k.spans)-1].to)
 	}
@@ -282,8 +283,8 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 			continue
 		}
 		texts = append(texts, fmt.Sprintf("%s from %s", s.stage, s.from.In(now.Location()).Format("2 January")))
-		b := stageBar{Class: s.stage, X: formatPercent(from), Width: formatPercent(to - from), IsThin: s.stage == "revoked"}
-		current := s.stage == "active" && !s.from.After(now) && s.to.After(now)
+		b := stageBar{Class: string(s.stage), X: formatPercent(from), Width: formatPercent(to - from), IsThin: s.stage == api.KeyRevoked}
+		current := s.stage == api.KeyActive && !s.from.After(now) && s.to.After(now)
 		if current {
 			b.Class = "active now"
 			b.LabelClass = "on-now"
@@ -291,11 +292,11 @@ func (c *keyChart) newRow(k chartKey, now time.Time) keyRow {
 			if !c.canSign {
 				b.Label = "Does not sign yet"
 			}
-		} else if s.stage == "active" && !s.to.After(now) {
+		} else if s.stage == api.KeyActive && !s.to.After(now) {
 			b.LabelClass, b.Label = "on-active", "Signed"
-		} else if s.stage == "active" {
+		} else if s.stage == api.KeyActive {
 			b.LabelClass, b.Label = "on-active", "Signs"
-		} else if s.stage == "standby" {
+		} else if s.stage == api.KeyStandby {
 			b.Label = "Standby"
 		}
 		today := c.fraction(now)

@@ -86,7 +86,7 @@ func (req *request) domainFilter() api.DomainFilter {
 	case "waiting":
 		filter.PendingBefore = req.now.Add(-7 * 24 * time.Hour)
 	default:
-		filter.State = state
+		filter.State = api.DomainState(state)
 	}
 	return filter
 }
@@ -125,7 +125,7 @@ func (req *request) serveDomains() error {
 	if err != nil {
 		return err
 	}
-	if list.Next == "" && query.Get("cursor") == "" && state != "pending" && state != "waiting" && state != "troubled" {
+	if list.Next == "" && query.Get("cursor") == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
 		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}

@@ -170,7 +170,7 @@ func (req *request) domainTodo(d api.Domain) todoItem {
 		t.Badge = badge{"warn", "Key waits"}
 	}
 	t.Text = describeDomainProblem(&d, req.now)
-	if d.State == "lost" {
+	if d.State == api.DomainLost {
 		t.Text += " Mail is no longer signed."
 	}
 	return t

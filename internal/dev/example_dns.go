@@ -277,7 +277,7 @@ func (e *exampleDNS) addRequiredRecords(ctx context.Context, c *api.Client, zone
 		if err != nil {
 			return 0, err
 		}
-		if d.State == "leaving" || !strings.HasSuffix("."+d.Domain, "."+zoneName) {
+		if d.State == api.DomainDeleting || !strings.HasSuffix("."+d.Domain, "."+zoneName) {
 			continue
 		}
 		if other, ok := domains[d.Domain]; !ok || other.CreatedAt.Before(d.CreatedAt) {

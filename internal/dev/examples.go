@@ -28,8 +28,8 @@ var exampleDomains = []struct {
 
 // These customers show two states that the platform causes, and not the customer's DNS.
 var (
-	suspendedCustomer = demoCustomer{"suspended", "Suspended", "suspended.example", "cname"}
-	rotatingCustomer  = demoCustomer{"globex", "Globex", "rotating.example", "cname"}
+	suspendedCustomer = demoCustomer{"suspended", "Suspended", "suspended.example", api.ModeCNAME}
+	rotatingCustomer  = demoCustomer{"globex", "Globex", "rotating.example", api.ModeCNAME}
 )
 
 // A customerEdit simulates a customer who enters the required records, possibly with a mistake, and
@@ -97,7 +97,7 @@ func (e *exampleDNS) seedExampleDomains(ctx context.Context, c *api.Client) erro
 		return err
 	}
 	for _, s := range exampleDomains {
-		d, err := addCustomer(ctx, c, demoCustomer{demoTenant, "Initech", s.domain, "cname"})
+		d, err := addCustomer(ctx, c, demoCustomer{demoTenant, "Initech", s.domain, api.ModeCNAME})
 		if err != nil {
 			return err
 		}

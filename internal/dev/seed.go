@@ -45,18 +45,21 @@ var (
 		Name: new("Mailer"), Help: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
 	}
 	defaultCustomers = []demoCustomer{
-		{"acme", "Acme", "send.acme.example", "delegated"},
-		{"globex", "Globex", "globex.example", "cname"},
-		{demoTenant, "Initech", demoDomain, "delegated"},
+		{"acme", "Acme", "send.acme.example", api.ModeDelegated},
+		{"globex", "Globex", "globex.example", api.ModeCNAME},
+		{demoTenant, "Initech", demoDomain, api.ModeDelegated},
 	}
 	// theftVictim is the customer whose key the user can steal.
-	theftVictim = demoCustomer{"hooli", "Hooli", "send.hooli.example", "delegated"}
+	theftVictim = demoCustomer{"hooli", "Hooli", "send.hooli.example", api.ModeDelegated}
 	// autoRotatedCustomer is the customer whose key the demo rotates on its own.
-	autoRotatedCustomer = demoCustomer{"umbrella", "Umbrella", "send.umbrella.example", "delegated"}
+	autoRotatedCustomer = demoCustomer{"umbrella", "Umbrella", "send.umbrella.example", api.ModeDelegated}
 )
 
 // A demoCustomer is a simulated customer: a tenant with one domain.
-type demoCustomer struct{ tenant, name, domain, mode string }
+type demoCustomer struct {
+	tenant, name, domain string
+	mode                 api.DomainMode
+}
 
 // fromDomain returns the domain that the customer uses in the From header.
 func (c demoCustomer) fromDomain() string { return strings.TrimPrefix(c.domain, "send.") }
@@ -150,8 +153,8 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 		if err != nil {
 			return err
 		}
-		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" })
-		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.NextStep != "confirm" })
+		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
+		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.NextStep != "confirm" })
 		if hasActive && hasNext {
 			return nil
 		}

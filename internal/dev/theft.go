@@ -97,7 +97,9 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 // retired. It reports whether it printed anything, which it does not while the key is still active.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
 	d, err := s.admin.Domain(ctx, t.key.Domain)
-	i := slices.IndexFunc(d.Keys, func(k api.Key) bool { return k.Selector == t.key.Selector && k.Stage == "retired" && k.DueAt != nil })
+	i := slices.IndexFunc(d.Keys, func(k api.Key) bool {
+		return k.Selector == t.key.Selector && k.Stage == api.KeyRetired && k.DueAt != nil
+	})
 	if err != nil || i < 0 {
 		return false
 	}

@@ -28,7 +28,7 @@ const testID = "5yga6p4qinol7qu4nyp72ou2bu"
 var acme = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
 
 func delegatedDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: "delegated", ID: testID}
+	d := api.Domain{Domain: domain, Mode: api.ModeDelegated, ID: testID}
 	for _, server := range []string{"ns1", "ns2"} {
 		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation"})
 	}
@@ -36,7 +36,7 @@ func delegatedDomain(domain string) api.Domain {
 }
 
 func cnameDomain(domain string) api.Domain {
-	d := api.Domain{Domain: domain, Mode: "cname", ID: testID}
+	d := api.Domain{Domain: domain, Mode: api.ModeCNAME, ID: testID}
 	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // differs for each customer
 	for name, target := range map[string]string{
 		"acme1" + suffix + "._domainkey": "k1." + testID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testID + ".dkim", "acme-bounce" + suffix: testID + ".bounce", "links" + suffix: testID + ".click",
@@ -148,7 +148,7 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 		w := newFixture(t, "initech.example")
 		w.zone = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
 		kept := len(w.zone)
-		if d.Mode == "delegated" {
+		if d.Mode == api.ModeDelegated {
 			kept-- // the delegation removes the record below it
 		}
 		const redirectURI = "https://setup.acme.example/s/abc/back?from=provider"
@@ -257,7 +257,7 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		"the whole zone":     {delegatedDomain("initech.example"), "initech.example"},
 		"an imported target": {imported, "initech.example"},
 		"another zone":       {cnameDomain("initech.example"), "globex.example"},
-		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: testID}, "initech.example"},
+		"no records":         {api.Domain{Domain: "initech.example", Mode: api.ModeCNAME, ID: testID}, "initech.example"},
 	} {
 		if a, err := NewApplyRequest(acme, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: NewApplyRequest() = %+v, want an error", name, a)

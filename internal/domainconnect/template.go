@@ -55,7 +55,7 @@ type ApplyRequest struct {
 // platform changes its names.
 func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (ApplyRequest, error) {
 	base := d.Domain
-	if d.Mode == "delegated" {
+	if d.Mode == api.ModeDelegated {
 		_, base, _ = strings.Cut(d.Domain, ".") // providers do not add NS records at the base name itself
 	}
 	app := ApplyRequest{Domain: zone, ID: d.ID, Suffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
@@ -96,7 +96,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	if len(app.Template.Records) == 0 {
 		return app, fmt.Errorf("build template for %s: no records to add", d.Domain)
 	}
-	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == "delegated"]
+	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == api.ModeDelegated]
 	app.Template.ServiceID = prefix + strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil)[:5]))
 	return app, nil
 }

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 // receiverDomain is the domain of a mail receiver that sends DMARC aggregate reports.
@@ -77,7 +79,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
 	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", receiverDomain + ".": h.installReceiverKey()})
 	env.startResolver()
-	env.verifyDomain(d.ID, "verified")
+	env.verifyDomain(d.ID, api.DomainVerified)
 	env.checkReportAuthorization(cnameDomain)
 	env.fetchKeysAsSigner(cnameDomain)
 	selector := strings.TrimSuffix(env.activeKeyName(cnameDomain), "._domainkey."+cnameDomain+".")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/api"
 	"authd/zone/zonetest"
 )
 
@@ -48,7 +49,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 			}
 			return err
 		})
-		env.verifyDomain(d.ID, "verified")
+		env.verifyDomain(d.ID, api.DomainVerified)
 	}
 
 	// This zone has no chain of trust, so its key signs immediately.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/api"
 	"authd/zone/zonetest"
 )
 
@@ -388,7 +389,7 @@ func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 func (env *dnssecEnv) activeSelector() string {
 	env.Helper()
 	for _, k := range env.getDomain(1, cnameDomain).Keys {
-		if k.Stage == "active" {
+		if k.Stage == api.KeyActive {
 			return k.Selector
 		}
 	}

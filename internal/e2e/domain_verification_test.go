@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 // restartWithLabResolver stops "authd dev" and restarts its nodes with "authd serve", configured to
@@ -48,7 +50,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.restartWithLabResolver()
 	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
 	domain := env.addDomain(delegatedDomain, "delegated")
-	if domain.State != "pending" {
+	if domain.State != api.DomainPending {
 		l.Fatalf("state of an unproven domain = %s, want pending", domain.State)
 	}
 	env.mustRequest(1, "POST", "/v1/tenants?wait=served", map[string]any{"id": "rival", "name": "Rival"}, nil)
@@ -61,16 +63,16 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.startResolver()
 
 	env.requireRefused(delegatedDomain)
-	env.verifyDomain(rival.ID, "pending") // the delegation does not contain the rival's ID
+	env.verifyDomain(rival.ID, api.DomainPending) // the delegation does not contain the rival's ID
 	env.requireRefused(delegatedDomain)
-	env.verifyDomain(domain.ID, "verified")
+	env.verifyDomain(domain.ID, api.DomainVerified)
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)
 	l.requireAnswers("after verification", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
-	env.verifyDomain(rival.ID, "pending") // another tenant now owns the name
+	env.verifyDomain(rival.ID, api.DomainPending) // another tenant now owns the name
 
-	env.verifyDomain(squatter.ID, "pending") // no CNAME record points to its keys
-	env.verifyDomain(cname.ID, "verified")
+	env.verifyDomain(squatter.ID, api.DomainPending) // no CNAME record points to its keys
+	env.verifyDomain(cname.ID, api.DomainVerified)
 	env.activeKeyName(cname.ID) // wait for an active key
 	env.waitForReplication(1, 2, 3)
 	selector := strings.TrimSuffix(cname.Records[0].Name, "._domainkey."+cnameDomain)
@@ -82,7 +84,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 // verifyDomain has node 3 check the customer's DNS, and requires the domain to be in the state want
 // afterwards. It repeats the check if name servers did not respond in time, which can happen on a
 // busy machine.
-func (env *internetEnv) verifyDomain(id, want string) {
+func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	env.Helper()
 	type result struct {
 		Detail string         `json:"detail"`

@@ -7,6 +7,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/api"
 	"authd/zone/zonetest"
 )
 
@@ -31,9 +32,9 @@ const (
 
 // A domainResponse holds the fields of GET /v1/domains/{domain} that lab tests use.
 type domainResponse struct {
-	Domain  string `json:"domain"`
-	ID      string `json:"id"`
-	State   string `json:"state"`
+	Domain  string          `json:"domain"`
+	ID      string          `json:"id"`
+	State   api.DomainState `json:"state"`
 	Records []struct {
 		Name  string `json:"name"`
 		Type  string `json:"type"`
@@ -44,10 +45,10 @@ type domainResponse struct {
 }
 
 type keyResponse struct {
-	Selector  string `json:"selector"`
-	Algorithm string `json:"algorithm"`
-	Stage     string `json:"stage"`
-	ReadyAt   string `json:"ready_at"` // empty if not yet known
+	Selector  string       `json:"selector"`
+	Algorithm string       `json:"algorithm"`
+	Stage     api.KeyStage `json:"stage"`
+	ReadyAt   string       `json:"ready_at"` // empty if not yet known
 }
 
 // customerRecords returns the records that the customer must add, in master file format.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 // TestHiddenPrimaryToggleUnderLoad follows docs/hidden.md to turn the nodes into hidden primaries
@@ -129,7 +131,7 @@ func (w *internetEnv) startResolverLoad() *resolverLoad {
 		for _, domain := range []string{delegatedDomain, cnameDomain} {
 			for _, k := range w.getDomain(1, domain).Keys {
 				name := k.Selector + "._domainkey." + domain
-				if k.Stage == "active" {
+				if k.Stage == api.KeyActive {
 					if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
 						return fmt.Errorf("TXT lookup of %s = %v, %v, want one record", name, texts, err)
 					}

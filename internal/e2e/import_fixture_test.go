@@ -150,7 +150,7 @@ func TestImportParsesCustomersFile(t *testing.T) {
 	}
 	for i, c := range generateCustomers() {
 		r := list.Items[i]
-		if r.Line != i+2 || r.Tenant != c.tenant || r.Domain != c.domain || r.Mode != c.mode || r.Pool != c.pool {
+		if r.Line != i+2 || r.Tenant != c.tenant || r.Domain != c.domain || string(r.Mode) != c.mode || r.Pool != c.pool {
 			t.Fatalf("line %d = %+v, want %+v", r.Line, r, c)
 		}
 	}

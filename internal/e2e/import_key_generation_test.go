@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 // defaultImportSize is the number of customers to import unless AUTHD_LAB_IMPORT is set.
@@ -54,7 +56,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	w.startResolver()
 	waiting := w.countDomainsWithoutKeys()
 	start = time.Now()
-	w.verifyDomain(ready.ID, "verified")
+	w.verifyDomain(ready.ID, api.DomainVerified)
 	checkDuration := time.Since(start)
 	w.eventually(labSettleTimeout, "the key of a verified customer", func() error {
 		if len(w.fetchSigningKeys(2, cnameDomain)) == 0 {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"authd/api"
 )
 
 // This file holds the fault scenarios of TestMailIsAlwaysSigned.
@@ -59,7 +61,7 @@ func (m *mailLab) addNestedDomain(parent string) (records string) {
 // mail must stop, rather than be signed with the parent domain's key.
 func (m *mailLab) checkTenantSuspension() {
 	m.Helper()
-	m.verifyDomain(m.nestedDomainID, "verified")
+	m.verifyDomain(m.nestedDomainID, api.DomainVerified)
 	signedByOwnDomain := func(r receivedMessage) bool {
 		return len(r.keys) > 0 && !slices.ContainsFunc(r.keys, func(key string) bool { return !strings.HasSuffix(key, "."+m.nestedDomain) })
 	}

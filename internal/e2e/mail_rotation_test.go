@@ -16,6 +16,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
+	"authd/api"
 	"authd/zone/zonetest"
 )
 
@@ -201,7 +202,7 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 		}
 		d = domainResponse{}
 		c.mustRequest(1, "POST", "/v1/domains?wait=served", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}, &d)
-		if slices.ContainsFunc(d.Keys, func(k keyResponse) bool { return k.Stage == "standby" }) {
+		if slices.ContainsFunc(d.Keys, func(k keyResponse) bool { return k.Stage == api.KeyStandby }) {
 			return nil
 		}
 		c.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=lab", nil, nil)
@@ -209,7 +210,7 @@ func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainRespo
 	})
 	c.eventually(labSettleTimeout, "the standby of "+domain+" ready", func() error {
 		for _, k := range c.getDomain(1, domain).Keys {
-			if k.Stage == "standby" && k.ReadyAt == "" {
+			if k.Stage == api.KeyStandby && k.ReadyAt == "" {
 				return errors.New("propagation of the standby key is not confirmed yet")
 			}
 		}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // A mailCustomer sends mail from the domain from, which is signed with the keys of the authd domain
@@ -75,7 +77,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkUnverifiedMailDeferred(m.customers[0])
 	m.checkUnknownSenders()
 	for _, c := range m.customers {
-		m.verifyDomain(c.id, "verified")
+		m.verifyDomain(c.id, api.DomainVerified)
 		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
 	}
 	m.runAgentChecks()
@@ -212,7 +214,7 @@ func (m *mailLab) makeStandbysReady(offset time.Duration) {
 	for _, c := range m.customers {
 		m.eventually(labSettleTimeout, "the standby key of "+c.domain, func() error {
 			for _, k := range m.getDomain(2, c.domain).Keys {
-				if k.Stage == "standby" && k.ReadyAt != "" {
+				if k.Stage == api.KeyStandby && k.ReadyAt != "" {
 					return nil
 				}
 			}
@@ -265,7 +267,7 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer) {
 	}
 	m.eventually(labSettleTimeout, "revocation of the old key after all mail servers have switched", func() error {
 		for _, k := range m.getDomain(2, c.domain).Keys {
-			if oldKeys[k.Selector+"."+c.domain] && k.Stage != "revoked" {
+			if oldKeys[k.Selector+"."+c.domain] && k.Stage != api.KeyRevoked {
 				return fmt.Errorf("key %s is %s, want revoked", k.Selector, k.Stage)
 			}
 		}

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/publicsuffix"
 
+	"authd/api"
 	"authd/zone/zonetest"
 )
 
@@ -34,7 +35,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	// has team.shop1.test.
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
 	for _, id := range []string{m.customers[0].id, m.customers[1].id, m.nestedDomainID} {
-		m.verifyDomain(id, "verified")
+		m.verifyDomain(id, api.DomainVerified)
 	}
 	s := m.senders[0]
 	s.runShell(`echo 'logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // TestMailSigningSoak sends mail from two tenants through Postfix and the agent's milter. Meanwhile
@@ -45,7 +47,7 @@ func TestMailSigningSoak(t *testing.T) {
 			// signed with it may be in transit.
 			c.rotateFlags = rotationVariants[i%2]
 		}
-		m.verifyDomain(c.id, "verified")
+		m.verifyDomain(c.id, api.DomainVerified)
 		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
 	}
 	v := l.startDKIMPyVerifier()
@@ -114,7 +116,7 @@ func (m *mailLab) injectFaultsUntil(deadline time.Time) (summary string) {
 // mode, a domain has no standby key for some weeks after two rotations.
 func (m *mailLab) rotateIfReady(c *mailCustomer, node int) bool {
 	m.Helper()
-	ready := func(k keyResponse) bool { return k.Stage == "standby" && k.ReadyAt != "" }
+	ready := func(k keyResponse) bool { return k.Stage == api.KeyStandby && k.ReadyAt != "" }
 	if !slices.ContainsFunc(m.getDomain(node, c.domain).Keys, ready) {
 		return false
 	}

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // legacyCNAMEs are the records that a customer added before the platform moved to authd.
@@ -60,7 +62,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	file := l.writeFile("move.csv", "tenant,domain,mode,targets,key_file,selector\nacme,"+cnameDomain+
 		",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;click:url42=c.u42.p-dns.example,42.pem,s1\n")
 	w.mustRunCLI("domain", "import", file, "--wait")
-	if d := w.getDomain(2, cnameDomain); d.State != "verified" {
+	if d := w.getDomain(2, cnameDomain); d.State != api.DomainVerified {
 		l.Fatalf("domain imported with its key is %s, want verified", d.State)
 	}
 	w.mustRunCLI("domain", "import", file, "--compare-with", legacyAddr, "--compare-node", w.dnsAddr(3))
@@ -79,7 +81,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	}
 	checkVerifies("after the switch", message)
 
-	w.verifyDomain(w.getDomain(1, cnameDomain).ID, "verified")
+	w.verifyDomain(w.getDomain(1, cnameDomain).ID, api.DomainVerified)
 	w.waitStandbyConfirmed("s2")
 	w.restartWithClockOffset(3 * time.Hour)
 	w.eventually(labSettleTimeout, "the rotation", func() error {
@@ -151,7 +153,7 @@ func (w *internetEnv) waitStandbyConfirmed(selector string) {
 	w.Helper()
 	w.eventually(labSettleTimeout, "the standby at "+selector, func() error {
 		for _, k := range w.getDomain(1, cnameDomain).Keys {
-			if k.Selector == selector && k.Stage == "standby" && k.ReadyAt != "" {
+			if k.Selector == selector && k.Stage == api.KeyStandby && k.ReadyAt != "" {
 				return nil
 			}
 		}

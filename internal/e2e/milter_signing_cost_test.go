@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // TestMilterSigningCPUCost sends the same 1 kB messages through Postfix with the agent, with
@@ -39,7 +41,7 @@ func TestMilterSigningCPUCost(t *testing.T) {
 		return m.startAllMilters()
 	})
 	from := m.customers[0].from
-	m.verifyDomain(m.customers[0].id, "verified")
+	m.verifyDomain(m.customers[0].id, api.DomainVerified)
 	m.forEachSender(func(s *mailSender) error { return s.sendUntilReply(from, func(err error) bool { return err == nil }) })
 	baseline := time.Duration(0)
 	took := map[*mailSender]time.Duration{}

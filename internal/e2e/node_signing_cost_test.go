@@ -15,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // TestNodeSigningCost measures a node that signs for mail servers that hold no keys. The node runs
@@ -94,7 +96,7 @@ func newSignatureClient(l *lab) *signatureClient {
 	l.eventually(labSettleTimeout, "an active key", func() error {
 		s.mustRequest(1, "GET", "/v1/domains/"+s.Domain, nil, &d)
 		for _, k := range d.Keys {
-			if k.Stage == "active" && k.Algorithm == "rsa2048" {
+			if k.Stage == api.KeyActive && k.Algorithm == "rsa2048" {
 				s.Selector = k.Selector
 				return nil
 			}

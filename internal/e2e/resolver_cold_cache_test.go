@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
 )
 
 // coldCacheRounds returns how often each case is measured with a new resolver, and whether to
@@ -121,7 +123,7 @@ func (c *cluster) activeKeyName(domain string) (name string) {
 	c.Helper()
 	c.eventually(labSettleTimeout, "a key of "+domain, func() error {
 		for _, k := range c.getDomain(1, domain).Keys {
-			if k.Stage == "active" {
+			if k.Stage == api.KeyActive {
 				name = k.Selector + "._domainkey." + domain + "."
 				return nil
 			}

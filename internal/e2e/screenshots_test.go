@@ -206,7 +206,7 @@ func (s *browserEnv) waitForStandbyKeys(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.ReadyAt != nil }) {
+			if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.ReadyAt != nil }) {
 				return fmt.Errorf("%s has no confirmed standby key", d.Domain)
 			}
 		}
@@ -244,7 +244,7 @@ func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	t.Helper()
 	var req api.ImportRequest
 	for i := range 400 {
-		req.Items = append(req.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: "delegated"}})
+		req.Items = append(req.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: api.ModeDelegated}})
 	}
 	if _, err := s.admin.Import(t.Context(), req); err != nil {
 		t.Fatal(err)

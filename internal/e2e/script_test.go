@@ -377,7 +377,7 @@ func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
 		}
 		domain := ""
 		if m.Data.Domain != nil {
-			domain = " " + m.Data.Domain.Domain + " " + m.Data.Domain.State
+			domain = " " + m.Data.Domain.Domain + " " + string(m.Data.Domain.State)
 		}
 		mu.Lock()
 		defer mu.Unlock()

@@ -239,11 +239,11 @@ func (f *fairnessFixture) addAccount(tenant, domain, pool string) (token string)
 	var d api.AddedDomain
 	f.retryUntilOK(domain, func() (err error) {
 		// On a busy machine, the node may have no spare key yet.
-		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: "cname", Pool: pool})
+		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME, Pool: pool})
 		return err
 	})
 	f.dnsProvider.addRequiredRecords(f.T, &d.Domain)
-	if d.State != "verified" {
+	if d.State != api.DomainVerified {
 		f.Fatalf("%s is %s, want verified while verification is off", domain, d.State)
 	}
 	return string(created.Token)
@@ -254,8 +254,8 @@ func (f *fairnessFixture) waitVerified(client *api.Client, domain string) {
 	f.Helper()
 	f.retryUntilOK(domain+" verified", func() error {
 		v, err := client.VerifyDomain(f.Context(), domain)
-		if err == nil && v.Domain.State != "verified" {
-			err = errors.New(v.Domain.State + ": " + v.Detail)
+		if err == nil && v.Domain.State != api.DomainVerified {
+			err = errors.New(string(v.Domain.State) + ": " + v.Detail)
 		}
 		return err
 	})
@@ -274,7 +274,7 @@ type verifiedCustomer struct {
 func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
 	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.addAccount("globex", "globex.example", ""))}
-	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: "delegated"})
+	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -327,7 +327,7 @@ func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(select
 	c.Helper()
 	c.retryUntilOK("a key of "+domain, func() error {
 		d, err := c.client.Domain(c.Context(), domain)
-		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" && isDeployed(k.Selector) }) {
+		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive && isDeployed(k.Selector) }) {
 			err = fmt.Errorf("keys = %+v, want a deployed active key", d.Keys)
 		}
 		return err
@@ -340,7 +340,7 @@ func (c *verifiedCustomer) addDomainForMailServer() {
 	var d api.AddedDomain
 	c.measure("a new domain is added", func() {
 		c.retryUntilOK(name, func() (err error) {
-			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: "cname"})
+			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME})
 			return err
 		})
 	})
@@ -407,7 +407,7 @@ func (c *verifiedCustomer) addDomainAtSES() {
 	name := fmt.Sprintf("shop.globex%d.example", c.round)
 	var d api.AddedDomain
 	c.retryUntilOK(name, func() (err error) {
-		d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: "cname", Pool: "ses"})
+		d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME, Pool: "ses"})
 		return err
 	})
 	c.dnsProvider.addRequiredRecords(c.T, &d.Domain)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
@@ -151,7 +153,7 @@ func (w *internetEnv) waitAllRecovered(ids map[string]string) {
 				w.Fatalf("ID of %s = %s, want %s", d.Domain, d.ID, ids[d.Domain])
 			}
 			for _, k := range d.Keys {
-				if d.State == "verified" && k.Stage == "active" {
+				if d.State == api.DomainVerified && k.Stage == api.KeyActive {
 					verified++
 				}
 			}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/api"
 	"authd/internal/connector/vendortest"
 	"authd/zone/zonetest"
 )
@@ -279,7 +280,7 @@ func (v *vendorLab) onboardCustomers() {
 	v.startManyCustomerZones(zones)
 	v.startResolver()
 	for _, domain := range v.domains {
-		v.verifyDomain(ids[domain], "verified")
+		v.verifyDomain(ids[domain], api.DomainVerified)
 	}
 	v.eventually(time.Hour, "all customers can send", func() error {
 		for _, domain := range v.domains {

@@ -38,7 +38,7 @@ const (
 var columnParsers = map[string]func(r *row, cell string, readKey func(file string) (string, error)) error{
 	"tenant":      stringColumn(func(r *row) *string { return &r.item.Tenant }),
 	"domain":      stringColumn(func(r *row) *string { return &r.item.Domain }),
-	"mode":        stringColumn(func(r *row) *string { return &r.item.Mode }),
+	"mode":        stringColumn(func(r *row) *string { return (*string)(&r.item.Mode) }),
 	"pool":        stringColumn(func(r *row) *string { return &r.item.Pool }),
 	"signs_up_to": stringColumn(func(r *row) *string { return &r.item.SigningScope }),
 	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
@@ -164,10 +164,11 @@ func (r *row) validate(seen map[string]int) error {
 	if err != nil {
 		return err
 	}
-	switch r.item.Mode = strings.ToLower(strings.TrimSpace(r.item.Mode)); r.item.Mode {
-	case "", "delegated", "cname":
+	r.item.Mode = api.DomainMode(strings.ToLower(strings.TrimSpace(string(r.item.Mode))))
+	switch r.item.Mode {
+	case "", api.ModeDelegated, api.ModeCNAME:
 	default:
-		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(r.item.Mode))
+		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(r.item.Mode)))
 	}
 	if len(r.item.Keys) > 0 && r.item.Keys[0].PrivateKey == "" {
 		return errors.New("selector: it has no effect without a key_file; leave it out")

@@ -134,7 +134,7 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 			continue
 		}
 		r := rows[0]
-		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != "cname" || r.Labels["city"] != "Köln" || r.Labels["tier"] != "gold" {
+		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != api.ModeCNAME || r.Labels["city"] != "Köln" || r.Labels["tier"] != "gold" {
 			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with both labels", name, r)
 		}
 	}

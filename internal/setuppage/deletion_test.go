@@ -67,7 +67,7 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	}
 	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}
 	for name, s := range pageStates() {
-		if s.Domain.State == "pending" {
+		if s.Domain.State == api.DomainPending {
 			unproven[name] = s.Setup
 		}
 	}
@@ -99,7 +99,7 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 func setupWithAllAdvice(t *testing.T) *api.Setup {
 	t.Helper()
 	s := cnameSetup()
-	s.Domain.State = "pending"
+	s.Domain.State = api.DomainPending
 	s.CanSend = false
 	s.Preflight = &api.Preflight{NamesBelow: "some"}
 	record := s.Domain.Records[3]

@@ -216,9 +216,9 @@ const maxModeRetryDelay = 6 * time.Second
 // mode.
 func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 	choice := r.PostFormValue("way")
-	mode := choice
+	mode := api.DomainMode(choice)
 	if choice == modeTXTKeys {
-		mode = modeCNAME
+		mode = api.ModeCNAME
 	}
 	c := h.client(r)
 	s, err := c.Setup(r.Context())

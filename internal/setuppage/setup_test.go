@@ -49,9 +49,9 @@ func delegatedSetup() *api.Setup {
 			Name: "Acme", Color: "#1d56c9", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example",
 			Tagline: "Your newsletters and receipts then come from your own name.", TaglineLanguage: "en", Address: "https://setup.acme.example",
 		},
-		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Modes: []string{"delegated", "cname"},
+		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Modes: []api.DomainMode{api.ModeDelegated, api.ModeCNAME},
 		Domain: api.Domain{
-			Domain: "send.initech.example", Tenant: "initech", Mode: "delegated", ID: domainID, State: "pending", RegisteredDomain: "initech.example",
+			Domain: "send.initech.example", Tenant: "initech", Mode: api.ModeDelegated, ID: domainID, State: api.DomainPending, RegisteredDomain: "initech.example",
 			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: timeAgo(20 * time.Second), NextAt: timeAgo(-40 * time.Second)},
 		},
 		Preflight: &api.Preflight{
@@ -65,8 +65,8 @@ func delegatedSetup() *api.Setup {
 // cnameSetup returns a domain in CNAME mode whose customer has added three of five records.
 func cnameSetup() *api.Setup {
 	s := delegatedSetup()
-	s.Domain.Mode = "cname"
-	s.Domain.State = "verified"
+	s.Domain.Mode = api.ModeCNAME
+	s.Domain.State = api.DomainVerified
 	s.Provider = "Gandi"
 	s.NeedsTrailingDot = true
 	s.Preflight = nil
@@ -96,7 +96,7 @@ func cnameSetup() *api.Setup {
 // wildcard is record 5. The customer's provider offers one-click setup.
 func wildcardSetup() *api.Setup {
 	s := cnameSetup()
-	s.Domain.State, s.CanSend = "pending", false
+	s.Domain.State, s.CanSend = api.DomainPending, false
 	s.OneClickURL = "https://dns.example/apply"
 	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
 		Name: "*._domainkey.send.initech.example", Host: "*._domainkey.send", Type: "CNAME",
@@ -131,7 +131,7 @@ func withFound(s *api.Setup, records ...int) *api.Setup {
 		r.Answer = ""
 		r.Since = timeAgo(3 * time.Minute)
 	}
-	s.Domain.State, s.CanSend = "verified", true
+	s.Domain.State, s.CanSend = api.DomainVerified, true
 	return s
 }
 
@@ -194,13 +194,13 @@ func pageStates() map[string]struct {
 		"another-account-and-a-missing-record": {withChange(cnameSetup(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
 		"cnames":                               {cnameSetup(), ""},
 		"cnames-alone": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = "pending"
+			s.Domain.State = api.DomainPending
 			s.Domain.Records = s.Domain.Records[3:]
-			s.Modes = []string{"cname"}
+			s.Modes = []api.DomainMode{api.ModeCNAME}
 		}), ""},
-		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
+		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", api.DomainPending }), "?paste"},
 		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = "pending"
+			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
@@ -214,7 +214,7 @@ func pageStates() map[string]struct {
 		"on-its-way":               {withMisconfigured(withFound(delegatedSetup(), 0), 1, "wait", "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
 		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
 		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
-		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []string{"delegated"} }), ""},
+		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []api.DomainMode{api.ModeDelegated} }), ""},
 		"nobody-answers": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
@@ -255,7 +255,7 @@ func pageStates() map[string]struct {
 			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, "name", "", advice), 1, "name", "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = "pending"
+			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
 			key := s.Domain.Records[0].TXTValue
@@ -278,15 +278,15 @@ func pageStates() map[string]struct {
 			}
 			return s
 		}(), ""},
-		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"gone-and-one-click":        {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"one-went-missing-by-click": {withChange(withChange(withFound(cnameSetup(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
-		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), "?returned"},
-		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"repaired-and-on-its-way":   {withChange(withChange(delegatedSetup(), oneClick), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), "?returned"},
+		"gone":                      {withChange(delegatedSetup(), func(s *api.Setup) { s.Domain.State = api.DomainDegraded }), ""},
 		"added-elsewhere": {withChange(delegatedSetup(), func(s *api.Setup) {
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
 		"another-company-answers-for-the-keys": {withChange(cnameSetup(), func(s *api.Setup) {
-			s.Domain.State = "pending"
+			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
@@ -302,7 +302,7 @@ func pageStates() map[string]struct {
 			addNote(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
 		"no-key-yet":        {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
-		"checked-once-more": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
+		"checked-once-more": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) { s.Domain.State = api.DomainPending }), ""},
 		"next-key": {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey = true
@@ -367,7 +367,7 @@ func pageStates() map[string]struct {
 
 // withAllNamesWrong gives every record a wrong name, with the same advice code.
 func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
-	s.Domain.State, s.CanSend = "pending", false
+	s.Domain.State, s.CanSend = api.DomainPending, false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
 		withMisconfigured(s, i, "name", "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
@@ -386,7 +386,7 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 		s := delegatedSetup()
 		s.Appearance.Tagline = text
 		s.Appearance.TaglineLanguage = c.taglineLanguage
-		for _, state := range []string{"pending", "degraded"} {
+		for _, state := range []api.DomainState{api.DomainPending, api.DomainDegraded} {
 			s.Domain.State = state
 			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
 			if shown := strings.Contains(body, text); shown != c.shown {
@@ -664,7 +664,7 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		{"help@acme.example", "https://app.acme.example", false},
 	} {
 		s := delegatedSetup()
-		s.Appearance.Help, s.FrameAncestors, s.Modes = c.help, strings.Fields(c.frames), []string{"delegated"}
+		s.Appearance.Help, s.FrameAncestors, s.Modes = c.help, strings.Fields(c.frames), []api.DomainMode{api.ModeDelegated}
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {

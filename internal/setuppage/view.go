@@ -14,8 +14,8 @@ import (
 // The setup modes that a customer can choose. The first two are domain modes in the API.
 // modeTXTKeys is CNAME mode with the keys added as TXT records.
 const (
-	modeDelegated = "delegated"
-	modeCNAME     = "cname"
+	modeDelegated = string(api.ModeDelegated)
+	modeCNAME     = string(api.ModeCNAME)
 	modeTXTKeys   = "paste"
 )
 
@@ -60,7 +60,7 @@ type modeChoice struct {
 // page.
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language, now time.Time) *setupView {
 	v := &setupView{
-		Setup: s, Params: params, LinkSecret: linkSecret, Now: now, lang: l, Mode: s.Domain.Mode,
+		Setup: s, Params: params, LinkSecret: linkSecret, Now: now, lang: l, Mode: string(s.Domain.Mode),
 		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.SendsAs), Zone: unicodeName(s.Zone),
 	}
 	v.ProviderName = s.Provider
@@ -201,13 +201,13 @@ func (v *setupView) FoundRecords() (list []recordRow) {
 
 // RecordsDisappeared reports whether records that were found earlier are now missing.
 func (v *setupView) RecordsDisappeared() bool {
-	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == "degraded" || v.Domain.State == "lost")
+	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == api.DomainDegraded || v.Domain.State == api.DomainLost)
 }
 
 // IsPartlySetUp reports whether the domain is verified but some records are missing. With TXT keys,
 // missing keys do not count, because one is enough.
 func (v *setupView) IsPartlySetUp() bool {
-	return v.Domain.State == "verified" && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
+	return v.Domain.State == api.DomainVerified && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
 		return r.StatusCode == statusMissing && (v.Mode != modeTXTKeys || r.Purpose != "dkim")
 	})
 }
@@ -258,9 +258,9 @@ func (v *setupView) NumRequired() int {
 func (v *setupView) addModeChoices() {
 	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}, {modeTXTKeys, "TXT"}} {
 		choice := modeChoice{Mode: m[0], Title: v.lang.Text("way", "type", m[1]), Text: v.lang.Text("way-" + m[0]), Current: m[0] == v.Mode}
-		mode := choice.Mode
-		if mode == modeTXTKeys {
-			mode = modeCNAME
+		mode := api.DomainMode(choice.Mode)
+		if choice.Mode == modeTXTKeys {
+			mode = api.ModeCNAME
 		}
 		if choice.Current || slices.Contains(v.Setup.Modes, mode) && (choice.Mode != modeTXTKeys || v.canUseTXTKeys()) {
 			v.ModeChoices = append(v.ModeChoices, choice)

@@ -264,11 +264,11 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 				Notes: []string{m.Text}, NotesData: []api.AdviceData{{Code: m.Code, Values: m.Values}},
 			}
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
-		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, "verified" }, ""},
+		"already verified": {func(s *api.Setup) { s.Preflight, s.Domain.State = nil, api.DomainVerified }, ""},
 	} {
 		s := delegatedSetup()
-		s.Domain.Mode = "delegated"
-		s.Domain.State = "pending"
+		s.Domain.Mode = api.ModeDelegated
+		s.Domain.State = api.DomainPending
 		c.change(&s)
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Render(s, format, snippet.Options{})

@@ -26,7 +26,7 @@ func (s renderer) warnings() (list []i18n.Message) {
 	switch p := s.Preflight; {
 	case p != nil && !p.IsConflictFree():
 		add(p.Notes, p.NotesData, func(string) bool { return true })
-	case p == nil && s.Domain.Mode == "delegated" && s.Domain.State == "pending":
+	case p == nil && s.Domain.Mode == api.ModeDelegated && s.Domain.State == api.DomainPending:
 		list = append(list, i18n.NewMessage("before-unseen", "name", s.Domain.Domain))
 	}
 	add(s.Domain.Notes, s.Domain.NotesData, func(code string) bool { return code == "dns-elsewhere" })

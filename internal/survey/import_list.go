@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"authd/api"
 	"authd/keys"
 	"authd/zone"
 )
@@ -70,7 +71,7 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 		}
 		var targets string
 		targets, c.UnboundTargets = c.confirmTargets(pattern, uses)
-		rows = append(rows, []string{c.Tenant, c.Domain, "cname", targets, files[c.key], c.Selector})
+		rows = append(rows, []string{c.Tenant, c.Domain, string(api.ModeCNAME), targets, files[c.key], c.Selector})
 	}
 	var text bytes.Buffer
 	_ = csv.NewWriter(&text).WriteAll(rows) // writing to a buffer cannot fail

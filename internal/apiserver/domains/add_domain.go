@@ -192,7 +192,7 @@ func (c *newDomain) differingFields(d *state.Domain, in api.NewDomain) map[strin
 			fields[field] = current
 		}
 	}
-	compare("mode", in.Mode != "", c.Mode == d.Mode, ModeName(d.Mode))
+	compare("mode", in.Mode != "", c.Mode == d.Mode, string(ModeName(d.Mode)))
 	compare("pool", in.Pool != "", in.Pool == d.Pool, d.Pool)
 	compare("dmarc", in.DMARC != "", in.DMARC == d.DMARC, d.DMARC)
 	compare("labels", in.Labels != nil, maps.Equal(in.Labels, d.Labels), formatLabels(d.Labels))

@@ -214,7 +214,7 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 }
 
 // ChangeMode switches d to the named mode, which changes the records that its customer must add.
-func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, modeName string) error {
+func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, modeName api.DomainMode) error {
 	mode, err := parseMode(modeName)
 	if err != nil {
 		return err

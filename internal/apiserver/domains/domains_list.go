@@ -17,9 +17,9 @@ import (
 // listDomainsInput holds the query parameters of GET /v1/domains.
 type listDomainsInput struct {
 	request.PageParams
-	Tenant string `query:"tenant" maxLength:"63"`
-	Pool   string `query:"pool" maxLength:"63"`
-	State  string `query:"state" enum:"pending,verified,degraded,lost,leaving"`
+	Tenant string          `query:"tenant" maxLength:"63"`
+	Pool   string          `query:"pool" maxLength:"63"`
+	State  api.DomainState `query:"state" enum:"pending,verified,degraded,lost,leaving"`
 
 	Incomplete     bool      `query:"incomplete" doc:"Only verified domains whose DNS lacks a record that a next key needs."`
 	Misconfigured  bool      `query:"mistaken" doc:"Only pending domains whose customer has to correct a mistake, such as a record with a wrong name."`
@@ -37,7 +37,7 @@ type listDomainsInput struct {
 // matches reports whether d passes the filters and the caller may see it.
 func (in *listDomainsInput) matches(req *request.Request, d *state.Domain) bool {
 	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.suspects.needsAttention(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
-		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
+		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == api.DomainState(d.State.String())) &&
 		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Misconfigured || d.Group() == state.GroupMisconfigured) && (!in.MailFailing || hasFailingMail(req.State, d)) &&
 		(!in.Pasted || d.Group() == state.GroupTXTKeys && len(d.AwaitedRecords(d.Ring())) > 0) &&
 		(!in.Compromised || len(req.State.Exposures(d, in.now)) > 0) &&
@@ -51,7 +51,7 @@ func hasFailingMail(st state.State, d *state.Domain) bool {
 
 // wantsOnlyPending reports whether the filters match only pending domains.
 func (in *listDomainsInput) wantsOnlyPending() bool {
-	return in.State == state.DomainPending.String() || in.State == "" && !in.WaitingBefore.IsZero()
+	return in.State == api.DomainPending || in.State == "" && !in.WaitingBefore.IsZero()
 }
 
 // wasWaitingAt reports whether d is a pending domain that was already waiting for its records at
@@ -185,11 +185,11 @@ func scanNarrowestIndex(req *request.Request, in *listDomainsInput, start state.
 		return st.DomainsInGroup(state.GroupPending, start)
 	}
 	switch in.State {
-	case state.DomainDegraded.String():
+	case api.DomainDegraded:
 		return st.DomainsInGroup(state.GroupDegraded, start)
-	case state.DomainLost.String():
+	case api.DomainLost:
 		return st.DomainsInGroup(state.GroupLost, start)
-	case state.DomainDeleting.String():
+	case api.DomainDeleting:
 		return st.DomainsInGroup(state.GroupDeleting, start)
 	}
 	return st.DomainsByName(name, start)

@@ -23,14 +23,18 @@ import (
 
 func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 	h := newFixture(t)
-	for _, c := range []struct{ domain, mode, reason string }{
-		{"custo mer", "cname", api.ReasonNotADomain},
-		{"-.example", "delegated", api.ReasonNotADomain},
-		{"_domainkey.customer.example", "delegated", api.ReasonNotADomain},
-		{"google._domainkey.customer.example", "cname", api.ReasonNotADomain},
-		{"co.uk", "cname", api.ReasonPublicSuffix},
-		{"co.uk", "delegated", api.ReasonPublicSuffix},
-		{"customer.example", "delegated", api.ReasonWholeDomain},
+	for _, c := range []struct {
+		domain string
+		mode   api.DomainMode
+		reason string
+	}{
+		{"custo mer", api.ModeCNAME, api.ReasonNotADomain},
+		{"-.example", api.ModeDelegated, api.ReasonNotADomain},
+		{"_domainkey.customer.example", api.ModeDelegated, api.ReasonNotADomain},
+		{"google._domainkey.customer.example", api.ModeCNAME, api.ReasonNotADomain},
+		{"co.uk", api.ModeCNAME, api.ReasonPublicSuffix},
+		{"co.uk", api.ModeDelegated, api.ReasonPublicSuffix},
+		{"customer.example", api.ModeDelegated, api.ReasonWholeDomain},
 	} {
 		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.Reason != c.reason {
@@ -51,8 +55,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
-	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != "delegated" || d.Pool != "default" ||
-		d.State != "pending" || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
+	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
+		d.State != api.DomainPending || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
 		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
@@ -62,7 +66,7 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
 	}
-	if len(d.Keys) != 2 || d.Keys[0].Stage != "active" || d.Keys[1].Stage != "standby" || d.Keys[0].PublicKey != "" {
+	if len(d.Keys) != 2 || d.Keys[0].Stage != api.KeyActive || d.Keys[1].Stage != api.KeyStandby || d.Keys[0].PublicKey != "" {
 		t.Errorf("keys = %+v, want an active and a standby key without public keys", d.Keys)
 	}
 	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
@@ -79,7 +83,7 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 
 func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	var names []string
 	for _, r := range d.Records {
 		if r.Type != "CNAME" || r.Status != "found" || !strings.Contains(r.Value, d.ID) {
@@ -90,7 +94,7 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
 		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
-	if d.State != "verified" || !d.UsableForSigning || d.Keys[0].Slot != "k1" || d.Keys[0].Selector != "k1" {
+	if d.State != api.DomainVerified || !d.UsableForSigning || d.Keys[0].Slot != "k1" || d.Keys[0].Selector != "k1" {
 		t.Errorf("domain = %+v, want it verified and signing with k1", d)
 	}
 }
@@ -108,10 +112,10 @@ func TestAdminCanOverrideAndBindTargets(t *testing.T) {
 func TestListDomainsPagesAndFilters(t *testing.T) {
 	h := newFixture(t)
 	for i := range 7 {
-		h.AddDomain("acme", fmt.Sprintf("s%d.customer.example", i), "cname")
+		h.AddDomain("acme", fmt.Sprintf("s%d.customer.example", i), api.ModeCNAME)
 	}
 	h.SetVerification(true)
-	h.AddDomain("globex", "send.customer2.example", "delegated")
+	h.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
 	seen := map[string]bool{}
 	path := "/v1/domains?limit=3&tenant=acme"
 	pages := 0
@@ -189,7 +193,7 @@ func (h *fixture) patchDomain(id, etag, body string) servertest.Response {
 
 func TestPatchDomainHonorsIfMatch(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	etag := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
 	first := h.patchDomain(d.ID, etag, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
@@ -217,11 +221,11 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if deleted.State != "leaving" || deleted.DeleteAt == nil || deleted.DeletionScheduledAt == nil || deleted.UsableForSigning {
+	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || deleted.DeletionScheduledAt == nil || deleted.UsableForSigning {
 		t.Errorf("deleted domain = %+v, want it scheduled for deletion and unable to sign", deleted)
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if restored.State != "verified" || restored.ID != d.ID || !restored.UsableForSigning || restored.DeleteAt != nil {
+	if restored.State != api.DomainVerified || restored.ID != d.ID || !restored.UsableForSigning || restored.DeleteAt != nil {
 		t.Errorf("restored domain = %+v, want it verified and signing with the same ID", restored)
 	}
 }
@@ -254,8 +258,8 @@ func TestImmediateDeletionCannotBeRestored(t *testing.T) {
 func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	rival := h.AddDomain("globex", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	rival := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	server := func(id string) zone.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
 	verify := func(id string) api.VerificationResult {
 		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
@@ -270,7 +274,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
-		if v.Complete || v.Domain.State != "pending" || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.Servers) != 1 {
+		if v.Complete || v.Domain.State != api.DomainPending || v.Detail == "" || v.Domain.Records[0].Advice == "" || v.Zone != "customer.example" || len(v.Servers) != 1 {
 			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
 		}
 	}
@@ -279,22 +283,22 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
-	if !v.Complete || v.Domain.State != "verified" || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
+	if !v.Complete || v.Domain.State != api.DomainVerified || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
 		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
 	h.DNS.NS = []zone.Name{server(rival.ID)}
-	if v := verify(rival.ID); v.Domain.State != "verified" || v.Domain.Tenant != "globex" {
+	if v := verify(rival.ID); v.Domain.State != api.DomainVerified || v.Domain.Tenant != "globex" {
 		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != "lost" || d.UsableForSigning {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainLost || d.UsableForSigning {
 		t.Errorf("previous domain = %+v, want it lost and unable to sign", d)
 	}
 }
 
 func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	before := h.Snapshot()
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
@@ -304,7 +308,7 @@ func TestVerifyChangesNothingOnDNSFailure(t *testing.T) {
 	if string(before) != string(h.Snapshot()) {
 		t.Error("the failed check changed the state")
 	}
-	c := h.AddDomain("acme", "customer.example", "cname")
+	c := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" {
 		t.Errorf("verify in CNAME mode without DNS answers = %d %s, want 502 could_not_ask", a.Code, a.Body)
 	}
@@ -322,7 +326,7 @@ func (b busyDNSProvider) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 // leader checks again soon.
 func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyDNSProvider{h.DNS} })
 	before := h.Snapshot()
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
@@ -338,8 +342,8 @@ func TestVerifySucceedsWithBusyDNSProvider(t *testing.T) {
 // name servers.
 func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	other := h.AddDomain("globex", "send.other.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
 	for range 2 {
@@ -361,7 +365,7 @@ func TestTransferDomainToAnotherTenant(t *testing.T) {
 		t.Errorf("transfer by the tenant = %d %s, want 403", a.Code, a.Body)
 	}
 	transferred := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
-	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != "verified" {
+	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != api.DomainVerified {
 		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {

@@ -14,12 +14,12 @@ import (
 )
 
 func TestEmergencySwitchesToReadyStandby(t *testing.T) {
-	for _, mode := range []string{"delegated", "cname"} {
-		t.Run(mode, func(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
+		t.Run(string(mode), func(t *testing.T) {
 			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
-			old := servertest.SelectorsByStage(d)["active"][0]
-			next := servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
+			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			h.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
 			r := h.EmergencyRotate(d.ID, body)
@@ -27,7 +27,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 				t.Error("no DNS check was requested after the emergency rotation")
 			}
 			e, byStage := r.Emergency, servertest.SelectorsByStage(r.Domain)
-			if byStage["active"][0] != next || byStage["revoked"][0] != old {
+			if byStage[api.KeyActive][0] != next || byStage[api.KeyRevoked][0] != old {
 				t.Fatalf("selectors by stage = %v, want %s active and %s revoked", byStage, next, old)
 			}
 			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != "revoke" {
@@ -47,8 +47,8 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 func TestEmergencyReportsWaitForStandby(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	first := servertest.SelectorsByStage(d)["active"][0]
-	second := servertest.SelectorsByStage(d)["standby"][0]
+	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
+	second := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
 	if e.Active[0] != first || e.Old[0] != first || e.ReadyAt != nil || e.ExposureEndsAt != nil ||
 		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
@@ -74,7 +74,7 @@ func TestEmergencyReportsWaitForStandby(t *testing.T) {
 
 func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"k1"}`)
 	h.PublishStandby(d.ID)
@@ -82,7 +82,7 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	h.ClusterTime += 86400
 	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
 	byStage := servertest.SelectorsByStage(r.Domain)
-	if byStage["active"][0] != "k3" || byStage["retired"][0] != "k2" || byStage["revoked"][0] != "k1" {
+	if byStage[api.KeyActive][0] != "k3" || byStage[api.KeyRetired][0] != "k2" || byStage[api.KeyRevoked][0] != "k1" {
 		t.Fatalf("selectors by stage = %v, want k3 active, k2 retired and k1 revoked", byStage)
 	}
 	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != "retire" {
@@ -104,8 +104,8 @@ func TestEmergencyRotatesEveryAlgorithm(t *testing.T) {
 func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	old := servertest.SelectorsByStage(d)["active"][0]
-	next := servertest.SelectorsByStage(d)["standby"][0]
+	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
+	next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	h.ConfirmStandbys(d.ID)
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old":"revoke"}`)
@@ -123,19 +123,19 @@ func TestRepeatedEmergencyReportsSameKeys(t *testing.T) {
 
 func TestEmergencyCoversSuspendedAndDeletedDomains(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("globex", "suspended.example", "cname")
+	d := h.AddDomain("globex", "suspended.example", api.ModeCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
 		t.Errorf("emergency for a suspended tenant = %+v, want the second key active", e)
 	}
-	deleting := h.AddDomain("acme", "left.example", "cname")
+	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
 	removed := h.EmergencyRotate(deleting.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)["retired"]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
+	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)[api.KeyRetired]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
 		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
-	fresh := h.AddDomain("acme", "fresh.example", "cname")
+	fresh := h.AddDomain("acme", "fresh.example", api.ModeCNAME)
 	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
 	if a.Code/100 != 4 || a.Problem.Field != "from" || !strings.Contains(a.Problem.Detail, "signed nothing") {
 		t.Errorf("emergency from a standby key = %d %s, want 4xx for field from", a.Code, a.Body)
@@ -150,7 +150,7 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 		if domain == "three.example" {
 			pair = keystest.Pair(62)
 		}
-		h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: "delegated",
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: api.ModeDelegated,
 			Keys: []api.NewKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
 	}
 	body := `{"emergency":true,"old":"revoke","reason":"leaked"}`
@@ -169,7 +169,7 @@ func TestEmergencyWarnsAboutSharedKey(t *testing.T) {
 func TestEmergencyListsOlderRetiredKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	first := servertest.SelectorsByStage(d)["active"][0]
+	first := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	h.ConfirmStandbys(d.ID)
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
 	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 1 || e.OlderSelectors[0] != first {

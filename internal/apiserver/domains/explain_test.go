@@ -34,7 +34,7 @@ func TestExplainDiagnoses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	const delegated, cname = "delegated", "cname"
+	const delegated, cname = api.ModeDelegated, api.ModeCNAME
 	for name, c := range map[string]struct {
 		query       string
 		setup       func(h *fixture)
@@ -265,8 +265,8 @@ func (h *fixture) mustVerify(domain string) {
 
 func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 	h := newFixture(t)
-	h.AddSigningDomain("send.customer.example", "delegated")
-	h.AddDomainWithLink("acme", "customer.example", "cname")
+	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
+	h.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
 	if body := h.MustDo(http.StatusOK, "GET", "/v1/explain/orders@customer.example", "").Body.String(); !strings.Contains(body, "lacks records of customer.example itself: authd check customer.example") {
 		t.Errorf("explanation = %s, want it to mention the missing records of customer.example", body)
 	}
@@ -275,7 +275,7 @@ func TestExplainMentionsDomainWithMissingRecords(t *testing.T) {
 // A tenant learns nothing about other tenants or about the nodes.
 func TestExplainRestrictsTenants(t *testing.T) {
 	h := newFixture(t)
-	h.AddSigningDomain("customer.example", "cname")
+	h.AddSigningDomain("customer.example", api.ModeCNAME)
 	if a := h.As("tenant:globex", "GET", "/v1/explain/customer.example", ""); a.Code != http.StatusOK || strings.Contains(a.Body.String(), "acme") || servertest.Decode[api.Explanation](h, a).Problem.Code != "no_domain" {
 		t.Errorf("explain for another tenant's domain = %d %s, want no_domain without a mention of acme", a.Code, a.Body)
 	}
@@ -291,7 +291,7 @@ func TestExplainRestrictsTenants(t *testing.T) {
 	if a := h.As("tenant:acme", "GET", "/v1/explain/customer.example", ""); servertest.Decode[api.Explanation](h, a).Problem != nil {
 		t.Errorf("explain for the tenant's own domain = %d %s, want no problem", a.Code, a.Body)
 	}
-	h.SetCustomerRecords(h.AddDomainWithLink("acme", "new.example", "cname"), "")
+	h.SetCustomerRecords(h.AddDomainWithLink("acme", "new.example", api.ModeCNAME), "")
 	h.mustVerify("new.example")
 	h.NodeIssues = []cluster.Issue{{Code: "clock", Message: "node-2 is behind by 40s"}}
 	if a := h.As("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Decode[api.Explanation](h, a).Problem.Code != "clock_wrong" {
@@ -312,7 +312,7 @@ func TestExplainRestrictsTenants(t *testing.T) {
 
 func TestExplainWithHostileKeyNames(t *testing.T) {
 	h := newFixture(t)
-	h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", "cname"), "")
+	h.SetCustomerRecords(h.AddDomainWithLink("acme", "customer.example", api.ModeCNAME), "")
 	h.mustVerify("customer.example")
 	const path = "/v1/explain/customer.example?message=true&keys="
 	for _, selector := range []string{"", ".", "*", "%00", "%ff", "%C4%B0", "%5C", strings.Repeat("a.", 4000)} {

@@ -51,7 +51,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 			}
 			requests = append(requests,
 				addRequestCase{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], cnames},
-				addRequestCase{api.NewDomain{Tenant: "chooses", From: line[0], Mode: "delegated"}, delegated, 2},
+				addRequestCase{api.NewDomain{Tenant: "chooses", From: line[0], Mode: api.ModeDelegated}, delegated, 2},
 				addRequestCase{api.NewDomain{Tenant: "follows", From: line[0], Pool: "delegates"}, delegated, 2})
 		}
 		newPlatform := func(t *testing.T) *fixture {

@@ -62,7 +62,7 @@ func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
 func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 	g := api.Grant{
 		Kind: api.GrantKey, Name: keyRecordName(d, k), Type: zone.TypeTXT.String(), Values: []string{},
-		Selector: d.Selector(*k), Stage: k.Stage.String(), Imported: k.Imported, HasTXTCopy: ring.IsTXTKey(*k),
+		Selector: d.Selector(*k), Stage: api.KeyStage(k.Stage.String()), Imported: k.Imported, HasTXTCopy: ring.IsTXTKey(*k),
 	}
 	if k.PublicOnly {
 		g.Kind = api.GrantExternalKey

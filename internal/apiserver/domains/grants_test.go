@@ -19,8 +19,8 @@ func tokenID(t *testing.T, h *servertest.Env, scope string) string {
 
 func TestListGrants(t *testing.T) {
 	h := servertest.New(t)
-	delegated := h.AddDomain("acme", "send.customer.example", "delegated")
-	cname := h.AddDomain("acme", "customer.example", "cname")
+	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
 	recordName := func(purpose string) string {
@@ -39,7 +39,7 @@ func TestListGrants(t *testing.T) {
 		for _, g := range grants {
 			got = append(got, g.Kind+" "+g.Name)
 		}
-		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)["active"][0]+"._domainkey."+tt.domain.Domain)
+		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)[api.KeyActive][0]+"._domainkey."+tt.domain.Domain)
 		slices.Sort(got)
 		if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("GET %s = %q, want %q", path, got, want)
@@ -61,10 +61,10 @@ func TestListGrants(t *testing.T) {
 func TestRevokeCompromisedToken(t *testing.T) {
 	for _, revokedBefore := range []bool{false, true} {
 		h := servertest.New(t)
-		delegated := h.AddDomain("acme", "send.customer.example", "delegated")
+		delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
 		h.SetVerification(true)
-		pasted := h.AddDomain("acme", "pasted.example", "cname")
+		pasted := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
 		id := tokenID(t, h, "tenant:acme")
 		if revokedBefore {
@@ -110,7 +110,7 @@ func TestGrantsListFormerTokens(t *testing.T) {
 	h := servertest.New(t)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")
 	h.AdvanceTime(time.Minute)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	signer := tokenID(t, h, "signer")
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
 	key := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
@@ -122,7 +122,7 @@ func TestGrantsListFormerTokens(t *testing.T) {
 func TestTransferReportsPastedKey(t *testing.T) {
 	h := servertest.New(t)
 	h.SetVerification(true)
-	d := h.AddDomain("acme", "pasted.example", "cname")
+	d := h.AddDomain("acme", "pasted.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
 	transferred := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
 	if transferred.Mail == nil || transferred.Mail.Compromised == nil || transferred.Mail.Compromised.Responsible != api.ResponsibleCustomer {

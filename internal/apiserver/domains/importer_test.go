@@ -157,7 +157,7 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
-		Tenant: "initech", Domain: "old.example", Mode: "cname", Pool: "default",
+		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME, Pool: "default",
 		Targets: &api.NewTargets{Bounce: "b1.live.p-dns.test"},
 		Keys:    []api.NewKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
@@ -219,7 +219,7 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
-		Tenant: "initech", Domain: "old.example", Mode: "cname",
+		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME,
 		Names:   &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
 		Targets: &api.NewTargets{Keys: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
 		Keys:    []api.NewKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
@@ -269,7 +269,7 @@ func TestImportedDomainReportsExpectedKeyTime(t *testing.T) {
 func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true) // a verified domain's mode cannot change
-	h.AddDomain("acme", "mail.customer.example", "cname")
+	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
 	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
@@ -295,7 +295,7 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 	if err := importfile.ApplyDifferences(t.Context(), client, differences(), func(int) {}); err != nil {
 		t.Error(err)
 	}
-	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differences()) > 0 {
+	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != api.ModeDelegated || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differences()) > 0 {
 		t.Errorf("after the update, mode = %s, pool = %s, labels = %v, want delegated, both, tier=gold and no differences", d.Mode, d.Pool, d.Labels)
 	}
 }

@@ -31,8 +31,8 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	byStage := servertest.SelectorsByStage(d)
-	first := byStage["active"][0]
-	second := byStage["standby"][0]
+	first := byStage[api.KeyActive][0]
+	second := byStage[api.KeyStandby][0]
 	setUsage := func(u keyusage.KeyReport) { h.KeyReports = map[uint32]keyusage.KeyReport{1: u, 2: u} }
 	check := func(selector string, safe bool, reason string) {
 		t.Helper()
@@ -58,7 +58,7 @@ func TestKeyDetailReportsSafeToRevoke(t *testing.T) {
 		Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: start, SwitchedAt: h.ClusterTime}, {Signer: keyusage.Signer{Token: "other"}, SwitchedAt: h.ClusterTime}}})
 	check(first, false, "it was asked for on")
 	p := h.getKeyDetail(d.ID, first)
-	if p.Selector != first || p.Stage != "retired" || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
+	if p.Selector != first || p.Stage != api.KeyRetired || len(p.Usage.QueriesByDay) != keyusage.QueryHistoryDays || p.Usage.QueriesByDay[0].Queries != 4 || p.Usage.QueriesByDay[2].Queries != 2 ||
 		p.Usage.LastQueriedAt.Unix() != h.ClusterTime-3600 || p.Usage.LastFetchedAt.Unix() != start || len(p.Usage.Signers) != 1 || p.Usage.Signers[0].NewerKeyFetchedAt == nil {
 		t.Errorf("key detail = %+v, want retired key %s with the reported queries and one signer", p, first)
 	}
@@ -102,14 +102,14 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
 	for _, k := range got.Keys {
 		want := 0
-		if k.Stage == "standby" {
+		if k.Stage == api.KeyStandby {
 			want = 1
 		}
 		if len(k.WaitingFor) != want || want == 1 && (k.WaitingFor[0].Node != "node-3" || k.WaitingFor[0].Since.Unix() != h.ClusterTime-90) {
 			t.Errorf("%s key %s waits for %+v, want only the standby to wait, for node-3", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
-	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)["standby"][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
+	if p := h.getKeyDetail(d.ID, servertest.SelectorsByStage(d)[api.KeyStandby][0]); len(p.WaitingFor) != 1 || p.WaitingFor[0].Reason != "it cannot be asked" {
 		t.Errorf("standby's detail waits for %+v, want one blocker with the leader's reason", p.WaitingFor)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); strings.Contains(a.Body.String(), "cannot be asked") || !strings.Contains(a.Body.String(), "does not answer the key yet") {
@@ -128,7 +128,7 @@ func TestPropagationWaitAppearsInKeyAndMetrics(t *testing.T) {
 func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	old := servertest.SelectorsByStage(d)["active"][0]
+	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	h.ConfirmStandbys(d.ID)
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {
 		UnreachableNodes: []string{"node-2"}, SignersIncomplete: true,

@@ -130,7 +130,7 @@ func badKeys(t *testing.T) map[string][2]string {
 func TestImportKeyRejectsBadKeys(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	otherDomain := h.AddDomain("globex", "send.other.example", "delegated")
+	otherDomain := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	before := h.Snapshot()
 	for name, c := range badKeys(t) {
 		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
@@ -188,8 +188,8 @@ func generateEd25519PublicKey(t *testing.T) string {
 
 // An imported key becomes the standby. After a rotation, signers receive that same key.
 func TestImportedKeySignsAfterRotation(t *testing.T) {
-	for _, mode := range []string{"delegated", "cname"} {
-		t.Run(mode, func(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
+		t.Run(string(mode), func(t *testing.T) {
 			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
 			pair := keystest.Pair(keystest.NumPairs - 1)
@@ -202,7 +202,7 @@ func TestImportedKeySignsAfterRotation(t *testing.T) {
 					key = k
 				}
 			}
-			if key.Stage != "standby" || !key.Imported || key.ReadyAt != nil {
+			if key.Stage != api.KeyStandby || !key.Imported || key.ReadyAt != nil {
 				t.Fatalf("imported key = %+v, want an imported standby without a ready time", key)
 			}
 			h.ConfirmStandbys(d.ID)
@@ -218,7 +218,7 @@ func TestImportedKeySignsAfterRotation(t *testing.T) {
 
 func TestPublicOnlyKeyIsPublishedButNotDelivered(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
 	text := encodePEM(t, "PUBLIC KEY", der, err)
 	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": text})))

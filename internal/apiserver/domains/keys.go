@@ -278,7 +278,7 @@ func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 	planned := ring.PlannedSteps(st.Policy(d))
 	for _, k := range ring.Keys {
 		view := api.Key{
-			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: k.Stage.String(),
+			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: api.KeyStage(k.Stage.String()),
 			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(ring.ReadyAt(k)), PublicKey: k.Payload,
 			ActivatedAt: request.UnixTimeOrNil(k.ActivatedAt), RetiredAt: request.UnixTimeOrNil(k.RetiredAt), RevokedAt: request.UnixTimeOrNil(k.RevokedAt),
 			Imported: k.Imported, PublicOnly: k.PublicOnly, DMARCResults: reports.ViewKeyDMARCResults(d, k.ID),

@@ -18,19 +18,19 @@ import (
 )
 
 func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
-	for _, mode := range []string{"delegated", "cname"} {
-		t.Run(mode, func(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
+		t.Run(string(mode), func(t *testing.T) {
 			h := newFixture(t)
 			d := h.AddDomain("acme", "send.customer.example", mode)
-			old := servertest.SelectorsByStage(d)["active"][0]
-			next := servertest.SelectorsByStage(d)["standby"][0]
+			old := servertest.SelectorsByStage(d)[api.KeyActive][0]
+			next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 				t.Fatalf("rotate to an unconfirmed standby = %d %s, want 409 too_early", a.Code, a.Body)
 			}
 			h.ConfirmStandbys(d.ID)
 			body := `{"from":"` + old + `","reason":"leaver","old":"retire","compromised":"key"}`
 			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=served", body)))
-			if got["active"][0] != next || got["retired"][0] != old {
+			if got[api.KeyActive][0] != next || got[api.KeyRetired][0] != old {
 				t.Errorf("selectors by stage = %v, want %s active and %s retired", got, next, old)
 			}
 			if actor := h.Actors[len(h.Actors)-1]; actor.Reason != "leaver" {
@@ -38,7 +38,7 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 			}
 			before := h.Snapshot()
 			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
-			if again["active"][0] != next || string(before) != string(h.Snapshot()) {
+			if again[api.KeyActive][0] != next || string(before) != string(h.Snapshot()) {
 				t.Errorf("selectors after repeating the rotation = %v, want %s still active and no change", again, next)
 			}
 			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
@@ -51,11 +51,11 @@ func TestRotateWithFromSelectorIsIdempotent(t *testing.T) {
 func TestRotateWaitsForStandbyConfirmation(t *testing.T) {
 	h := newFixture(t)
 	h.Configure(func(c *apiserver.Config) { c.ConfirmTimeout = time.Minute })
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	next := servertest.SelectorsByStage(d)["standby"][0]
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	next := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	h.OnWaitApplied = func() { h.ConfirmStandbys(d.ID) }
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
-	if got["active"][0] != next {
+	if got[api.KeyActive][0] != next {
 		t.Errorf("selectors by stage = %v, want %s active", got, next)
 	}
 }
@@ -76,7 +76,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 		t.Fatal(results[0].Rejection)
 	}
 	h.ConfirmStandbys(d.ID)
-	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)["active"][0]+`"}`)
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)[api.KeyActive][0]+`"}`)
 	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.ReadyAt == nil || a.Problem.ReadyAt.Unix() <= h.ClusterTime || a.Header().Get("Retry-After") == "" {
 		t.Errorf("early rotation = %d %s, want 409 too_early with a future ready_at and Retry-After", a.Code, a.Body)
 	}
@@ -88,7 +88,7 @@ func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
 	d := servertest.Decode[api.Domain](h, a)
 	h.ConfirmStandbys(d.ID)
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
-	if strings.Join(got["active"], " ") != "k2 k-ed2" || strings.Join(got["retired"], " ") != "k1 k-ed1" {
+	if strings.Join(got[api.KeyActive], " ") != "k2 k-ed2" || strings.Join(got[api.KeyRetired], " ") != "k1 k-ed1" {
 		t.Errorf("selectors by stage = %v, want k2 and k-ed2 active, k1 and k-ed1 retired", got)
 	}
 }
@@ -96,13 +96,13 @@ func TestRotateSwitchesEveryAlgorithm(t *testing.T) {
 func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	active := servertest.SelectorsByStage(d)["active"][0]
+	active := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	path := "/v1/domains/" + d.ID + "/keys/" + active + "/revoke"
 	if a := h.Do("POST", path, `{"reason":"leaked"}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 		t.Errorf("revoking the only key that can sign = %d %s, want 409 too_early", a.Code, a.Body)
 	}
 	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked","force":true}`)))
-	if got["revoked"][0] != active {
+	if got[api.KeyRevoked][0] != active {
 		t.Errorf("selectors by stage = %v, want %s revoked", got, active)
 	}
 	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
@@ -114,8 +114,11 @@ func TestRevokingOnlySigningKeyRequiresForce(t *testing.T) {
 func TestAddDomainWithImportedKey(t *testing.T) {
 	h := newFixture(t)
 	pem := api.SecretString(keystest.Pair(60).PKCS8())
-	for domain, c := range map[string]struct{ mode, selector, want string }{
-		"send.customer.example": {"delegated", "s2019", "s2019"}, "customer.example": {"cname", "", "k1-sd44"},
+	for domain, c := range map[string]struct {
+		mode           api.DomainMode
+		selector, want string
+	}{
+		"send.customer.example": {api.ModeDelegated, "s2019", "s2019"}, "customer.example": {api.ModeCNAME, "", "k1-sd44"},
 	} {
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: domain, Mode: c.mode, Pool: "default", Keys: []api.NewKey{{Selector: c.selector, PrivateKey: pem}}})
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
@@ -129,15 +132,15 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 	}
 	h.AddDelegatedDomain("acme", "send.other.example")
 	generated := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
-	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
+	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("tenant importing another tenant's key = %d %s, want 403", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
-		"key generated by authd":     servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: generated.Data.Key}}}),
-		"only one of two algorithms": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
-		"a wrong slot":               servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
-		"a bad selector":             servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
-		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
+		"key generated by authd":     servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{Selector: "", PrivateKey: generated.Data.Key}}}),
+		"only one of two algorithms": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
+		"a wrong slot":               servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
+		"a bad selector":             servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeDelegated, Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
+		"two keys of one algorithm":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: api.ModeCNAME, Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
 	} {
 		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "keys") {
 			t.Errorf("%s: adding the domain = %d %s, want 4xx for field keys", name, a.Code, a.Body)
@@ -217,15 +220,15 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 		}
 	}
 	h.SetVerification(true)
-	h.AddDomain("acme", "send.customer.example", "delegated")
-	h.AddDomain("acme", "xn--bcher-kva.example", "cname")
+	h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	h.AddDomain("acme", "xn--bcher-kva.example", api.ModeCNAME)
 	for _, domain := range []string{"send.customer.example", "customer.example", "bücher.example", "b%C3%BCcher.example", "xn--bcher-kva.example", "news.bücher.example"} {
 		checkDeferred(domain)
 	}
 	h.SetVerification(false)
-	deleting := h.AddDomain("acme", "left.example", "cname")
+	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
-	h.AddDomain("globex", "suspended.example", "cname")
+	h.AddDomain("globex", "suspended.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for _, domain := range []string{
 		"left.example", "suspended.example", "nobody.example", "müller.example", "m%C3%BCller.example", "xn--mller-kva.example",
@@ -246,7 +249,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 
 func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomain("acme", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
 	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
 	if a := h.Send(r); a.Code != http.StatusOK {
@@ -257,8 +260,8 @@ func TestVaultTokenHeaderIsAccepted(t *testing.T) {
 // If two tenants have domains with the same name, each gets its own keys.
 func TestTenantGetsItsOwnKeys(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomain("acme", "customer.example", "cname")
-	other := h.AddDomain("globex", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", api.ModeCNAME)
+	other := h.AddDomain("globex", "customer.example", api.ModeCNAME)
 	a := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
 	b := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
 	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.Key == b.Data.Key || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
@@ -271,7 +274,7 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 
 func TestKeyDecryptionFailureIsLogged(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomain("acme", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.FailReads = true
 	a := h.Do("GET", "/v1/dkim/customer.example", "")
 	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "cannot decrypt signing key") {

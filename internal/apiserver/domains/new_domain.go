@@ -258,14 +258,14 @@ func keyGenerationError(n zone.Name, err error) error {
 	return fmt.Errorf("generate keys for %s: %w", n, err)
 }
 
-func parseMode(text string) (zone.Mode, error) {
-	switch text {
-	case "delegated":
+func parseMode(mode api.DomainMode) (zone.Mode, error) {
+	switch mode {
+	case api.ModeDelegated:
 		return zone.ModeDelegated, nil
-	case "cname":
+	case api.ModeCNAME:
 		return zone.ModeCNAME, nil
 	}
-	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Truncate(text))
+	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Truncate(string(mode)))
 }
 
 func parseTargets(in api.NewTargets) (state.BoundTargets, error) {

@@ -15,10 +15,10 @@ import (
 func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	h.ObserveRecords(h.AddDomain("acme", "well.example", "cname"), state.StatusFound)
-	h.ObserveRecords(h.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusWrong)
-	h.AddDomain("acme", "waits.example", "cname")
-	h.ObserveRecords(h.AddDomain("globex", "other.example", "cname"), state.StatusFound, state.StatusMissing)
+	h.ObserveRecords(h.AddDomain("acme", "well.example", api.ModeCNAME), state.StatusFound)
+	h.ObserveRecords(h.AddDomain("acme", "lacks.example", api.ModeCNAME), state.StatusFound, state.StatusWrong)
+	h.AddDomain("acme", "waits.example", api.ModeCNAME)
+	h.ObserveRecords(h.AddDomain("globex", "other.example", api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]api.DomainCounts{
 		"admin":       {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
 		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
@@ -34,7 +34,7 @@ func TestOverviewListsDomainsNeedingAttention(t *testing.T) {
 		t.Errorf("listed %d incomplete domains, want 2", len(list.Items))
 	}
 	for i := range domains.MaxAttentionDomains {
-		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.StatusFound, state.StatusMissing)
+		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), api.ModeCNAME), state.StatusFound, state.StatusMissing)
 	}
 	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxAttentionDomains || !got.HasMore {
 		t.Errorf("overview lists %d of %d domains with HasMore = %t, want %d and true", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore, domains.MaxAttentionDomains)
@@ -87,9 +87,9 @@ func TestSearchMatchesAndIsolatesTenants(t *testing.T) {
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", "cname"), state.StatusFound)
+	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", api.ModeCNAME), state.StatusFound)
 	for i := range domains.MaxSearchResults + 5 {
-		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), "cname")
+		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), api.ModeCNAME)
 	}
 	found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q=initech", ""))
 	if len(found.Domains) != domains.MaxSearchResults || !found.HasMore || found.Domains[0].Tenant != "acme" {

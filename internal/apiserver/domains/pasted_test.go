@@ -12,7 +12,7 @@ import (
 )
 
 // importWithKey imports a domain together with the key that currently signs its mail.
-func (h *fixture) importWithKey(domain, mode string) api.Domain {
+func (h *fixture) importWithKey(domain string, mode api.DomainMode) api.Domain {
 	h.Helper()
 	h.SetVerification(true)
 	h.AddMailServers()
@@ -28,7 +28,7 @@ func (h *fixture) importWithKey(domain, mode string) api.Domain {
 // The DNS of a newly imported domain has not been checked, so its mail must not be reported as
 // ready.
 func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
-	for _, mode := range []string{"cname", "delegated"} {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
 		h := newFixture(t)
 		d := h.importWithKey("moved.customer.example", mode)
 		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedChecks) != 1 {
@@ -46,7 +46,7 @@ func TestImportedDomainIsUnknownUntilChecked(t *testing.T) {
 // must all ask for CNAMEs at the other selectors.
 func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	h := newFixture(t)
-	d := h.importWithKey("customer.example", "cname")
+	d := h.importWithKey("customer.example", api.ModeCNAME)
 	old, next := d.Records[0], d.Records[1]
 	h.DNS.TXT = func(name string) []string {
 		if name == old.Name {
@@ -81,7 +81,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	h.AddDomain("acme", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
 	if d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "not_verified" || d.Mail.Problem.Responsible != api.ResponsibleOperator {
@@ -96,12 +96,12 @@ func TestOnlyAdminCanImportShortKey(t *testing.T) {
 	h.SetVerification(true)
 	primes := generateRSAKey(t, 1024).Primes
 	old := rsaKeyFromPrimes(primes[0], primes[1], 65537).pem(t)
-	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
+	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: api.ModeCNAME, Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
 	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
 	if out.Added != 1 {
 		t.Fatalf("import did not add the domain: %+v", out.Results[0].Problem)
 	}
-	if d := h.GetDomainAs("admin", "customer.example"); d.State != "verified" || d.Keys != nil && d.Keys[0].Stage != "active" {
+	if d := h.GetDomainAs("admin", "customer.example"); d.State != api.DomainVerified || d.Keys != nil && d.Keys[0].Stage != api.KeyActive {
 		t.Errorf("imported domain = %+v, want it verified with an active key", d)
 	}
 	item.Domain = "other.example"

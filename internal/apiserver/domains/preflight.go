@@ -16,8 +16,8 @@ import (
 // showPreflight checks the DNS of a name that need not have been added. The response does not
 // reveal whether a tenant has the name.
 func (c *DNSChecker) showPreflight(ctx context.Context, in *struct {
-	Name string `path:"name" maxLength:"1024" example:"send.customer.example"`
-	Mode string `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
+	Name string         `path:"name" maxLength:"1024" example:"send.customer.example"`
+	Mode api.DomainMode `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
 }) (*struct{ Body api.Preflight }, error) {
 	n, err := request.ParseMailDomain("name", in.Name)
 	if err != nil {

@@ -22,7 +22,7 @@ func TestPreflightHidesOtherTenantsDomains(t *testing.T) {
 		!slices.ContainsFunc(found.Notes, func(n string) bool { return strings.Contains(n, "name servers answer") }) {
 		t.Errorf("preflight = %s, want zone customer.example with one name server, one conflict and a note about it", before.Body)
 	}
-	h.AddDomain("acme", "send.customer.example", "delegated")
+	h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	if after := h.As("tenant:globex", "GET", path, ""); after.Body.String() != before.Body.String() {
 		t.Errorf("preflight after another tenant added the name:\n%s\nwant it unchanged:\n%s", after.Body, before.Body)
 	}
@@ -61,7 +61,7 @@ func TestDelegationAdviceWarnsAboutConflicts(t *testing.T) {
 		h := newFixture(t)
 		h.SetVerification(true)
 		c.dns(h.DNS)
-		d := h.AddDomain("acme", "send.customer.example", "delegated")
+		d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 		for _, format := range api.SnippetFormats {
 			text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
 			warns := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")

@@ -17,7 +17,7 @@ func TestPublishPermissionsByScope(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
-	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: "delegated", Keys: []api.NewKey{{PrivateKey: private}}}
+	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, Keys: []api.NewKey{{PrivateKey: private}}}
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.CurrentState
@@ -61,7 +61,7 @@ func TestAppCannotDisguiseARecord(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
-		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: "delegated"})
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: api.ModeDelegated})
 		if a := h.As("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
 		}
@@ -76,9 +76,9 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 		h := newFixture(t)
 		h.AddDelegatedDomain("acme", "send.customer.example")
 		h.SetVerification(true)
-		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: "delegated"})
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeDelegated})
 		a := h.As(caller, "POST", "/v1/domains", body)
-		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != "pending" {
+		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
 		h.As("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)

@@ -3,13 +3,15 @@ package domains_test
 import (
 	"net/http"
 	"testing"
+
+	"authd/api"
 )
 
 // Receivers do not send reports to a platform host that does not accept them.
 func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)
-	d := h.AddDomain("acme", "send.customer.example", "cname")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	for policy, status := range map[string]int{
 		"v=DMARC1; p=none; rua=mailto:a@shop.apps.p-dns.test":                           http.StatusUnprocessableEntity,
 		"v=DMARC1; p=none; rua=mailto:a@customer.example; ruf=mailto:a@Shop.P-DNS.test": http.StatusUnprocessableEntity,

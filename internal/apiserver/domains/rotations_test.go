@@ -21,11 +21,11 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 	h := newFixture(t)
 	var domainIDs []string
 	for i := range 6 {
-		d := h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), []string{"cname", "delegated"}[i%2])
+		d := h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), []api.DomainMode{api.ModeCNAME, api.ModeDelegated}[i%2])
 		domainIDs = append(domainIDs, d.ID)
 		h.ConfirmStandbys(d.ID)
 	}
-	h.AddDomain("globex", "other.example", "cname")
+	h.AddDomain("globex", "other.example", api.ModeCNAME)
 	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
 	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.OldKeyAction != "revoke" || r.Reason != "leaked" || r.ETA == nil {
@@ -56,8 +56,8 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 
 func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	h := newFixture(t)
-	a := h.AddDomain("acme", "a.customer.example", "delegated")
-	b := h.AddDomain("acme", "b.example", "cname")
+	a := h.AddDomain("acme", "a.customer.example", api.ModeDelegated)
+	b := h.AddDomain("acme", "b.example", api.ModeCNAME)
 	h.ConfirmStandbys(b.ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
@@ -96,7 +96,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 	} {
 		h := newFixture(t)
 		for i := range 3 {
-			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 		}
 		h.RotationSignersResult = keyusage.RotationSigners{At: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{Token: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
 		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+action+`","canary":[34,100],"reason":"leaked"}`))
@@ -124,7 +124,7 @@ func TestBulkEmergencyReportsMailAtRisk(t *testing.T) {
 		}
 	}
 	h := newFixture(t)
-	h.ConfirmStandbys(h.AddDomain("acme", "a.customer.example", "delegated").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.customer.example", api.ModeDelegated).ID)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOldKey != nil {
 		t.Errorf("planned rotation = %+v, want no mail at risk, exposure or signers", r)
@@ -135,7 +135,7 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 	h := newFixture(t)
 	const n = 22
 	for i := range n {
-		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeDelegated).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
 	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 {
@@ -152,7 +152,7 @@ func TestStoreLeakRotationReportsETA(t *testing.T) {
 func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	h := newFixture(t)
 	for i := range 10 {
-		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "cname").ID)
+		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), api.ModeCNAME).ID)
 	}
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
@@ -180,7 +180,7 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 
 func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 	h := newFixture(t)
-	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
 	var ids []string
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"reason":"leaked"}`)
@@ -197,9 +197,9 @@ func TestBulkRotationHonorsIdempotencyKey(t *testing.T) {
 // been deleted.
 func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 	h := newFixture(t)
-	deleted := h.AddDomain("acme", "a.example", "cname")
-	h.AddDomain("acme", "b.example", "cname")
-	h.AddDomain("globex", "c.example", "cname")
+	deleted := h.AddDomain("acme", "a.example", api.ModeCNAME)
+	h.AddDomain("acme", "b.example", api.ModeCNAME)
+	h.AddDomain("globex", "c.example", api.ModeCNAME)
 	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
 	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
 		if a := h.As(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
@@ -236,8 +236,8 @@ func TestTenantAuditLogHasRotationEvents(t *testing.T) {
 
 func TestBulkRotationIsolatesTenants(t *testing.T) {
 	h := newFixture(t)
-	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
-	h.ConfirmStandbys(h.AddDomain("globex", "b.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
+	h.ConfirmStandbys(h.AddDomain("globex", "b.example", api.ModeCNAME).ID)
 	own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
 	other := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
 	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
@@ -275,7 +275,7 @@ func TestBulkRotationIsolatesTenants(t *testing.T) {
 
 func TestInvalidBulkRotationsAreRejected(t *testing.T) {
 	h := newFixture(t)
-	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", api.ModeCNAME).ID)
 	before := h.Snapshot()
 	for name, c := range map[string]struct {
 		body           string
@@ -318,7 +318,7 @@ func TestBulkRotationReportsSkipReasons(t *testing.T) {
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDelegatedDomain("acme", "send.left.example").ID, "")
 	h.AddDelegatedDomain("globex", "send.stopped.example")
 	h.SetVerification(true)
-	h.AddDomain("acme", "new.example", "cname")
+	h.AddDomain("acme", "new.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`))
 	h.AdvanceRotations()

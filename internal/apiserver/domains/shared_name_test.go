@@ -22,7 +22,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{NewDomain: api.NewDomain{
-			Tenant: tenant, Domain: tenant + ".example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
+			Tenant: tenant, Domain: tenant + ".example", Mode: api.ModeCNAME, Names: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
 			Keys: []api.NewKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 		}})
 	}

@@ -128,7 +128,7 @@ func TestOnlyAdminSetsTenantChangeLimit(t *testing.T) {
 func TestBulkRotationIsChargedPerDomain(t *testing.T) {
 	h := newFixture(t)
 	for i := range 2 * domains.DomainsPerChange {
-		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
+		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, so the tenant has accumulated three
 	rotate := func(scope string) servertest.Response {

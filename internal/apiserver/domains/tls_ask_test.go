@@ -16,7 +16,7 @@ import (
 func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	h.ObserveRecords(h.AddDomain("acme", "customer.example", "cname"), state.StatusFound)
+	h.ObserveRecords(h.AddDomain("acme", "customer.example", api.ModeCNAME), state.StatusFound)
 	for domain, want := range map[string]int{
 		"links.customer.example":           http.StatusOK,
 		"LINKS.Customer.example":           http.StatusOK,
@@ -47,14 +47,14 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
 	ask := func(domain string) servertest.Response { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
-	claim := h.AddDomain("acme", "customer.example", "cname")
+	claim := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
 		t.Errorf("tracking host of an unproven domain = %d %s, want 403", a.Code, a.Body)
 	}
 	for n := range 51 {
 		name := fmt.Sprintf("n%d.customer.example", n)
-		h.AddDomain("acme", name, "cname")
+		h.AddDomain("acme", name, api.ModeCNAME)
 		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
 		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {

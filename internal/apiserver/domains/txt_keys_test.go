@@ -25,7 +25,7 @@ var (
 func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	d := h.AddDomain("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	if r := d.Records[0]; r.TXTValue != d.Keys[0].PublicKey || strings.ReplaceAll(strings.Trim(r.QuotedTXTValue, `"`), `" "`, "") != r.TXTValue || strings.Count(r.QuotedTXTValue, `"`) != 4 {
 		t.Errorf("first record = %+v, want the first key's TXT value, also quoted as two strings", r)
 	}
@@ -34,7 +34,7 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 	}
 	h.ObserveDKIMRecords("customer.example", observedPastedKey)
 	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
-	if d.NeedsRecord != nil || d.State != "verified" {
+	if d.NeedsRecord != nil || d.State != api.DomainVerified {
 		t.Errorf("after the first record was pasted, domain is %s and needs %+v, want verified and no needed record", d.State, d.NeedsRecord)
 	}
 	h.AdvanceTime(70 * 24 * time.Hour)
@@ -58,7 +58,7 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	h.AddDomain("acme", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", observedCNAME)
 	document := func() api.SigningDocument {
 		t.Helper()
@@ -93,7 +93,7 @@ func TestKeyReplacedInSameSlotIsTemporarilyUnverifiable(t *testing.T) {
 func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	d := h.AddDomain("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.ObserveDKIMRecords("customer.example", observedCNAME, observedCNAME, observedCNAME)
 	h.ConfirmStandbys(d.ID)
 	h.AdvanceTime(3 * time.Hour)
@@ -109,7 +109,7 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
 	for _, name := range []string{"one.example", "two.example"} {
-		h.AddDomain("acme", name, "cname")
+		h.AddDomain("acme", name, api.ModeCNAME)
 	}
 	secondKey := observedPastedKey
 	secondKey.TXTKeyID = 2
@@ -164,7 +164,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("signing domains without a cosigner = %s, want only send.customer.example", got)
 	}
-	h.AddDomain("globex", "platform.example", "cname")
+	h.AddDomain("globex", "platform.example", api.ModeCNAME)
 	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
 		t.Errorf("pool warnings = %s, want none about also_signs", p.Warnings)
 	}
@@ -206,7 +206,7 @@ func TestNoRemovalAdviceForUnprovenDomain(t *testing.T) {
 		// The domain also has a CNAME, so the advice is to replace the TXT record with one.
 		h := newFixture(t)
 		h.SetVerification(true)
-		h.AddDomain("acme", "customer.example", "cname")
+		h.AddDomain("acme", "customer.example", api.ModeCNAME)
 		revoked := state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 99, TXTKeyChecksum: 1}
 		h.ObserveDKIMRecords("customer.example", revoked, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: proven})
 		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))

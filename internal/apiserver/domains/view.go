@@ -40,7 +40,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	ring := d.Ring()
 	out := api.Domain{
 		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
-		State: d.State.String(), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.Group() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
+		State: api.DomainState(d.State.String()), UsableForSigning: usableForSigning(st, d, ring), Misconfigured: d.Group() == state.GroupMisconfigured, Unresolvable: d.IsUnresolvable(),
 		SigningScope: d.SigningScope().Host(), UsesTXTKeys: d.UsesTXTKeys(), Records: []api.Record{}, Keys: viewKeys(st, d, ring), NotRotatingReason: notRotatingReason(d, ring),
 		Labels: request.NonNilLabels(d.Labels), DMARC: d.DMARC, Serial: d.Serial, CreatedAt: request.UnixTime(d.CreatedAt), VerifiedAt: request.UnixTimeOrNil(d.VerifiedAt),
 		DeletionScheduledAt: request.UnixTimeOrNil(d.DeletingSince), RemovedBy: d.DeletedBy, DeleteAt: request.UnixTimeOrNil(st.ExpiryTime(d)), Vendors: viewVendors(st, d), DMARCResults: reports.ViewDMARCResults(st, d),
@@ -118,11 +118,11 @@ func isInOtherZone(r api.Record) bool {
 func HasRecordsInOtherZone(d *api.Domain) bool { return slices.ContainsFunc(d.Records, isInOtherZone) }
 
 // ModeName returns the name of m in the API.
-func ModeName(m zone.Mode) string {
+func ModeName(m zone.Mode) api.DomainMode {
 	if m == zone.ModeCNAME {
-		return "cname"
+		return api.ModeCNAME
 	}
-	return "delegated"
+	return api.ModeDelegated
 }
 
 // responseAfterWrite returns the current state of the domain after a write, or err if the write

@@ -180,7 +180,7 @@ func TestTenantManagesOnlyOwnWebhooks(t *testing.T) {
 func TestWebhookReplayIsRateLimited(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 4 * events.ReplayedEventsPerChange {
-		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
+		env.AddDomain("acme", fmt.Sprintf("c%d.example", i), api.ModeCNAME)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // per hour, which allows a burst of three
 	resp := env.As("tenant:acme", "POST", "/v1/webhooks", `{"url":"https://victim.example/","after":0}`)
@@ -204,7 +204,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","types":["domain.*"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"ja"}`)
-	d := env.AddDomain("acme", "send.customer.example", "cname")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ConfirmStandbys(d.ID)
 	env.ObserveRecords(d, state.StatusFound)
 	env.deliverLatestOfType(created.Webhook.ID, "domain.verified")

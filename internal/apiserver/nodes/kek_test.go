@@ -13,7 +13,7 @@ import (
 
 func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	env := servertest.New(t)
-	env.AddDomain("acme", "customer.example", "cname")
+	env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.Members[0].KEKVersions = []uint16{1, 2}
 	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Voter: true}, KEKVersions: []uint16{1}},
 		cluster.MemberStatus{Member: cluster.Member{ID: "node-3"}})

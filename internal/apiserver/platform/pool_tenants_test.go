@@ -67,7 +67,7 @@ func TestKeepPendingDomainHasNoDeleteTime(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"tenants":["acme"],"keep_pending":true}`)
 	const body = `{"tenant":"acme","domain":"customer.example","mode":"cname","pool":"ses"}`
 	d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
-	if d.State != "pending" || d.DeleteAt != nil {
+	if d.State != api.DomainPending || d.DeleteAt != nil {
 		t.Errorf("domain is %s with DeleteAt %s, want pending with none", d.State, d.DeleteAt)
 	}
 }

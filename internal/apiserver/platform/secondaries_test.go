@@ -117,8 +117,8 @@ func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 
 func TestRevocationWaitsForLaggingSecondary(t *testing.T) {
 	env := newEnvWithSecondary(t)
-	d := env.AddDomain("acme", "send.customer.example", "cname")
-	old := servertest.SelectorsByStage(d)["active"][0]
+	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
+	old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 	env.ConfirmStandbys(d.ID)
 	env.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	apex := servertest.MustName("p-dns.test")

@@ -64,7 +64,7 @@ func TestReportTotalsPerKey(t *testing.T) {
 	h.AddDelegatedDomain("globex", "send.other.test")
 	selector := ""
 	for _, k := range d.Keys {
-		if k.Stage == "active" {
+		if k.Stage == api.KeyActive {
 			selector = k.Selector
 		}
 	}

@@ -242,10 +242,10 @@ func (e *Env) Snapshot() []byte {
 }
 
 // AddDomain adds a domain to the default pool and returns it with its public keys.
-func (e *Env) AddDomain(tenant, domain, mode string) api.Domain {
+func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
-	if mode == "cname" && len(e.State().DomainsNamed(MustName(domain))) == 0 {
+	if mode == api.ModeCNAME && len(e.State().DomainsNamed(MustName(domain))) == 0 {
 		// Use short, predictable labels that tests can refer to.
 		body.Names = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
@@ -262,7 +262,7 @@ func (e *Env) GetDomainWithKeys(d api.Domain) api.Domain {
 // verification is enabled.
 func (e *Env) AddDelegatedDomain(tenant, domain string) api.Domain {
 	e.Helper()
-	return e.AddDomain(tenant, domain, "delegated")
+	return e.AddDomain(tenant, domain, api.ModeDelegated)
 }
 
 // MustName parses a DNS name, and panics if it is invalid.
@@ -414,8 +414,8 @@ func (e *Env) HasMetric(line string) bool {
 }
 
 // SelectorsByStage returns the selectors of d's keys, grouped by key stage.
-func SelectorsByStage(d api.Domain) map[string][]string {
-	byStage := map[string][]string{}
+func SelectorsByStage(d api.Domain) map[api.KeyStage][]string {
+	byStage := map[api.KeyStage][]string{}
 	for _, k := range d.Keys {
 		byStage[k.Stage] = append(byStage[k.Stage], k.Selector)
 	}

@@ -15,7 +15,7 @@ import (
 
 // AddSigningDomain adds a domain for the tenant acme, enables DNS verification, publishes the
 // domain's records in the fake DNS, and adds mail servers.
-func (e *Env) AddSigningDomain(domain, mode string) api.Domain {
+func (e *Env) AddSigningDomain(domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	d := e.AddDomain("acme", domain, mode)
 	e.SetVerification(true)
@@ -78,7 +78,7 @@ func (e *Env) AdvanceRotations() {
 
 // AddDomainWithLink enables DNS verification, adds a domain, and stores the secret of a setup link
 // for it as e.Tokens["link"].
-func (e *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
+func (e *Env) AddDomainWithLink(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	e.SetVerification(true)
 	d := e.AddDomain(tenant, domain, mode)

@@ -14,7 +14,7 @@ import (
 func TestCustomersSeeTenantAppearance(t *testing.T) {
 	h := newFixture(t)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	customerView := func() api.Appearance {
 		t.Helper()
 		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))

@@ -16,7 +16,7 @@ import (
 // A platform's own page forwards the Accept-Language header of the customer's browser.
 func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	records := h.GetSetup().Domain.Records
 	advice := i18n.NewMessage("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
@@ -47,7 +47,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 
 func TestLinkURLIncludesLanguage(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
@@ -61,7 +61,7 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 // A link has the tenant's language unless the request specifies another.
 func TestLinkDefaultsToTenantLanguage(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("tenant with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)

@@ -19,8 +19,8 @@ import (
 func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
-	other := h.AddDomain("globex", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	other := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	first := h.AddSetupLink(d.ID)
 	second := h.AddSetupLink(d.ID)
 	if len(first) > 64 || strings.Trim(first, "abcdefghijklmnopqrstuvwxyz234567") != "" {
@@ -64,7 +64,7 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 // platform gets at most one event a day.
 func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.Tokens["link"] = h.AddSetupLink(d.ID)
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	countRequests := func() (count int) {
@@ -97,8 +97,8 @@ func TestExpiredLinkCanRequestNewLink(t *testing.T) {
 // request.
 func TestCanRequestLinkDependsOnWebhooks(t *testing.T) {
 	h := newFixture(t)
-	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
-	h.AddDomain("globex", "send.globex.example", "delegated")
+	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
+	h.AddDomain("globex", "send.globex.example", api.ModeDelegated)
 	h.advanceClocks(domains.DefaultSetupLinkTTL)
 	for _, step := range []struct {
 		webhook    string
@@ -172,8 +172,8 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
-	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
-	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", "delegated").ID)
+	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
+	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", api.ModeDelegated).ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
 		h.Tokens["link"] = good

@@ -71,7 +71,7 @@ func TestOneClickAddsRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetVerification(true)
 	p := h.startProvider()
-	for i, mode := range []string{"delegated", "cname"} {
+	for i, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.customer.example", mode)
 		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
 		if i == 0 {
@@ -109,7 +109,7 @@ func TestOneClickNotOfferedOnConflict(t *testing.T) {
 	h.SetVerification(true)
 	h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
 	if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
 		t.Errorf("one-click = %+v, want no URL because records would be deleted", o)
@@ -125,7 +125,7 @@ func TestOneClickRestrictsReturnURL(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://globex.example"]}`)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	for address, want := range map[string]int{
 		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
 		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's site
@@ -150,7 +150,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	h.SetVerification(true)
 	h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	details := map[string]bool{}
 	for _, host := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
 		h.DNS.TXT = func(name string) []string {
@@ -205,7 +205,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	p := h.startProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
-	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", "delegated").ID+"/template", ""))
+	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/template", ""))
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
 	}
@@ -217,7 +217,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	time.AfterFunc(100*time.Millisecond, func() {
 		h.Handler.RateLimiter().ChargeTenant(domains.QueryLimitKeyPrefix, domains.QueriesPerChange, acme, -700)
 	})
-	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	secret := h.AddSetupLink(d.ID)
 	oneClickURL := func() string {
 		t.Helper()

@@ -102,7 +102,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), Modes: []string{}, HasOtherAccount: isSharedWithOtherTenant(st, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
+		Appearance: tenantAppearance(st, d.Tenant), Domain: domains.ViewDomainWithKeys(st, d), Modes: []api.DomainMode{}, HasOtherAccount: isSharedWithOtherTenant(st, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
 	for _, mode := range st.AvailableModes(d) {
 		out.Modes = append(out.Modes, domains.ModeName(mode))
@@ -246,7 +246,7 @@ const (
 	minModeChangeInterval = 5 * time.Second
 )
 
-func (h *API) changeMode(ctx context.Context, mode string) (*setupResponse, error) {
+func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupResponse, error) {
 	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)

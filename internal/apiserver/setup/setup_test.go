@@ -28,7 +28,7 @@ import (
 func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.Server = "ns1.dns-parking.com"
-	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
 	s := h.GetSetup()
@@ -36,7 +36,7 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 		t.Errorf("preflight on the first page = %+v, want zone customer.example", s.Preflight)
 	}
 	if s.Account != "Acme" || s.SendsAs != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.Modes, []string{"delegated", "cname"}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
+		!slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
 		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, the frame ancestor, and no labels or pool", s)
 	}
 	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
@@ -70,9 +70,9 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	} {
 		t.Run(c.name+" beside "+c.other, func(t *testing.T) {
 			h := newFixture(t)
-			h.AddDomainWithLink("acme", c.name, "cname")
+			h.AddDomainWithLink("acme", c.name, api.ModeCNAME)
 			before := h.GetSetup()
-			h.AddDomain("globex", c.other, "cname")
+			h.AddDomain("globex", c.other, api.ModeCNAME)
 			h.ObserveAllRecords(c.other, "globex")
 			if s := h.GetSetup(); s.HasOtherAccount || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
 				t.Errorf("claim's page after another tenant's domain was verified:\n%+v\nwant it to reveal nothing, as before:\n%+v", s, before)
@@ -89,7 +89,7 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 // them.
 func TestSetupShowsLatestCheckResults(t *testing.T) {
 	h := newFixture(t)
-	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	records := h.GetSetup().Domain.Records
 	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
 	check.Records = slices.Grow(check.Records, 2)[:2]
@@ -125,9 +125,9 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 
 func TestCustomerCanChangeMode(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
-	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != "cname" || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
+	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != api.ModeCNAME || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
 		t.Fatalf("mode change = %d %s, want 200 with CNAME records for the same ID", a.Code, a.Body)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
@@ -145,18 +145,18 @@ func TestCustomerCanChangeMode(t *testing.T) {
 		}
 	}
 	// The platform can change the mode with PATCH.
-	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != "delegated" {
+	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
 		t.Errorf("mode change by PATCH = %d %s, want 200 in mode delegated", a.Code, a.Body)
 	}
 	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
 		t.Errorf("mode change combined with another = %d %s, want 422 for field mode", a.Code, a.Body)
 	}
-	h.AddDomainWithLink("acme", "whole.example", "cname")
-	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"delegated", "cname"}) {
+	h.AddDomainWithLink("acme", "whole.example", api.ModeCNAME)
+	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
 		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.Modes)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
-	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"cname"}) {
+	if s := h.GetSetup(); !slices.Equal(s.Modes, []api.DomainMode{api.ModeCNAME}) {
 		t.Errorf("modes with a vendor that requires an exact From domain = %v, want only cname", s.Modes)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
@@ -166,7 +166,7 @@ func TestCustomerCanChangeMode(t *testing.T) {
 
 func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	d := h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	check := func() api.Setup {
 		t.Helper()
 		a := h.As("link", "POST", "/v1/setup/check", "")
@@ -175,22 +175,22 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		}
 		return servertest.Decode[api.Setup](h, a)
 	}
-	if s := check(); s.Domain.State != "pending" || s.Domain.Records[0].Status != "missing" || s.Domain.DNSCheck == nil {
+	if s := check(); s.Domain.State != api.DomainPending || s.Domain.Records[0].Status != "missing" || s.Domain.DNSCheck == nil {
 		t.Errorf("domain without records = %+v, want it checked and pending with a missing record", s.Domain)
 	}
 	for _, r := range d.Records {
 		h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 	}
-	if s := check(); s.Domain.State != "pending" {
+	if s := check(); s.Domain.State != api.DomainPending {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinCheckInterval))
-	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []string{"delegated"}) || s.Preflight != nil {
+	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
 		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
 	h.Now = h.Now.Add(setup.MinCheckInterval)
 	h.DNS.Err = fmt.Errorf("time-out")
-	if s := check(); s.Domain.State != "verified" {
+	if s := check(); s.Domain.State != api.DomainVerified {
 		t.Errorf("domain after a check without answers = %+v, want it still verified", s.Domain)
 	}
 }
@@ -199,10 +199,10 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 // Each record that is found emits an event, and SetupDone is set with the last.
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
-		mode  string
+		mode  api.DomainMode
 		count int // number of records
-	}{{"delegated", 2}, {"cname", 5}} {
-		t.Run(c.mode, func(t *testing.T) {
+	}{{api.ModeDelegated, 2}, {api.ModeCNAME, 5}} {
+		t.Run(string(c.mode), func(t *testing.T) {
 			h := newFixture(t)
 			records := h.AddDomainWithLink("acme", "send.customer.example", c.mode).Records
 			if len(records) != c.count {
@@ -210,7 +210,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 			}
 			h.DNS.CNAMEs = map[string]string{}
 			for i, r := range records {
-				if c.mode == "cname" {
+				if c.mode == api.ModeCNAME {
 					h.DNS.CNAMEs[r.Name] = r.Value
 				} else {
 					h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
@@ -233,7 +233,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 							found++
 						}
 					}
-					if s.Domain.State != "verified" || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
+					if s.Domain.State != api.DomainVerified || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
 						t.Errorf("with %d of %d records, %s has state %s, %d found and SetupDone = %t, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.SetupDone, i+1)
 					}
 				}
@@ -244,7 +244,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 
 // Customers must get the same instructions from the page and from the platform's staff.
 func TestSnippetMatchesSetupPage(t *testing.T) {
-	for _, mode := range []string{"delegated", "cname"} {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		h := newFixture(t)
 		h.DNS.Server = "ns1.gandi.net"
 		d := h.AddDomainWithLink("acme", "send.customer.example", mode)
@@ -263,7 +263,7 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 	for server, dot := range map[string]bool{"ns1.gandi.net": true, "ns1.dns-parking.com": false} {
 		h := newFixture(t)
 		h.DNS.Server = server
-		h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+		h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 		s := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
 			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
@@ -358,7 +358,7 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://app.globex.example","https://app.p-dns.test"]}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
-		h.AddDomain(tenant, tenant+".example", "cname")
+		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
 			t.Errorf("frame ancestors for %s = %s, want %s", tenant, got, want)
 		}
@@ -390,16 +390,16 @@ func TestSlowTenantDoesNotStarvePreflights(t *testing.T) {
 	limit := int64(16)
 	h.Handler.Setup().LimitPreflights(limit, time.Millisecond)
 	for i := range limit + 4 {
-		h.AddDomainWithLink("acme", fmt.Sprintf("send%d.customer.example", i), "delegated")
+		h.AddDomainWithLink("acme", fmt.Sprintf("send%d.customer.example", i), api.ModeDelegated)
 		h.GetSetup()
 	}
-	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
+	h.AddDomainWithLink("globex", "mail.customer.example", api.ModeDelegated)
 	servertest.Eventually(t, "the preflight check of another tenant's domain", func() bool { return h.GetSetup().Preflight != nil })
 }
 
 func BenchmarkSetup(b *testing.B) {
 	h := newFixture(&testing.T{})
-	h.AddDomainWithLink("acme", "send.customer.example", "cname")
+	h.AddDomainWithLink("acme", "send.customer.example", api.ModeCNAME)
 	for b.Loop() {
 		h.GetSetup()
 	}
@@ -411,14 +411,14 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // as if used up by its other customers
-	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
 		t.Errorf("change with the tenant's own token = %d %s, want 201", a.Code, a.Body)
 	}
-	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
+	h.AddDomainWithLink("globex", "mail.customer.example", api.ModeDelegated)
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("mode change by another tenant's customer = %d %s, want 200", a.Code, a.Body)
 	}
@@ -428,7 +428,7 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h := newFixture(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
-	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	h.AddDomainWithLink("acme", "send.customer.example", api.ModeDelegated)
 	var s api.Setup
 	servertest.Eventually(t, "the preflight check", func() bool { s = h.GetSetup(); return s.Preflight != nil })
 	if len(s.Preflight.ConflictingRecords) != 1 {

@@ -13,7 +13,7 @@ import (
 // The snippet must contain exactly the records that authd requires.
 func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 	h := newFixture(t)
-	for _, mode := range []string{"delegated", "cname"} {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.initech.example", mode)
 		text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
 		var got, want []string
@@ -35,7 +35,7 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 
 func TestSnippetRequiresDomainAccess(t *testing.T) {
 	h := newFixture(t)
-	id := h.AddDomain("acme", "send.initech.example", "delegated").ID
+	id := h.AddDomain("acme", "send.initech.example", api.ModeDelegated).ID
 	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
 		if a := h.As(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
 			t.Errorf("GET snippet as %s = %d %s, want %d", scope, a.Code, a.Body, status)
@@ -46,7 +46,7 @@ func TestSnippetRequiresDomainAccess(t *testing.T) {
 
 func TestSnippetDefaultsToTenantLanguage(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddDomain("acme", "send.initech.example", "delegated")
+	d := h.AddDomain("acme", "send.initech.example", api.ModeDelegated)
 	for _, step := range [][3]string{
 		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},
 	} {

@@ -64,7 +64,7 @@ func TestAlignmentOfFallbackDomainsAndClaims(t *testing.T) {
 	checkAlignment(t, env, "globex", "acme.notify.example", "", api.AlignmentForeignFrom)
 
 	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentUnknown)
-	env.AddDomain("acme", "shop.example", "cname")
+	env.AddDomain("acme", "shop.example", api.ModeCNAME)
 	checkAlignment(t, env, "acme", "shop.example", "", api.AlignmentOwn)
 	checkAlignment(t, env, "globex", "shop.example", "", api.AlignmentUnknown)
 }

@@ -52,7 +52,7 @@ func TestTenantGetsFallbackDomain(t *testing.T) {
 		t.Errorf("fallback domain = %+v, want a verified domain of the tenant platform with the fallback DMARC policy", d)
 	}
 	// Once the customer's records exist, no fallback is offered.
-	env.AddDomain("acme", "send.customer.example", "cname")
+	env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.ObserveDKIMRecords("send.customer.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true})
 	if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/send.customer.example"); len(doc.Selectors) != 1 || doc.RewriteFrom != nil {
 		t.Errorf("document of a verified domain = %+v, want one key and no fallback", doc)
@@ -188,7 +188,7 @@ func TestNoFallbackAfterParentChangesOwner(t *testing.T) {
 
 func TestKeyLookupNormalizesInternationalNames(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDomain("acme", "send.xn--bcher-kva.example", "delegated")
+	env.AddDomain("acme", "send.xn--bcher-kva.example", api.ModeDelegated)
 	for _, from := range []string{"send.xn--bcher-kva.example", "send.b%C3%BCcher.example", "Send.B%C3%9CCHER.example", "send.bu%CC%88cher.example"} {
 		if doc := env.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+from); doc.Domain != "send.xn--bcher-kva.example" || len(doc.Selectors) != 1 {
 			t.Errorf("GET keys of %s = %+v, want one key of send.xn--bcher-kva.example", from, doc)

@@ -143,14 +143,14 @@ func TestVendorsCannotKeepCompromisedKey(t *testing.T) {
 		`{"emergency":true,"reason":"stolen","old":"revoke_when_switched"}`:         false,
 		`{"emergency":true,"reason":"stolen","old":"retire","compromised":"store"}`: false,
 	} {
-		for _, mode := range []string{"cname", "delegated"} {
-			t.Run(mode+" "+body, func(t *testing.T) {
+		for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+			t.Run(string(mode)+" "+body, func(t *testing.T) {
 				env := newTestEnv(t)
 				d := env.AddDomain("acme", "send.customer.example", mode)
 				f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 				env.ConfirmStandbys(d.ID)
 				env.AdvanceTime(24 * time.Hour)
-				old := servertest.SelectorsByStage(d)["active"][0]
+				old := servertest.SelectorsByStage(d)[api.KeyActive][0]
 				f.catchUp()
 				checksum := f.known[" send.customer.example"].Selectors[0].Checksum
 				if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data; api.KeyChecksum(doc.Selectors[0].PublicKey) != checksum {
@@ -195,7 +195,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	f.catchUp()
 	env.SetVerification(true)
-	claim := env.AddDomain("acme", "mail.other.example", "cname")
+	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"labels":{"a":"b"}}`)
 	if page := f.read(1000); strings.Contains(page.Next, signing.ScanEvent) {
 		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
@@ -208,7 +208,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 func TestFeedListsParentNames(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetVerification(true)
-	d := env.AddDomain("acme", "send.customer.example", "delegated")
+	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	f := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	f.want("unverified")
 	observe := func(status state.RecordStatus, otherTenant bool) {
@@ -252,10 +252,10 @@ func (f *feedClient) checkNoKey(step string, want map[string]string) {
 // reject even though a parent domain signs.
 func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDomain("globex", "parent.example.test", "cname")
-	env.AddDomain("acme", "team.parent.example.test", "cname")
+	env.AddDomain("globex", "parent.example.test", api.ModeCNAME)
+	env.AddDomain("acme", "team.parent.example.test", api.ModeCNAME)
 	env.SetVerification(true)
-	env.AddDomain("globex", "send.new.example", "delegated")
+	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
 	early := env.newFeedClient(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	waiting := map[string]string{"send.new.example": "delay", "new.example": "delay"}
 	early.checkNoKey("initial list", waiting)

@@ -18,7 +18,7 @@ import (
 func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
 	env.Helper()
 	k := api.NewKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
-	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: "delegated", Pool: pool, Keys: []api.NewKey{k}}
+	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, Keys: []api.NewKey{k}}
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(env.T, in))
 }
 
@@ -127,7 +127,7 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.AddDelegatedDomain("acme", from)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	platform := env.AddDomain("house", name, "cname")
+	platform := env.AddDomain("house", name, api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
 	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", body)

@@ -119,7 +119,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request, domain, s
 			return
 		}
 		key.Key = key.PEM // a single key is always PEM, which every client can read
-		data = api.KeyDocument{SigningKey: key.SigningKey, Stage: k.Stage.String()}
+		data = api.KeyDocument{SigningKey: key.SigningKey, Stage: api.KeyStage(k.Stage.String())}
 	default:
 		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
 		if d == nil {

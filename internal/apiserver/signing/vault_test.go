@@ -23,7 +23,7 @@ type vaultResponse struct {
 	LeaseDuration *int    `json:"lease_duration"`
 	Renewable     *bool   `json:"renewable"`
 	Data          struct {
-		Stage string `json:"stage"`
+		Stage api.KeyStage `json:"stage"`
 	} `json:"data"`
 	Errors []string `json:"errors"`
 }
@@ -75,7 +75,7 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 func TestErrorsUseVaultFormat(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	standby := servertest.SelectorsByStage(d)["standby"][0]
+	standby := servertest.SelectorsByStage(d)[api.KeyStandby][0]
 	for path, want := range map[string]int{
 		"/v1/dkim/nobody.example": 404, "/v1/dkim/No_Such..name": 404, "/v1/dkim/nobody.example/s1": 404,
 		"/v1/dkim/send.customer.example/nope":       404,
@@ -103,8 +103,8 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 // A signer that learned a selector just before a rotation can fetch its key for 15 more minutes.
 func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDomain("acme", "customer.example", "cname")
-	env.ConfirmStandbys(env.AddDomain("globex", "customer.test", "cname").ID)
+	env.AddDomain("acme", "customer.example", api.ModeCNAME)
+	env.ConfirmStandbys(env.AddDomain("globex", "customer.test", api.ModeCNAME).ID)
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/customer.test/rotate", "")
 	for _, c := range []struct {
 		after  int64
@@ -112,7 +112,7 @@ func TestRetiredKeyIsBrieflyFetchable(t *testing.T) {
 	}{{0, 200}, {14 * 60, 200}, {15 * 60, 404}} {
 		env.SetTime(time.Unix(env.ClusterTime+c.after, 0))
 		status, doc := env.vaultRequest("GET", "/v1/dkim/customer.test/k1")
-		if status != c.status || status == http.StatusOK && doc.Data.Stage != "retired" {
+		if status != c.status || status == http.StatusOK && doc.Data.Stage != api.KeyRetired {
 			t.Errorf("GET k1 %d s after rotation = %d with stage %q, want %d (and stage retired if 200)", c.after, status, doc.Data.Stage, c.status)
 		}
 	}

@@ -150,7 +150,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	env.DNS.Err = nil
 	put(http.StatusNoContent, postmarkRecords(23), "")
 	put(http.StatusNoContent, postmarkRecords(23), "")
-	countVendorKeys := func(stage string) (n int) {
+	countVendorKeys := func(stage api.KeyStage) (n int) {
 		for _, k := range env.GetDomainAs("admin", d.ID).Keys {
 			if k.PublicOnly && k.Slot == "k3" && k.Stage == stage {
 				n++
@@ -158,7 +158,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 		}
 		return n
 	}
-	if n := countVendorKeys("standby"); n != 1 {
+	if n := countVendorKeys(api.KeyStandby); n != 1 {
 		t.Errorf("wildcard slot has %d vendor keys, want 1", n)
 	}
 	id, _ := state.ParseID(d.ID)
@@ -167,7 +167,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 	}
 	twoKeys := strings.Replace(postmarkRecords(23), `{"items":[`, `{"items":[{"name":"20261222093000pm._domainkey","type":"TXT","value":"`+keystest.Pair(61).Payload()+`"},`, 1)
 	put(http.StatusNoContent, twoKeys, "") // the vendor still lists the published key
-	if n := countVendorKeys("standby"); n != 1 {
+	if n := countVendorKeys(api.KeyStandby); n != 1 {
 		t.Errorf("wildcard slot has %d vendor keys after the vendor listed a second one, want 1", n)
 	}
 
@@ -191,7 +191,7 @@ func TestVendorKeyIsServedThroughWildcard(t *testing.T) {
 
 	env.As("vendor", "POST", postmarkPath+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
 	env.MustDo(http.StatusNoContent, "DELETE", path, "")
-	if n := countVendorKeys("revoked"); n != 1 {
+	if n := countVendorKeys(api.KeyRevoked); n != 1 {
 		t.Errorf("%d vendor keys are revoked after DELETE, want 1", n)
 	}
 }
@@ -286,7 +286,7 @@ func TestVendorTokenIsLimitedToItsPools(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "mail.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.customer.example", `{"pool":"both"}`)
-	env.AddDomain("acme", "cname.example", "cname")
+	env.AddDomain("acme", "cname.example", api.ModeCNAME)
 	for _, domain := range []string{"mail.customer.example", "cname.example", "p-dns.test", "nobodys.example", "www.mail.customer.example"} {
 		want := http.StatusNotFound
 		if domain == "cname.example" {

@@ -123,7 +123,7 @@ func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetVerification(true)
-	claim := env.AddDomain("globex", "send.customer.example", "cname")
+	claim := env.AddDomain("globex", "send.customer.example", api.ModeCNAME)
 	report := vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector)
 	env.As("signer", "POST", sesReportPath, report)
 	if own, others := env.GetDomainAs("tenant:acme", d.ID), env.GetDomainAs("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
@@ -270,13 +270,13 @@ func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.ConfirmStandbys(d.ID)
 	for _, k := range d.Keys {
-		if k.Stage == "active" {
+		if k.Stage == api.KeyActive {
 			env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", k.Selector))
 		}
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
 	for _, k := range env.GetDomainAs("admin", d.ID).Keys {
-		if waitsForVendor := k.Stage == "retired" && len(k.WaitingFor) == 1 && k.WaitingFor[0].Signer != nil && k.WaitingFor[0].Signer.Name == "ses-eu"; waitsForVendor != (k.Stage == "retired") {
+		if waitsForVendor := k.Stage == api.KeyRetired && len(k.WaitingFor) == 1 && k.WaitingFor[0].Signer != nil && k.WaitingFor[0].Signer.Name == "ses-eu"; waitsForVendor != (k.Stage == api.KeyRetired) {
 			t.Errorf("%s key %s waits for %+v, want only ses-eu", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
