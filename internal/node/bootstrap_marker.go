@@ -26,6 +26,15 @@ func hasBootstrapMarker(configPath string) bool {
 	return err == nil
 }
 
+// skipBootstrapIfDataLost discards the bootstrap settings if the node has the marker but no data.
+func (p *process) skipBootstrapIfDataLost() {
+	if p.hasData || p.config.Bootstrap.VerificationOff || !hasBootstrapMarker(p.handover.configPath) {
+		return
+	}
+	p.config.Bootstrap = bootstrapConfig{}
+	p.logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd start --restore BACKUP")
+}
+
 // writeBootstrapMarker creates the marker unless it exists. A service may lack permission to do so,
 // in which case "authd start" writes it.
 func writeBootstrapMarker(configPath string) error {

@@ -104,10 +104,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		config: config, now: now, processors: raiseGOMAXPROCS(), logger: logger, staleOK: c.StaleOK, takeOver: c.TakeOver,
 		handover: newHandoverState(c.Config, c.SupervisorFD), exitErr: make(chan error, 2), hasData: cluster.HasData(config.DataDir),
 	}
-	if !p.hasData && !config.Bootstrap.VerificationOff && hasBootstrapMarker(c.Config) {
-		p.config.Bootstrap = bootstrapConfig{}
-		logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd start --restore BACKUP")
-	}
+	p.skipBootstrapIfDataLost()
 	ctx := env.Ctx
 	if c.SupervisorFD > 0 {
 		ctx = cancelOnEOF(ctx, env.Stdin)
