@@ -286,7 +286,8 @@ func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 const maxTrailingSpaceBytes = 1 << 20
 
 func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Response, error) {
-	if s.signer == nil {
+	// Once a chunk has been skipped, the signature cannot be valid, even if text follows.
+	if s.signer == nil || s.trailingSpaceBytes > maxTrailingSpaceBytes {
 		return milter.RespContinue, nil
 	}
 	trailing := countTrailingSpace(chunk)
