@@ -239,7 +239,17 @@ func (f *fileWriter) updateFiles(ctx context.Context, next *fileState, changed m
 			next.From[from] = tableDomain{FromDomainKeys: item, HoldSeconds: holdSeconds[from]}
 		}
 	}
-	return f.updateTables(ctx, next, len(changed) > 0)
+	// A change needs a reload even if the files are already right, because an earlier attempt may
+	// have written them and then failed. Only another failed fetch changes nothing.
+	forceReload := false
+	for from := range changed {
+		_, wasMissing := f.state.Missing[from]
+		lostKeys := len(next.From[from].Selectors) < len(f.state.From[from].Selectors)
+		if missing[from] == nil || !wasMissing || lostKeys {
+			forceReload = true
+		}
+	}
+	return f.updateTables(ctx, next, forceReload)
 }
 
 // updateTables writes the tables for next. It makes the mail server reload if a table changed or

@@ -166,3 +166,39 @@ func TestSupersededKeyExpiresWithoutReplacement(t *testing.T) {
 		t.Errorf("selector after the new key arrived = %q, want a2", got)
 	}
 }
+
+// The agent retries a missing key with every page of the feed. That must not reload the mail server
+// each time, but a reload that failed must still be repeated.
+func TestMissingKeyReloadsOnce(t *testing.T) {
+	f, _, _ := newPopulatedWriter(t, "opendkim")
+	f.Reload = []string{"/bin/true"}
+	item := feedItemWithSelectors("new.example", "n1")
+	fetch := fetchFromItems(map[string]api.FromDomainKeys{item.From: item})
+	for _, step := range []struct {
+		name                              string
+		page                              api.SigningChanges
+		canFetch, reloadFails, wantReload bool
+	}{
+		{name: "new domain", page: feedPage("1", 2, item), reloadFails: true, wantReload: true},
+		{name: "same page after a failed reload", page: feedPage("1", 2, item), wantReload: true},
+		{name: "key still missing", page: feedPage("2", 2)},
+		{name: "key arrives", page: feedPage("2", 2), canFetch: true, reloadFails: true, wantReload: true},
+		{name: "key written before a failed reload", page: feedPage("2", 2), canFetch: true, wantReload: true},
+	} {
+		f.fetch = failingFetch
+		if step.canFetch {
+			f.fetch = fetch
+		}
+		f.disk.BeforeStep = func(name string) error {
+			if name == "reload" && step.reloadFails {
+				return errKilled
+			}
+			return nil
+		}
+		f.reloaded = false
+		err := f.applyChanges(t.Context(), step.page)
+		if (err != nil) != step.reloadFails || f.reloaded != step.wantReload {
+			t.Errorf("%s: applyChanges() = %v, reloaded = %t; want error = %t, reloaded = %t", step.name, err, f.reloaded, step.reloadFails, step.wantReload)
+		}
+	}
+}
