@@ -22,7 +22,7 @@ func Export(ctx context.Context, cfg api.Config, dir string) (domains int, err e
 		return 0, err
 	}
 	defer nodes.Close()
-	f, err := newFileWriter(outputConfig{Format: "opendkim", Dir: dir}, 0, nodes, logger)
+	f, err := newFileWriter(outputConfig{Format: "opendkim", Dir: dir}, defaultHoldPeriod, nodes, logger)
 	if err != nil {
 		return 0, err
 	}

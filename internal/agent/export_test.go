@@ -49,3 +49,16 @@ func TestExportReportsKeysAsUnused(t *testing.T) {
 		}
 	}
 }
+
+func TestExportFetchesEachKeyOnce(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey("a.example", "s1")
+	item := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	cfg := api.Config{Nodes: []string{"http://one"}, Transport: feedCluster{c, []api.FromDomainKeys{item}}}
+	if _, err := Export(t.Context(), cfg, filepath.Join(t.TempDir(), "opendkim")); err != nil {
+		t.Fatal(err)
+	}
+	if fetches := c.requests["one"] - len(c.usageReports); fetches != 1 {
+		t.Errorf("Export fetched the key %d times, want 1", fetches)
+	}
+}
