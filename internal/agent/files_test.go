@@ -350,8 +350,10 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
 	for _, k := range []api.SigningKey{{Selector: "../../x", Domain: "a.example"}, {Selector: "x", Domain: ".."}, {Selector: "a b", Domain: "a.example"}, {Selector: "", Domain: "a"}} {
-		if _, err := f.writeKey(k); err == nil {
-			t.Errorf("writeKey(selector %q, domain %q) succeeded, want an error", k.Selector, k.Domain)
+		k.Algorithm = "rsa"
+		k.Key = api.SecretString(testKey(k.Domain, k.Selector))
+		if _, err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
+			t.Errorf("writeKey(selector %q, domain %q) = %v, want an error about the name", k.Selector, k.Domain, err)
 		}
 	}
 }
