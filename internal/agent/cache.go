@@ -59,12 +59,13 @@ func openDiskCache(dir, keyFile string, logger *slog.Logger) (*diskCache, error)
 	return &diskCache{dir: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
 }
 
-// load returns the cached key sets. It deletes files that are damaged or were encrypted with
-// another key.
+// load returns the cached key sets. It deletes files that are incomplete, damaged or encrypted
+// with another key.
 func (c *diskCache) load() (sets []*keySet, err error) {
 	if c == nil {
 		return nil, nil
 	}
+	c.dir.RemoveTempFiles()
 	root, err := c.dir.Open()
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"authd/internal/keyclient"
 )
 
 func openTestCache(t *testing.T, dir, key string) *diskCache {
@@ -97,5 +99,19 @@ func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 	_, err := openDiskCache(t.TempDir(), key, slog.New(slog.DiscardHandler))
 	if err == nil || !strings.Contains(err.Error(), key) {
 		t.Errorf("openDiskCache(damaged key) = %v, want an error that names %s", err, key)
+	}
+}
+
+func TestCacheRemovesTempFiles(t *testing.T) {
+	dir, key := newPopulatedCacheDir(t)
+	leftover := filepath.Join(dir, keyclient.TempPrefix+"killed")
+	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if sets, err := openTestCache(t, dir, key).load(); len(sets) != 2 || err != nil {
+		t.Errorf("load() = %d key sets, %v; want 2, nil", len(sets), err)
+	}
+	if _, err := os.Stat(leftover); !os.IsNotExist(err) {
+		t.Errorf("Stat(temporary file) = %v, want it not to exist", err)
 	}
 }

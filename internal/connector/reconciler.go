@@ -142,6 +142,7 @@ func newReconciler(c reconcilerConfig, spec vendorSpec) (*reconciler, error) {
 	}
 	r.keyVendor, _ = c.vendor.(keyVendor)
 	r.recordVendor, _ = c.vendor.(recordVendor)
+	c.store.dir.RemoveTempFiles()
 	var err error
 	if r.domains, err = c.store.load(); err != nil {
 		return nil, fmt.Errorf("reading %s: %w", c.store.dir.Path, err)

@@ -2,6 +2,8 @@ package connector
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +11,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // checkNoKeyDelivered fails the test if the recorded calls to SES include a write.
@@ -184,4 +187,18 @@ func TestRepeatedSESFailureMarksDomainFailed(t *testing.T) {
 		advanceTime(2 * time.Hour)
 		env.checkReportedState("one", testDomain, api.VendorReady, "")
 	})
+}
+
+func TestReconcilerRemovesTempFiles(t *testing.T) {
+	dir := t.TempDir()
+	leftover := filepath.Join(dir, keyclient.TempPrefix+"killed")
+	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := newReconciler(reconcilerConfig{store: &domainStore{dir: keyclient.PrivateDir(dir)}}, sesSpec); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(leftover); !os.IsNotExist(err) {
+		t.Errorf("Stat(temporary file) = %v, want it not to exist", err)
+	}
 }

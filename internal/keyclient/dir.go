@@ -193,6 +193,17 @@ func (d *Dir) Remove(name string) error {
 	return d.RunStep("remove", func() error { return root.Remove(name) })
 }
 
+// RemoveTempFiles deletes the temporary files that a killed process left in d, but not those in its
+// subdirectories. No write may be in progress. Errors are ignored, because nothing reads the files.
+func (d *Dir) RemoveTempFiles() {
+	entries, _ := os.ReadDir(d.Path)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), TempPrefix) {
+			_ = d.Remove(e.Name())
+		}
+	}
+}
+
 // isOwnedBy reports whether the file belongs to one of the given user IDs.
 func isOwnedBy(info fs.FileInfo, users ...int) bool {
 	return slices.Contains(users, int(info.Sys().(*syscall.Stat_t).Uid))
