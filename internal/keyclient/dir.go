@@ -90,9 +90,12 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 			continue
 		}
 		target, err := os.Readlink(next)
+		if err != nil {
+			return "", "", err
+		}
 		links++
-		if err != nil || links > maxLinks {
-			return "", "", errors.Join(err, fmt.Errorf("%s has more than %d links", path, maxLinks))
+		if links > maxLinks {
+			return "", "", fmt.Errorf("%s has more than %d links", path, maxLinks)
 		}
 		if filepath.IsAbs(target) {
 			trusted = "/"
