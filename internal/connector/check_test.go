@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -26,6 +27,7 @@ type sesCheckFake struct {
 	lastCallAt    time.Time
 	numTooSoon    int
 	numToThrottle int // calls to throttle first, as if other programs were calling
+	throttlePage  int // if not 0, the index of a page of identities that is throttled once
 	changed       []string
 }
 
@@ -58,10 +60,21 @@ func (f *sesCheckFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	case permission == "GetAccount":
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": true})
 	case permission == "ListEmailIdentities":
-		page := map[string]any{"EmailIdentities": make([]struct{}, min(f.identities, sesPageSize))}
-		f.identities -= sesPageSize
-		if f.identities > 0 {
-			page["NextToken"] = "more"
+		var in struct {
+			NextToken int `json:",string"` // the index of the page
+		}
+		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
+			return nil, err
+		}
+		if f.throttlePage > 0 && in.NextToken == f.throttlePage {
+			f.throttlePage = 0
+			writeError(http.StatusTooManyRequests, "TooManyRequestsException", "Rate exceeded")
+			break
+		}
+		remaining := f.identities - in.NextToken*sesPageSize
+		page := map[string]any{"EmailIdentities": make([]struct{}, min(remaining, sesPageSize))}
+		if remaining > sesPageSize {
+			page["NextToken"] = strconv.Itoa(in.NextToken + 1)
 		}
 		_ = json.NewEncoder(w).Encode(page)
 	case r.Method == http.MethodPost:
@@ -82,6 +95,7 @@ func TestCheckDiagnosesSESAccount(t *testing.T) {
 		wantOutput string
 	}{
 		"healthy":                 {sesCheckFake{identities: 2500, numToThrottle: 2}, nil, "2500 of 10000 identities in eu-central-1"},
+		"throttled while listing": {sesCheckFake{identities: 2500, throttlePage: 2}, nil, "2500 of 10000"},
 		"no permission to create": {sesCheckFake{deniedAction: "CreateEmailIdentity"}, []string{"lacks a right: User is not authorized to perform: ses:CreateEmailIdentity"}, "0 of"},
 		"no permission to set bounce hosts": {
 			sesCheckFake{deniedAction: "PutEmailIdentityMailFromAttributes"}, []string{"ses:PutEmailIdentityMailFromAttributes"}, "0 of",

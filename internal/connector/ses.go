@@ -307,8 +307,9 @@ func (s *ses) countIdentities(ctx context.Context) (count int, err error) {
 	next := ""
 	for range sesMaxIdentities/sesPageSize + 1 {
 		var page []listedDomain
+		cursor := next // a failed attempt clears next
 		if err := callWithRetry(ctx, sesCallInterval, func() (err error) {
-			page, next, err = s.listDomains(ctx, next)
+			page, next, err = s.listDomains(ctx, cursor)
 			return err
 		}); err != nil {
 			return 0, err
