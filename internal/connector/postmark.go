@@ -186,7 +186,7 @@ func (p *postmark) addDomain(ctx context.Context, domain string, delegated bool)
 			return errDomainExists
 		}
 	}
-	if err == nil {
+	if err == nil && p.ids != nil {
 		p.ids[domain] = d.ID
 	}
 	return err

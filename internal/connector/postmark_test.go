@@ -414,3 +414,20 @@ func TestPostmarkKeysAwaitStaffConfirmation(t *testing.T) {
 		}
 	})
 }
+
+// If listing the domains failed with status 404, addDomain is called without cached IDs.
+func TestPostmarkAddsDomainWithoutCachedIDs(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"ID":7,"Domains":[{"ID":6,"Name":"old.example"},{"ID":7,"Name":"new.example"}]}`)
+	}))
+	defer server.Close()
+	p := &postmark{baseURL: server.URL, token: func() (string, error) { return "token", nil }, client: server.Client()}
+	if err := p.addDomain(t.Context(), "new.example", true); err != nil {
+		t.Fatal(err)
+	}
+	for domain, want := range map[string]string{"old.example": "/domains/6", "new.example": "/domains/7"} {
+		if got, err := p.domainPath(t.Context(), domain); got != want || err != nil {
+			t.Errorf("domainPath(%q) = %q, %v; want %q, nil", domain, got, err, want)
+		}
+	}
+}
