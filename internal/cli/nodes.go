@@ -227,6 +227,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 		if err := cmdenv.SaveSecret(c.Save, invite); err != nil {
 			return err
 		}
+		invitation.Token = "" // keep it out of JSON output
 	} else {
 		if _, err := invite(); err != nil {
 			return err
