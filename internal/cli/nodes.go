@@ -253,9 +253,12 @@ func (c *nodeAddCmd) printJoinCommand(w io.Writer, invitation *api.CreatedInvita
 		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", invitation.ID)
 	}
 	line := "authd join " + node.TrimDefaultPeerPort(invitation.Peer) + " "
-	validity := "an hour"
-	if c.Life != time.Hour {
-		validity = pluralize(int(c.Life.Minutes()), "minute")
+	validity := pluralize(int(c.Life.Minutes()), "minute")
+	switch {
+	case c.Life == time.Hour:
+		validity = "an hour"
+	case c.Life < time.Minute:
+		validity = pluralize(int(c.Life.Seconds()), "second")
 	}
 	if invitation.IncludesKEK {
 		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", validity, line, secret)

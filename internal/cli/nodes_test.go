@@ -5,7 +5,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"authd/api"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -20,6 +22,20 @@ func TestNodeAddDoesNotPrintSavedToken(t *testing.T) {
 		}
 		if token := strings.TrimSpace(string(saved)); strings.Contains(out, token) {
 			t.Errorf("authd node add --save -o %s printed %q, want no token %q", format, out, token)
+		}
+	}
+}
+
+func TestJoinCommandStatesValidity(t *testing.T) {
+	for life, want := range map[time.Duration]string{
+		30 * time.Second: "within 30 seconds",
+		time.Minute:      "within 1 minute",
+		time.Hour:        "within an hour",
+	} {
+		var out strings.Builder
+		(&nodeAddCmd{Life: life}).printJoinCommand(&out, &api.CreatedInvitation{}, "secret")
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("printJoinCommand with --life %v printed %q, want %q in it", life, &out, want)
 		}
 	}
 }
