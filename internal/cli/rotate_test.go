@@ -75,3 +75,22 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 		t.Errorf("authd rotation show --follow printed:\n%s\nwant it to end with:\n%s", followed, out)
 	}
 }
+
+func TestRotationSuggestsValidCommands(t *testing.T) {
+	t.Setenv("AUTHD_TOKEN", "x")
+	var out strings.Builder
+	printRotation(&out, &api.BulkRotation{ID: "r1", NeedsRecord: 1, RemainingTXTKeys: 1})
+	suggestions := regexp.MustCompile(`authd (rotation show .*)`).FindAllStringSubmatch(out.String(), -1)
+	if len(suggestions) != 2 {
+		t.Fatalf("printRotation suggested %d commands, want 2:\n%s", len(suggestions), &out)
+	}
+	for _, m := range suggestions {
+		parsed, err := NewCommandParser(t.Context()).Parse(strings.Fields(m[1]))
+		if err == nil {
+			err = checkFlagCombinations(parsed)
+		}
+		if err != nil {
+			t.Errorf("parsing %q = %v, want nil", m[0], err)
+		}
+	}
+}

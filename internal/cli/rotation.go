@@ -105,7 +105,7 @@ func (rotationShowCmd) Help() string {
 }
 
 func (c *rotationShowCmd) Run(s *session) error {
-	if c.Domains || c.Outcome != "" {
+	if c.Domains {
 		items, err := collectAll(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
 		if err != nil {
 			return err
@@ -182,10 +182,10 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	writeRow(w, "Switched", r.Switched)
 	writeRow(w, "Waiting", r.Waiting)
 	if r.NeedsRecord > 0 {
-		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --outcome waiting", r.NeedsRecord, r.ID))
+		writeRow(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --domains --outcome waiting", r.NeedsRecord, r.ID))
 	}
 	if r.RemainingTXTKeys > 0 {
-		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.RemainingTXTKeys, r.ID))
+		writeRow(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --domains --outcome switched", r.RemainingTXTKeys, r.ID))
 	}
 	if r.Token != "" {
 		writeRow(w, "Grants ended", r.GrantsEnded)
