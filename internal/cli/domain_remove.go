@@ -122,8 +122,8 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 
 type domainRestoreCmd struct {
 	Domains []string      `arg:"" optional:"" name:"domain" help:"Domains or their IDs."`
-	Tenant  string        `help:"Restore the domains of this tenant."`
-	By      string        `placeholder:"TOKEN" help:"Restore those that were removed with this token: its ID, as the audit has it."`
+	Tenant  *string       `help:"Restore the domains of this tenant."`
+	By      *string       `placeholder:"TOKEN" help:"Restore those that were removed with this token: its ID, as the audit has it."`
 	Within  time.Duration `placeholder:"TIME" help:"Restore those that were removed within this time, such as 2h."`
 }
 
@@ -138,7 +138,14 @@ func (domainRestoreCmd) Help() string {
 }
 
 func (c *domainRestoreCmd) Run(s *session) error {
-	hasFilter := c.Tenant != "" || c.By != "" || c.Within > 0
+	// An unset shell variable must not widen the command to everyone's domains.
+	if c.Tenant != nil && *c.Tenant == "" {
+		return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag")
+	}
+	if c.By != nil && *c.By == "" {
+		return cmdenv.Usagef("--by is empty: name a token, or omit the flag")
+	}
+	hasFilter := c.Tenant != nil || c.By != nil || c.Within > 0
 	if (len(c.Domains) == 0) != hasFilter {
 		return cmdenv.Usagef("name the domains, or say which with --tenant, --by and --within")
 	}
@@ -178,10 +185,14 @@ func (c *domainRestoreCmd) Run(s *session) error {
 // findRemovedDomains returns the IDs of the domains that are scheduled for deletion and match the
 // command's flags.
 func (c *domainRestoreCmd) findRemovedDomains(s *session) (ids []string, err error) {
-	deleting, err := collectAll(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: api.DomainDeleting}))
+	filter := api.DomainFilter{State: api.DomainDeleting}
+	if c.Tenant != nil {
+		filter.Tenant = *c.Tenant
+	}
+	deleting, err := collectAll(s.api.Domains(s.Ctx, filter))
 	for _, d := range deleting {
 		inWindow := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
-		if inWindow && (c.By == "" || d.RemovedBy == c.By) {
+		if inWindow && (c.By == nil || d.RemovedBy == *c.By) {
 			ids = append(ids, d.ID)
 		}
 	}
