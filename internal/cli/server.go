@@ -152,13 +152,19 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 	if err != nil {
 		return err
 	}
+	verb := "updated"
+	if _, err := s.api.Secondary(s.Ctx, c.Name); api.HasCode(err, api.CodeNotFound) {
+		verb = "added"
+	} else if err != nil {
+		return err
+	}
 	secondary, err := s.api.SetSecondary(s.Ctx, c.Name, spec)
 	if err != nil {
 		return err
 	}
 	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
-		return fmt.Errorf("the secondary was added, and its configuration is missing: %w. Fix that, and type: authd server show %s --for all", err, c.Name)
+		return fmt.Errorf("the secondary was %s, and its configuration is missing: %w. Fix that, and type: authd server show %s --for all", verb, err, c.Name)
 	}
 	if s.json {
 		return printJSON(s.Stdout, struct {
@@ -168,7 +174,7 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 	}
 	condition := "says serving. Then enter it at the registrar"
 	if len(secondary.NextAddresses) == 0 {
-		fmt.Fprintf(s.Stdout, "secondary %s added. It is called %s\n\n", secondary.Name, formatSecondaryNames(secondary))
+		fmt.Fprintf(s.Stdout, "secondary %s %s. It is called %s\n\n", secondary.Name, verb, formatSecondaryNames(secondary))
 	} else {
 		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
 			secondary.Name, strings.Join(secondary.NextAddresses, " and "), strings.Join(secondary.Addresses, " and "))

@@ -9,6 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
+	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
 
@@ -52,6 +53,15 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 		printParentCheck(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
 			t.Errorf("printParentCheck printed:\n%s\nwant DS line %q", &out, want)
+		}
+	}
+}
+
+func TestServerSetTellsAddedFromChanged(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	for _, want := range []string{"secondary backup1 added.", "secondary backup1 updated."} {
+		if out := run(ExitOK, "server", "set", "backup1", "203.0.113.53", "--for", "knot"); !strings.HasPrefix(out, want) {
+			t.Errorf("authd server set printed %q, want it to begin with %q", out, want)
 		}
 	}
 }
