@@ -207,7 +207,7 @@ func (e *exampleDNS) listRecords() []demoRecord {
 }
 
 // editZone replaces the records of one zone with the result of edit, then serves and saves them. If
-// the new records are invalid, it changes nothing.
+// the new records are invalid or cannot be saved, it changes nothing.
 func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
 	if name, err := zone.ParseName(zoneName); err != nil || name.Parent() != mustParseName(node.DemoParentZone) || name.Host() != zoneName {
 		return fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", zoneName, demoZone)
@@ -239,7 +239,7 @@ func (e *exampleDNS) editZone(zoneName string, edit func([]demoRecord) []demoRec
 		err = os.WriteFile(e.file, append(text, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("save Example DNS records: %w", err)
+		return errors.Join(fmt.Errorf("save Example DNS records: %w", err), e.publishRecords(e.records))
 	}
 	e.records = next
 	return nil

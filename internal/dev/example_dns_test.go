@@ -11,6 +11,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/miekg/dns"
 
 	"authd/api"
 )
@@ -124,4 +127,17 @@ func openTestExampleDNS(t *testing.T, file string) *exampleDNS {
 	}
 	t.Cleanup(func() { e.close() })
 	return e
+}
+
+func TestExampleDNSDoesNotServeUnsavedRecord(t *testing.T) {
+	e := openTestExampleDNS(t, filepath.Join(t.TempDir(), "no-such-directory", "records"))
+	if err := e.addRecord(demoRecord{"unsaved", "A", "192.0.2.1", demoZone}); err == nil {
+		t.Fatal("addRecord() = nil, want an error because the file cannot be written")
+	}
+	query := new(dns.Msg).SetQuestion("unsaved."+demoZone+".", dns.TypeA)
+	client := dns.Client{Timeout: time.Minute}
+	reply, _, err := client.Exchange(query, e.server.Addresses()[0].String())
+	if err != nil || reply.Rcode != dns.RcodeNameError {
+		t.Errorf("query for the unsaved record = %v, %v; want NXDOMAIN", reply, err)
+	}
 }
