@@ -32,6 +32,7 @@ func (p *process) skipBootstrapIfDataLost() {
 		return
 	}
 	p.config.Bootstrap = bootstrapConfig{}
+	p.skippedBootstrap = true
 	p.logger.Warn("this node has lost its data and is waiting for a copy from the other nodes; if all are lost, run: authd start --restore BACKUP")
 }
 

@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -352,5 +353,31 @@ func TestByteSizes(t *testing.T) {
 		if err := s.UnmarshalText([]byte(text)); err == nil {
 			t.Errorf("UnmarshalText(%q) = %d, want an error", text, s)
 		}
+	}
+}
+
+// A node that lost its data ignores its bootstrap settings. That is not a change to the file.
+func TestConfigNotOutdatedAfterDataLoss(t *testing.T) {
+	file := writeTestConfig(t)
+	if err := writeBootstrapMarker(file); err != nil {
+		t.Fatal(err)
+	}
+	config, err := loadStartConfig(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &process{config: config, logger: slog.New(slog.DiscardHandler), handover: &handoverState{configPath: file}}
+	p.skipBootstrapIfDataLost()
+	if id := p.config.Bootstrap.ClusterID; id != "" {
+		t.Errorf("bootstrap cluster ID = %q, want none", id)
+	}
+	if p.isConfigOutdated() {
+		t.Error("isConfigOutdated() with an unchanged file = true, want false")
+	}
+	if err := os.WriteFile(file, []byte(strings.Replace(string(config.text), "8301", "8302", 1)), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if !p.isConfigOutdated() {
+		t.Error("isConfigOutdated() with a changed file = false, want true")
 	}
 }

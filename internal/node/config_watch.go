@@ -124,8 +124,13 @@ func (p *process) isConfigOutdated() bool {
 		return true
 	}
 	current, err := LoadConfig(p.handover.configPath)
-	// The installed program accepted the file, so an error means that it needs a newer release.
-	return err != nil || !reflect.DeepEqual(current, p.config.nodeConfig)
+	if err != nil {
+		return true // the installed program accepted the file, so it needs a newer release
+	}
+	if p.skippedBootstrap {
+		current.Bootstrap = bootstrapConfig{}
+	}
+	return !reflect.DeepEqual(current, p.config.nodeConfig)
 }
 
 // runConfigCheck runs "authd serve --check" with the installed program, and records the result.

@@ -139,6 +139,8 @@ type process struct {
 	hasData     bool
 	problems    configProblems
 	needsReload bool // a component failed at startup, and only a reload retries it
+	// skippedBootstrap is set if config.Bootstrap was cleared because the node had lost its data.
+	skippedBootstrap bool
 
 	fileErrs   []error      // errors in files that are not needed to serve DNS
 	kekCommand *commandKEKs // nil if the keys are in a file
