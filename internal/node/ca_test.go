@@ -95,7 +95,10 @@ func TestOpenCARecoversFromInterruptedWrite(t *testing.T) {
 	}
 	newPeerTLSConfig(t, dir, "node-1")
 	info, err := os.Stat(filepath.Join(dir, "node-1.key"))
-	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("mode of the node's key = %v (error %v), want 0600", info.Mode(), err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if info.Mode().Perm() != 0o600 {
+		t.Errorf("mode of the node's key = %v, want 0600", info.Mode())
 	}
 }
