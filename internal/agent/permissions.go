@@ -197,8 +197,8 @@ func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 	if !u.requiresSafeKeys {
 		return nil
 	}
-	if writers := keyclient.DescribeOtherWriters(info, u.uid); writers != "" {
-		return fmt.Errorf("%s: %s can write to it, so OpenDKIM refuses the keys there: change that, or choose another dir", path, writers)
+	if err := keyclient.CheckNoOtherWriters(info, u.uid); err != nil {
+		return fmt.Errorf("%s: %w, so OpenDKIM refuses the keys there: change that, or choose another dir", path, err)
 	}
 	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(stat.Gid), u.uid)) {
 		return fmt.Errorf("%s: others can read it, so OpenDKIM refuses this key: set mode to 0600, and owner to the mail server's user", path)

@@ -84,8 +84,8 @@ func normalizeDomain(text string) string {
 }
 
 func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if reason := checkLocalOrigin(r); reason != "" {
-		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: "+reason)
+	if err := checkLocalOrigin(r); err != nil {
+		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: "+err.Error())
 		return
 	}
 	switch {
@@ -135,25 +135,25 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	api.WriteVaultReply(w, body)
 }
 
-// checkLocalOrigin returns the reason to reject a request that may not come from a local program
-// configured to use the agent. It returns "" if the request is acceptable.
+// checkLocalOrigin returns an error if a request may not come from a local program configured to
+// use the agent.
 //
 // An attacker can make a browser or web application on this machine fetch any URL. Requests from a
 // web page carry an Origin header (RFC 6454, section 7), and after DNS rebinding they carry the
 // page's host name.
-func checkLocalOrigin(r *http.Request) string {
+func checkLocalOrigin(r *http.Request) error {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
-		return "this agent gives nothing to web pages"
+		return errors.New("this agent gives nothing to web pages")
 	}
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && addr.Network() == "unix" {
 		// Clients send arbitrary host names over a Unix socket, and its file mode controls access.
-		return ""
+		return nil
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if ip, err := netip.ParseAddr(host); host != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return "use a loopback address for this agent, such as http://127.0.0.1:8200, not another name"
+		return errors.New("use a loopback address for this agent, such as http://127.0.0.1:8200, not another name")
 	}
-	return ""
+	return nil
 }
 
 // isAuthorized reports whether the client may read keys. A request without a token is rejected even

@@ -81,7 +81,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 			return trusted, filepath.Join(remaining...), nil
 		case err != nil:
 			return "", "", err
-		case DescribeOtherWriters(parent, os.Geteuid()) != "" && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
+		case CheckNoOtherWriters(parent, os.Geteuid()) != nil && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
 			// Another user could replace the next element. In a sticky directory such as /tmp, only
 			// the element's owner can.
 			return trusted, filepath.Join(remaining...), nil
@@ -223,19 +223,18 @@ func syncDirectory(root *os.Root, name string) error {
 	return nil
 }
 
-// DescribeOtherWriters describes who besides root and the user uid can write to a file. It returns
-// "" if no other user can.
-func DescribeOtherWriters(info fs.FileInfo, uid int) string {
+// CheckNoOtherWriters returns an error if anyone but root and the user uid can write to a file.
+func CheckNoOtherWriters(info fs.FileInfo, uid int) error {
 	stat := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Perm()&0o002 != 0:
-		return "everybody on this machine"
+		return errors.New("everybody on this machine can write to it")
 	case int(stat.Uid) != 0 && int(stat.Uid) != uid:
-		return "the user " + strconv.Itoa(int(stat.Uid))
+		return fmt.Errorf("the user %d can write to it", stat.Uid)
 	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(stat.Gid), uid):
-		return "the group " + strconv.Itoa(int(stat.Gid))
+		return fmt.Errorf("the group %d can write to it", stat.Gid)
 	}
-	return ""
+	return nil
 }
 
 // IsPrivateGroup reports whether a group has no members but root and one user.

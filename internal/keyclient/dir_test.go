@@ -73,7 +73,7 @@ func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	}
 }
 
-func TestOtherWriters(t *testing.T) {
+func TestCheckNoOtherWriters(t *testing.T) {
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
 		return
@@ -98,8 +98,9 @@ func TestOtherWriters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := DescribeOtherWriters(info, mailUID); got != tt.want {
-			t.Errorf("DescribeOtherWriters(owner %d, mode %o) = %q, want %q", tt.uid, tt.mode, got, tt.want)
+		err = CheckNoOtherWriters(info, mailUID)
+		if (err == nil) != (tt.want == "") || err != nil && err.Error() != tt.want+" can write to it" {
+			t.Errorf("CheckNoOtherWriters(owner %d, mode %o) = %v, want other writer %q", tt.uid, tt.mode, err, tt.want)
 		}
 	}
 }
