@@ -131,26 +131,20 @@ func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
 // both have the same public key, regardless of formatting, or if old has no key, because authd may
 // already publish the next key there.
 func isCompatibleDKIMRecord(old, new string) bool {
-	oldKey := parseDKIMPublicKey(old)
-	newKey := parseDKIMPublicKey(new)
-	return oldKey != notDKIMRecord && newKey != notDKIMRecord && (oldKey == "" || oldKey == newKey)
+	oldKey, oldOK := parseDKIMPublicKey(old)
+	newKey, newOK := parseDKIMPublicKey(new)
+	return oldOK && newOK && (oldKey == "" || oldKey == newKey)
 }
 
-// notDKIMRecord is the result of parseDKIMPublicKey for text that is not a DKIM record.
-const notDKIMRecord = "-"
-
-// parseDKIMPublicKey returns the p= tag of a DKIM record without white space. It returns "" if the
-// key is revoked or there is no record, and notDKIMRecord for any other text.
-func parseDKIMPublicKey(text string) string {
+// parseDKIMPublicKey returns the p= tag of a DKIM record without white space, or "" if the key is
+// revoked or there is no record. For any other text, ok is false.
+func parseDKIMPublicKey(text string) (key string, ok bool) {
 	for tag := range strings.SplitSeq(text, ";") {
 		if value, ok := strings.CutPrefix(strings.TrimSpace(tag), "p="); ok {
-			return strings.Join(strings.Fields(value), "")
+			return strings.Join(strings.Fields(value), ""), true
 		}
 	}
-	if text == zone.NoRecords {
-		return ""
-	}
-	return notDKIMRecord
+	return "", text == zone.NoRecords
 }
 
 // addDefaultDNSPort returns the address of a name server as host:port, using port 53 if it has

@@ -30,9 +30,9 @@ type mailgunFake struct {
 	mu                       sync.Mutex
 	domains                  map[string]*mailgunFakeDomain // by API host and domain name
 	calls                    []string
-	quota                    int  // maximum number of domains
-	status                   int  // if nonzero, the status of every reply
-	lossMode                 int  // see sesFake.lossMode
+	quota                    int // maximum number of domains
+	status                   int // if nonzero, the status of every reply
+	lossMode                 lossMode
 	rejectOneIn              int  // if nonzero, one in this many keys is rejected
 	ignoresInvalidActivation bool // activating a key without a record succeeds but has no effect
 	beforeCall               func()
@@ -85,7 +85,7 @@ func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	if f.beforeCall != nil && (r.URL.Path != "/v4/domains" || r.Method == http.MethodPost) {
 		f.beforeCall()
 	}
-	if f.lossMode == 1 {
+	if f.lossMode == loseAllCalls {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
@@ -99,8 +99,8 @@ func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	default:
 		f.handle(w, r)
 	}
-	if f.lossMode == 2 {
-		f.lossMode = 1
+	if f.lossMode == loseNextReply {
+		f.lossMode = loseAllCalls
 		return nil, errDown
 	}
 	return w.Result(), nil

@@ -193,7 +193,7 @@ func TestForeignMailgunDomainIsNotModified(t *testing.T) {
 }
 
 func TestConnectorKilledAtAnyRequestToMailgun(t *testing.T) {
-	testCrashAtEachCall(t, 44, func(t *testing.T) (*testEnv, func(func()), *func(), *int) {
+	testCrashAtEachCall(t, 44, func(t *testing.T) (*testEnv, func(func()), *func(), *lossMode) {
 		env, f := newMailgunEnv(t)
 		return env, f.withLock, &f.beforeCall, &f.lossMode
 	})

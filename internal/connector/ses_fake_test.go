@@ -74,20 +74,18 @@ type sesFake struct {
 	*testing.T
 	dns *fakeDNS
 
-	mu            sync.Mutex
-	region        string
-	identities    map[string]*sesIdentity
-	lastCallAt    time.Time // time of the last call that was not throttled
-	calls         []string
-	numThrottled  int    // calls that came too soon after the previous one
-	rateLimited   bool   // other programs use up the account's rate limit
-	hidesSelector bool   // replies omit the selector
-	quota         int    // maximum number of identities
-	down          bool   // the vendor does not answer
-	keyRejection  string // if set, the error for a new key on an existing identity
-	// lossMode simulates a broken connection. At 1, all calls are lost. At 2, the next call takes
-	// effect but its reply is lost, and the mode becomes 1.
-	lossMode           int
+	mu                 sync.Mutex
+	region             string
+	identities         map[string]*sesIdentity
+	lastCallAt         time.Time // time of the last call that was not throttled
+	calls              []string
+	numThrottled       int    // calls that came too soon after the previous one
+	rateLimited        bool   // other programs use up the account's rate limit
+	hidesSelector      bool   // replies omit the selector
+	quota              int    // maximum number of identities
+	down               bool   // the vendor does not answer
+	keyRejection       string // if set, the error for a new key on an existing identity
+	lossMode           lossMode
 	lookupDelay        time.Duration // time until SES first looks up a new key's record
 	givesUp            bool          // verification fails at once, regardless of the record
 	callLatency        time.Duration // time to answer a call
@@ -158,7 +156,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	if f.beforeCall != nil && !isPoll {
 		f.beforeCall()
 	}
-	if f.down || f.lossMode == 1 {
+	if f.down || f.lossMode == loseAllCalls {
 		return nil, errDown
 	}
 	w := httptest.NewRecorder()
@@ -220,8 +218,8 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	default:
 		f.Errorf("unknown SES call %s", call)
 	}
-	if f.lossMode == 2 {
-		f.lossMode = 1
+	if f.lossMode == loseNextReply {
+		f.lossMode = loseAllCalls
 		return nil, errDown
 	}
 	return w.Result(), nil
@@ -437,3 +435,12 @@ func publicKeyText(k *rsa.PrivateKey) string {
 	}
 	return base64.StdEncoding.EncodeToString(der)
 }
+
+// A lossMode is the way in which a fake vendor simulates a broken connection.
+type lossMode int
+
+const (
+	loseNothing lossMode = iota
+	loseAllCalls
+	loseNextReply // the next call takes effect but its reply is lost; then loseAllCalls applies
+)

@@ -280,17 +280,17 @@ func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 // testCrashAtEachCall cuts the connector off just before or just after each of its vendor calls in
 // turn, and checks that a new connector recovers from its files. The function start returns a new
 // environment, and the hooks that make its fake vendor lose calls.
-func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env *testEnv, withLock func(func()), beforeCall *func(), lossMode *int)) {
+func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env *testEnv, withLock func(func()), beforeCall *func(), loss *lossMode)) {
 	for i := range numCases {
 		synctest.Test(t, func(t *testing.T) {
-			env, withLock, beforeCall, lossMode := start(t)
+			env, withLock, beforeCall, loss := start(t)
 			dir, calls := newStateDir(t, "vendor"), 0
 			stop := env.startConnector("one", dir)
 			withLock(func() {
 				*beforeCall = func() {
 					calls++
 					if calls == i/2+1 {
-						*lossMode = i%2 + 1
+						*loss = []lossMode{loseAllCalls, loseNextReply}[i%2]
 					}
 				}
 			})
@@ -299,7 +299,7 @@ func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env
 			env.rotateKey(testDomain, "k2", i%3 == 0, false)
 			time.Sleep(3 * time.Second)
 			stop()
-			withLock(func() { *beforeCall, *lossMode = nil, 0 })
+			withLock(func() { *beforeCall, *loss = nil, loseNothing })
 			defer env.startConnector("one", dir)()
 			time.Sleep(3 * time.Hour)
 			env.checkSigned(testDomain, "k2")
@@ -309,7 +309,7 @@ func testCrashAtEachCall(t *testing.T, numCases int, start func(*testing.T) (env
 }
 
 func TestConnectorKilledAtAnyCallToSES(t *testing.T) {
-	testCrashAtEachCall(t, 12, func(t *testing.T) (*testEnv, func(func()), *func(), *int) {
+	testCrashAtEachCall(t, 12, func(t *testing.T) (*testEnv, func(func()), *func(), *lossMode) {
 		env := newTestEnv(t)
 		return env, env.ses.withLock, &env.ses.beforeCall, &env.ses.lossMode
 	})

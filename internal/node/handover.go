@@ -42,7 +42,7 @@ import (
 
 // A handoverMessage is one packet between a predecessor and its successor.
 type handoverMessage struct {
-	Kind    string         `json:"kind"`
+	Kind    handoverKind   `json:"kind"`
 	Version int            `json:"version,omitempty"` // set in msgTakeOver
 	PID     int            `json:"pid,omitempty"`     // the sender's PID
 	TCP     bool           `json:"tcp,omitempty"`     // set in msgSocket, which carries a descriptor
@@ -54,17 +54,20 @@ type handoverMessage struct {
 	KEKs map[uint16]uint64 `json:"keks,omitzero"`
 }
 
+// A handoverKind is the kind of a [handoverMessage].
+type handoverKind string
+
 // Message kinds, in protocol order. Different releases exchange them, so their meanings must never
 // change.
 const (
-	msgTakeOver = "take-over" // from the successor: requests the handover
-	msgRefused  = "refused"   // from the predecessor: declines, with a reason
-	msgSocket   = "socket"    // from the predecessor: carries a DNS socket
-	msgLock     = "lock"      // from the predecessor: carries the lock file
-	msgReleased = "released"  // from the predecessor: the log and peer port are free
-	msgReady    = "ready"     // from the successor: stop reading the sockets
-	msgPaused   = "paused"    // from the predecessor: it has stopped reading
-	msgServing  = "serving"   // from the successor: the predecessor may exit
+	msgTakeOver handoverKind = "take-over" // from the successor: requests the handover
+	msgRefused  handoverKind = "refused"   // from the predecessor: declines, with a reason
+	msgSocket   handoverKind = "socket"    // from the predecessor: carries a DNS socket
+	msgLock     handoverKind = "lock"      // from the predecessor: carries the lock file
+	msgReleased handoverKind = "released"  // from the predecessor: the log and peer port are free
+	msgReady    handoverKind = "ready"     // from the successor: stop reading the sockets
+	msgPaused   handoverKind = "paused"    // from the predecessor: it has stopped reading
+	msgServing  handoverKind = "serving"   // from the successor: the predecessor may exit
 )
 
 const (
