@@ -39,12 +39,10 @@ func (o *outputConfig) checkMailServerAccess() (errs []error) {
 	requiresSafeKeys := o.Format == "opendkim"
 	if requiresSafeKeys {
 		config, err := readOpenDKIMConfig(openDKIMConfigPath)
-		if errors.Is(err, fs.ErrNotExist) {
-			config = nil // OpenDKIM may run in another container
-		} else if err != nil {
+		if err == nil {
+			errs = o.checkOpenDKIMTablePaths(config)
+		} else if !errors.Is(err, fs.ErrNotExist) { // OpenDKIM may run in another container
 			return []error{err}
-		} else {
-			errs = append(errs, o.checkOpenDKIMTablePaths(config)...)
 		}
 		if name, _, _ := strings.Cut(config["userid"], ":"); name != "" {
 			userNames = []string{name}

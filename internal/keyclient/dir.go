@@ -269,7 +269,7 @@ func IsPrivateGroup(gid, uid int) bool {
 
 // IsSafeFileName reports whether s can neither escape a directory nor break a line of a key table.
 func IsSafeFileName(s string) bool {
-	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" && !strings.ContainsAny(s, "/ :\n")
+	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
 }
 
 // PrivateDir returns a Dir whose files only the process's user can read. It is not durable.
