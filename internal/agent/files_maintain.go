@@ -22,7 +22,9 @@ const verifyInterval = time.Minute
 
 // clone returns a copy of s whose From, Missing and Checksums maps are non-nil and may be modified.
 func (s fileState) clone() fileState {
-	s.From, s.Missing, s.Checksums = maps.Clone(s.From), maps.Clone(s.Missing), maps.Clone(s.Checksums)
+	s.From = maps.Clone(s.From)
+	s.Missing = maps.Clone(s.Missing)
+	s.Checksums = maps.Clone(s.Checksums)
 	if s.From == nil {
 		s.From = map[string]tableDomain{}
 	}

@@ -14,7 +14,7 @@ import (
 	"authd/internal/keyclient"
 )
 
-// An outputConfig is an [[outputConfig]] section of the configuration file. It describes the key
+// An outputConfig is an [[output]] section of the configuration file. It describes the key
 // files and tables of one mail server. deploy/agent.toml documents each key.
 type outputConfig struct {
 	Format string   `toml:"format"`

@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"net/http"
-	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -12,14 +11,14 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
 func TestEarlyRotationErrorIncludesRetryTime(t *testing.T) {
 	readyAt := time.Date(2026, 12, 22, 20, 22, 15, 0, time.UTC)
 	early := &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: `standby "2612-sqmxli" is not ready`, Field: "key", ReadyAt: &readyAt}
-	if got, want := formatError(rewriteTooEarlyError(early)), "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"; got != want {
+	const want = "some receivers may not find the next key in DNS yet. Try again after 2026-12-22T20:22:15Z"
+	if got := formatError(rewriteTooEarlyError(early)); got != want {
 		t.Errorf("formatted error = %q, want %q", got, want)
 	}
 	for _, other := range []error{errors.New("no node answers"), &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly}} {
@@ -42,17 +41,8 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 	if got := fixture.DomainByName("send.lost.example").State; got != state.DomainLost {
 		t.Fatalf("state of send.lost.example = %s, want lost", got)
 	}
-	server := httptest.NewServer(fixture.Handler)
-	defer server.Close()
-	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
-	run := func(args ...string) string {
-		var out strings.Builder
-		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out}, append(args, "--addr", server.URL)); code != ExitOK {
-			t.Fatalf("authd %s: exit status = %d, want 0: %s", args, code, &out)
-		}
-		return out.String()
-	}
-	run("rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
+	run := startAPI(t, fixture)
+	run(ExitOK, "rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
 	var id state.ID
 	for range 10 { // simulate the leader's rotation job
 		for _, id = range fixture.State().Rotations().DueIDs(fixture.ClusterTime) {
@@ -65,13 +55,13 @@ func TestStagedRotationListsUnswitchedDomains(t *testing.T) {
 		}
 		fixture.AdvanceTime(time.Hour)
 	}
-	out := run("rotation", "show", id.String())
+	out := run(ExitOK, "rotation", "show", id.String())
 	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: no key signs for it yet`} {
 		if !regexp.MustCompile(`(?m)^` + want + `$`).MatchString(out) {
 			t.Errorf("authd rotation show: want a line that matches %s, got:\n%s", want, out)
 		}
 	}
-	if followed := run("rotation", "show", id.String(), "--follow"); !strings.HasSuffix(followed, out) {
+	if followed := run(ExitOK, "rotation", "show", id.String(), "--follow"); !strings.HasSuffix(followed, out) {
 		t.Errorf("authd rotation show --follow printed:\n%s\nwant it to end with:\n%s", followed, out)
 	}
 }

@@ -97,7 +97,9 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	}
 	for _, p := range pools {
 		if _, err := ps.api.ChangePool(ps.Ctx, p.ID, func(p *api.PoolSpec) error {
-			p.SPF, p.TrackingHosts.A, p.TrackingHosts.AAAA = ps.substituteAddress(p.SPF, lost), ps.substituteAddress(p.TrackingHosts.A, lost), ps.substituteAddress(p.TrackingHosts.AAAA, lost)
+			p.SPF = ps.substituteAddress(p.SPF, lost)
+			p.TrackingHosts.A = ps.substituteAddress(p.TrackingHosts.A, lost)
+			p.TrackingHosts.AAAA = ps.substituteAddress(p.TrackingHosts.AAAA, lost)
 			return nil
 		}); err != nil {
 			return err

@@ -91,7 +91,8 @@ func (a *accountHealth) recordCall(call callKind, err error, now time.Time) {
 		} else {
 			a.probeBackoff = min(2*a.probeBackoff, maxBackoff)
 		}
-		a.statusKnown, a.nextCheck = a.statusKnown || now.Sub(a.outageSince) >= outageGracePeriod, now.Add(a.probeBackoff)
+		a.statusKnown = a.statusKnown || now.Sub(a.outageSince) >= outageGracePeriod
+		a.nextCheck = now.Add(a.probeBackoff)
 		return
 	}
 	a.outage = nil

@@ -99,7 +99,8 @@ func (r *reconciler) applyAction(ctx context.Context, act action, in *decisionIn
 	}
 	if len(d.Current.Sealed) == 0 {
 		// The key was recovered from authd's report, without its private key.
-		d.Current.PublicKey, d.Current.Sealed = in.key.PublicKey, r.store.sealKey(d.Domain, in.key).Sealed
+		d.Current.PublicKey = in.key.PublicKey
+		d.Current.Sealed = r.store.sealKey(d.Domain, in.key).Sealed
 	}
 	if act == actionMarkReady {
 		return r.markReady(ctx, d, in.remote, signing)

@@ -185,7 +185,9 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		d.nodes = len(config.Bootstrap.Members)
 		d.dnsPort = config.DNS.Listen[0].Port()
 		d.apiPort = config.API.Listen[0].Port()
-		d.useTLS, d.simulateDNS, d.examples = config.API.CertFile != "", config.Bootstrap.DemoDNS.IsValid(), config.Bootstrap.DemoTenant == demoTenant
+		d.useTLS = config.API.CertFile != ""
+		d.simulateDNS = config.Bootstrap.DemoDNS.IsValid()
+		d.examples = config.Bootstrap.DemoTenant == demoTenant
 		conflict := ""
 		switch {
 		case c.Nodes != nil && *c.Nodes != d.nodes:

@@ -62,7 +62,8 @@ func doubleZoneSuffix(records, _ []api.Record) []api.Record {
 // its value.
 func swapNamesAndValues(records, _ []api.Record) []api.Record {
 	for i, r := range records {
-		records[i].Name, records[i].Value = strings.TrimSuffix(r.Value, ".")+r.Name[len(r.Host):], r.Name+"."
+		records[i].Name = strings.TrimSuffix(r.Value, ".") + r.Name[len(r.Host):]
+		records[i].Value = r.Name + "."
 	}
 	return records
 }
