@@ -156,7 +156,7 @@ LONG = $(GO) test -vet=off -count=1 -timeout 60m
 test-long: packages
 	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' ./...
 	$(RACE) ./internal/leader
-	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneDNSHost|AMonthOfChecks'
+	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneProvider|FlakyDNS'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary

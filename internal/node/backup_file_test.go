@@ -97,9 +97,9 @@ func TestBackupDecryptionErrors(t *testing.T) {
 		{"an unterminated header", huge, key, "beginning is damaged"},
 		{"many recipients", ageMagic + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
 		{"another version", ageMagic + "v9\n", key, "beginning is damaged"},
-		{"not encrypted, and no backup", "hello\n", key, "no snapshot"},
-		{"encrypted, and no backup", encryptText(t, public, "hello\n"), key, "no snapshot"},
-		{"trailing bytes", string(encrypted) + "x", key, "reading snapshot"},
+		{"not encrypted, and no backup", "hello\n", key, "not a snapshot"},
+		{"encrypted, and no backup", encryptText(t, public, "hello\n"), key, "not a snapshot"},
+		{"trailing bytes", string(encrypted) + "x", key, "read snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", tt.file)
 		if out, err := runInspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {

@@ -75,7 +75,7 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 			t.Errorf("readState() with a bit flipped at %d succeeded, want an error", i)
 		}
 	}
-	if err := read([]byte("-----BEGIN CERTIFICATE-----\nMIIB")); err == nil || !strings.Contains(err.Error(), "no snapshot") {
+	if err := read([]byte("-----BEGIN CERTIFICATE-----\nMIIB")); err == nil || !strings.Contains(err.Error(), "not a snapshot") {
 		t.Errorf("readState() of a PEM file = %v, want an error that it is not a snapshot", err)
 	}
 	if err := read(append(bytes.Clone(good), 'x')); err == nil {
