@@ -185,7 +185,7 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 	for _, r := range reads {
 		seq++
 		r.Seq = seq
-		next, err := r.HashAfter(hash)
+		next, err := r.hashAfter(hash)
 		if err != nil {
 			return err
 		}

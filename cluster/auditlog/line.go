@@ -49,9 +49,9 @@ type KeyRead struct {
 	Key      uint32    `json:"key"`
 }
 
-// HashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of
+// hashAfter returns the hash of r when it follows an entry with hash prev. That is the SHA-256 of
 // prev and the JSON of r as it appears in its line.
-func (r *KeyRead) HashAfter(prev audit.Hash) (audit.Hash, error) {
+func (r *KeyRead) hashAfter(prev audit.Hash) (audit.Hash, error) {
 	text, err := marshal(r)
 	if err != nil {
 		return prev, err

@@ -20,7 +20,6 @@ var testOnlyConfigFields = map[string]string{
 	"internal/apiserver.Config.ConfirmTimeout":    "a default that is too long for tests",
 	"internal/apiserver.Config.HeartbeatInterval": "a default that is too long for tests",
 	"internal/apiserver/listen.Config.Limits":     "DefaultLimits",
-	"internal/leader.Config.MinRoundInterval":     "no minimum",
 	"internal/leader.Config.MaxRoundInterval":     "a default",
 	"internal/leader.Config.RejectionBackoff":     "a default",
 	"cluster.Config.TLS":                          "the configuration from Identity, which reads files",

@@ -19,7 +19,7 @@ var nonExecutingTestPattern = regexp.MustCompile(`^(rules_|documents_|runbook_|c
 // succeed.
 func runsCommand(text string, command []string, isScript bool) bool {
 	if !isScript {
-		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustType("`+strings.Join(command, " ")+" ")
+		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustRunDocCommand("`+strings.Join(command, " ")+" ")
 	}
 	for line := range strings.Lines(text) {
 		word, _, _ := strings.Cut(line, " ")

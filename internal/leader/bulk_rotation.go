@@ -31,7 +31,7 @@ func (r *rotator) runBulkRotations() {
 		}
 		delay := r.term.MaxRoundInterval
 		if len(r.term.Node.State().Rotations().DueIDs(math.MaxInt64)) > 0 {
-			delay = max(bulkRetryDelay, r.term.MinRoundInterval) // poll, because a rotation can become due without a state change
+			delay = max(bulkRetryDelay, r.term.minRoundInterval) // poll, because a rotation can become due without a state change
 		}
 		select {
 		case <-changed:

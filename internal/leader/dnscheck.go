@@ -136,7 +136,7 @@ func (c *dnsChecker) run() {
 		default:
 			c.checkDemoDomains(st, round)
 		}
-		if !c.term.sleep(max(checkRoundInterval, c.term.MinRoundInterval)) {
+		if !c.term.sleep(max(checkRoundInterval, c.term.minRoundInterval)) {
 			return
 		}
 	}

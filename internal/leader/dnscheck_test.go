@@ -675,7 +675,7 @@ func TestScanToleratesClockSetBack(t *testing.T) {
 func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 40, false)
-		tc.leader.cfg.MinRoundInterval = 30 * time.Second // two weeks at the default interval take too long to simulate
+		tc.leader.cfg.minRoundInterval = 30 * time.Second // two weeks at the default interval take too long to simulate
 		tc.startTerm()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {

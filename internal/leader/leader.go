@@ -120,9 +120,9 @@ type Config struct {
 	// RejectionBackoff is the delay before a rejected step is proposed again; zero means 30
 	// seconds.
 	MaxRoundInterval, RejectionBackoff time.Duration
-	// MinRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
+	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
-	MinRoundInterval time.Duration
+	minRoundInterval time.Duration
 	// QueryTXT queries a DNS server for key records. If it is nil, a TCP client is used.
 	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }

@@ -215,7 +215,7 @@ func (w *secondaryWatcher) run() {
 
 // nextPollTime returns the time at which the next zone is due to be polled.
 func (w *secondaryWatcher) nextPollTime() time.Time {
-	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.MinRoundInterval))
+	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.minRoundInterval))
 	switch {
 	case w.catalogUnreachable || len(w.staleZones) == 0:
 	case len(w.queue) > 0:
@@ -354,9 +354,9 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	}
 	if z.isBehind() || err != nil {
 		z.nextPollAt = now.Add(z.backoff)
-		z.backoff = min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.MinRoundInterval))
+		z.backoff = min(max(2*z.backoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.minRoundInterval))
 	} else {
-		z.nextPollAt = now.Add(max(maxSerialPollInterval, w.term.MinRoundInterval))
+		z.nextPollAt = now.Add(max(maxSerialPollInterval, w.term.minRoundInterval))
 		z.backoff = minSerialPollInterval
 	}
 	w.mu.Unlock()

@@ -150,7 +150,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		if len(w.queue) == 0 && !now.Before(w.nextPassAt) {
 			w.queue = slices.Collect(maps.Keys(w.staleZones))
 			w.nextPassAt = now.Add(w.passBackoff)
-			w.passBackoff = min(2*w.passBackoff, max(maxSerialPollInterval, w.term.MinRoundInterval))
+			w.passBackoff = min(2*w.passBackoff, max(maxSerialPollInterval, w.term.minRoundInterval))
 		}
 		if len(w.queue) == 0 || w.catalogUnreachable {
 			return

@@ -443,7 +443,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		secondaryZones: map[zone.Name]*servedData{}, eventCounts: map[string]int{}}
 	config := func(i int) Config {
 		return Config{Node: sim, Serving: sim, Keyring: sim, KeyUsage: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Prober: nodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, MinRoundInterval: simRoundInterval}
+			Now: time.Now, Random: rand.Reader, Prober: nodeProber{sim, i}, QueryTXT: sim.queryTXT, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial, MaxRoundInterval: simRoundInterval, RejectionBackoff: 3 * simRoundInterval, minRoundInterval: simRoundInterval}
 	}
 	for i := range 3 {
 		l, err := New(config(i))

@@ -66,7 +66,7 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range good {
-		if err := read(good[:i]); err == nil || !strings.Contains(err.Error(), "cut short") {
+		if err := read(good[:i]); err == nil || !strings.Contains(err.Error(), "truncated") {
 			t.Errorf("readState() truncated at %d of %d = %v, want an error about truncation", i, len(good), err)
 		}
 		flipped := bytes.Clone(good)
