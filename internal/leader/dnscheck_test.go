@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
 )
@@ -688,4 +689,43 @@ func TestPendingDomainIsCheckedBeforeExpiry(t *testing.T) {
 			}
 		}
 	})
+}
+
+// threeServingNodes is a fakeNode in a cluster of three.
+type threeServingNodes struct{ *fakeNode }
+
+func (threeServingNodes) List() []cluster.Member {
+	return []cluster.Member{{ID: "node-1"}, {ID: "node-2"}, {ID: "node-3"}}
+}
+
+// Missing records are confirmed ten minutes after they were first seen to be missing, even if the
+// leader itself reaches no name server.
+func TestConfirmationWaitsTenMinutes(t *testing.T) {
+	for _, leaderIsolated := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			leaderDNS := newFakeCustomerDNS(1)
+			helperDNS := newFakeCustomerDNS(2)
+			tc := newTestCluster(t, leaderDNS, []dnscheck.Prober{helperDNS, helperDNS})
+			id := tc.addDomains("acme", 1, true)[0]
+			leaderDNS.hideAllRecords = true
+			observer := leaderDNS
+			if leaderIsolated {
+				leaderDNS.timeoutPercent = 100
+				observer = helperDNS
+			}
+			tc.leader.cfg.Serving = threeServingNodes{tc.fakeNode}
+			tc.startTerm()
+			defer tc.endTerm()
+			tc.leader.term.Load().dnsChecker.recheck([]state.ID{id})
+			for i := 0; i < 3600 && tc.stateOf(id) == state.DomainVerified; i++ {
+				time.Sleep(time.Second)
+			}
+			var firstSeen time.Time
+			observer.locked(func() { firstSeen = observer.queries[0].at })
+			elapsed := time.Since(firstSeen)
+			if got := tc.stateOf(id); got != state.DomainDegraded || elapsed < confirmDelay {
+				t.Errorf("leader isolated = %t: domain is %s after %s, want degraded after at least %s", leaderIsolated, got, elapsed, confirmDelay)
+			}
+		})
+	}
 }
