@@ -208,7 +208,14 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
 		c.term.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
-		cert = Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
+		issued := Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
+		if renewAt, _ := issued.renewalWindow(names); !c.term.Now().Before(renewAt) {
+			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
+			issued.NumFailures = cert.NumFailures
+			issued.NextAttemptAt = cert.NextAttemptAt
+			issued.LastError = "the last certificate from the CA lacks a name, or was already due for renewal by the leader's clock"
+		}
+		cert = issued
 		c.term.Logger.Info("obtained new public certificate", "ca", ca)
 	}
 	for i := range challenges {

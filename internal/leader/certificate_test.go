@@ -45,6 +45,7 @@ type fakeCA struct {
 	requestTimes []string // time of each request, relative to the start
 	failWith     error
 	retryAfter   time.Duration
+	clockLag     time.Duration // how far the CA's clock is behind the leader's
 	leader       *Leader
 }
 
@@ -93,7 +94,8 @@ func (c *fakeCA) queryTXT(_ context.Context, _ string, names []zone.Name) (answe
 func (c *fakeCA) issue(names []zone.Name) CertificateResult {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(c.T, err)
-	leaf := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: c.now, NotAfter: c.now.AddDate(0, 0, 90)}
+	now := c.now.Add(-c.clockLag)
+	leaf := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: now, NotAfter: now.AddDate(0, 0, 90)}
 	for _, n := range names {
 		leaf.DNSNames = append(leaf.DNSNames, n.Host())
 	}
@@ -154,6 +156,22 @@ func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 	}
 	if len(c.requestTimes) != wantRequests {
 		t.Errorf("got %d requests during the CA's Retry-After period, want 0", len(c.requestTimes)-wantRequests)
+	}
+}
+
+// Ordering one certificate after another would exhaust the CA's rate limit.
+func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
+	c := newFakeCA(t)
+	c.clockLag = 70 * day
+	c.renewAfter(0)
+	for range 10 {
+		c.renewAfter(time.Minute)
+	}
+	if got, want := fmt.Sprint(c.requestTimes), "[0s 1m0s 5m0s]"; got != want {
+		t.Errorf("CA request times = %s, want %s", got, want)
+	}
+	if cert, err := PublicCertificate(c); err != nil || len(cert.Chain) == 0 {
+		t.Errorf("PublicCertificate() = %v, %v; want the last certificate", cert, err)
 	}
 }
 
