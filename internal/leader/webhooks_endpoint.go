@@ -105,6 +105,8 @@ type domainEventQueue struct {
 	// numEarlyRetries counts how often the backoff was cut short because the receiver accepted
 	// another event. If it rejects this event every time, the event itself is the cause.
 	numEarlyRetries int
+	// notBefore is the end of the receiver's Retry-After. Unlike the backoff, it is never cut short.
+	notBefore time.Time
 }
 
 // A Delivery is one message to a webhook: an event, or a notice that events are missing.
@@ -271,6 +273,8 @@ func (e *webhookEndpoint) nextQueue(now time.Time) (id state.ID, best *domainEve
 	for domain, q := range e.queues {
 		switch {
 		case q.inFlight:
+		case now.Before(q.notBefore):
+			wakeAt = earlierNonZero(wakeAt, q.notBefore)
 		case !e.isDown() && now.Before(q.nextAttemptAt()):
 			wakeAt = earlierNonZero(wakeAt, q.nextAttemptAt())
 		case best == nil, e.isDown() && q.lastFailureAt.Before(best.lastFailureAt), (!e.isDown() || q.lastFailureAt.Equal(best.lastFailureAt)) && q.events[0] < best.events[0]:
@@ -366,7 +370,9 @@ func (e *webhookEndpoint) handleFailure(d *Delivery, res DeliveryResult, now tim
 			e.numFailingDomains++
 		}
 		q.recordFailure(now)
-		q.retryAt = laterTime(q.retryAt, now.Add(min(res.RetryAfter, maxDomainRetryAfter)))
+		if res.RetryAfter > 0 {
+			q.notBefore = now.Add(min(res.RetryAfter, maxDomainRetryAfter))
+		}
 	}
 	if e.inFlight == 0 && (d.queue == nil || e.isDown()) {
 		e.recordFailure(now)

@@ -145,6 +145,39 @@ func TestWebhookHonorsRetryAfter(t *testing.T) {
 	}
 }
 
+// The events that shorten an ordinary backoff do not shorten Retry-After.
+func TestRetryAfterIsNotCutShort(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		numDomains int
+		then       func(f *endpointFixture, others []Delivery)
+	}{
+		{"another domain succeeds", 2, func(f *endpointFixture, others []Delivery) { f.respond(others[0], 204) }},
+		{"new event", 1, func(f *endpointFixture, _ []Delivery) { f.queues[state.ID{1}].hasNewEvent = true }},
+		{"receiver is down", maxEndpointInFlight, func(f *endpointFixture, others []Delivery) {
+			for _, d := range others {
+				f.applyResult(&d, DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+			}
+		}},
+	} {
+		f := newEndpointFixture(t, "none")
+		f.queuePerDomain(tt.numDomains)
+		list := f.takeDue()
+		f.applyResult(&list[0], DeliveryResult{Status: 503, RetryAfter: time.Hour}, f.now, true)
+		tt.then(f, list[1:])
+		end := f.now.Add(time.Hour)
+		f.now = end.Add(-time.Second)
+		if early, wakeAt := f.dueDeliveries(f.node.State(), f.now); len(early) != 0 || !wakeAt.Equal(end) {
+			t.Errorf("%s: dueDeliveries() during Retry-After = %d deliveries, %s; want 0, %s", tt.name, len(early), wakeAt, end)
+			continue
+		}
+		f.now = end
+		if got := len(f.takeDue()); got != 1 {
+			t.Errorf("%s: got %d deliveries after Retry-After, want 1", tt.name, got)
+		}
+	}
+}
+
 // A delivery that was held back by rate limiting is not the receiver's fault, so it is retried
 // promptly however often that happens.
 func TestRateLimitedDeliveryIsNotAFailure(t *testing.T) {
