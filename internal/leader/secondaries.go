@@ -195,10 +195,10 @@ func (w *secondaryWatcher) run() {
 		st := w.term.Node.State()
 		sec, ok := secondarySites(st)[w.secondarySite]
 		if !ok {
-			w.mu.Lock()
-			delete(w.watchers, w.secondarySite)
-			w.mu.Unlock()
-			return
+			if w.unregisterIfRemoved() {
+				return
+			}
+			continue
 		}
 		w.runRound(st, sec)
 		select {
@@ -211,6 +211,19 @@ func (w *secondaryWatcher) run() {
 			return
 		}
 	}
+}
+
+// unregisterIfRemoved deletes w from the monitor if its site no longer exists, and reports whether
+// it did. It reads the state under the lock, because the monitor starts no watcher for a site that
+// is added again while w is still registered.
+func (w *secondaryWatcher) unregisterIfRemoved() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, ok := secondarySites(w.term.Node.State())[w.secondarySite]; ok {
+		return false
+	}
+	delete(w.watchers, w.secondarySite)
+	return true
 }
 
 // nextPollTime returns the time at which the next zone is due to be polled.

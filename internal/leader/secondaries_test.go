@@ -195,6 +195,48 @@ func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
 	})
 }
 
+// A staleOnceNode returns an earlier state from the first call of State.
+type staleOnceNode struct {
+	*fakeNode
+	stale *state.State
+}
+
+func (n *staleOnceNode) State() state.State {
+	if st := n.stale; st != nil {
+		n.stale = nil
+		return *st
+	}
+	return n.fakeNode.State()
+}
+
+// A secondary is added again just after its watcher has seen the removal. The monitor starts no new
+// watcher, because the old one is still registered, so the old one must continue.
+func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &fakeSecondary{serials: make(map[zone.Name]uint32), down: true}
+		l, n := newTestLeader(t, func(c *Config) {
+			c.SendNotify = s.sendNotify
+			c.QuerySerial = s.querySerial
+		})
+		removed := n.State()
+		n.apply(putBackupSecondary())
+		sec := n.mustGetBackup(t)
+		tm := l.term.Load()
+		tm.Node = &staleOnceNode{n, &removed}
+		ctx, cancel := context.WithCancel(t.Context())
+		tm.ctx = ctx
+		defer tm.wg.Wait()
+		defer cancel()
+		w := &secondaryWatcher{secondaryMonitor: tm.secondaries, secondarySite: siteOf(&sec)}
+		tm.secondaries.watchers[w.secondarySite] = w
+		tm.wg.Go(w.run)
+		synctest.Wait()
+		if notifies, _ := s.takeCounts(); notifies == 0 {
+			t.Error("the secondary got no NOTIFY, want one for each zone")
+		}
+	})
+}
+
 // A mistyped new address must never reach resolvers, and keys must not wait for it.
 func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
