@@ -408,7 +408,7 @@ func (tr *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns
 		return nil, errors.New("query not sent: query budget exhausted")
 	}
 	m, err := tr.p.queryServer(ctx, s, tr.Requester, q)
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !isNotSent(err) {
 		tr.mu.Lock()
 		tr.failureCounts[s.address]++
 		tr.mu.Unlock()

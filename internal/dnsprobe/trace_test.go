@@ -345,3 +345,24 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 		t.Errorf("got %d views %q, want the second server's NXDOMAIN among them", len(texts), texts)
 	}
 }
+
+// A node without IPv6 must not blame a server's IPv6 address, however many questions it has.
+func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
+	w := startServers(t, map[string]handler{
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "a.dns.test. 60 IN AAAA 2001:db8::53"),
+		"127.0.0.2": authoritativeHandler("customer.test." + soaSuffix),
+	})
+	p := w.newProber(func(c *Config) {
+		c.AllowedNetworks = append(slices.Clone(c.AllowedNetworks), netip.MustParsePrefix("2001:db8::/32"))
+	})
+	p.noIPv6.Store(true)
+	var r TraceRequest
+	for i := range maxQuestions {
+		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", i)))
+	}
+	for _, got := range mustTrace(t, p, r) {
+		if len(got.Views) != 1 || len(got.Failures) != 0 {
+			t.Fatalf("Trace(%s) views = %q, failures = %q, want one view and no failures", got.Question, got.viewSummaries(), got.Failures)
+		}
+	}
+}
