@@ -25,6 +25,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"authd/internal/dnsprobe"
@@ -51,16 +52,38 @@ type Sender struct {
 // port and plain HTTP are also permitted. The now function supplies the timestamps of signatures.
 func New(allowlist []netip.Prefix, now func() time.Time) *Sender {
 	s := &Sender{allowlist: allowlist, now: now}
-	dialer := &net.Dialer{Timeout: requestTimeout, Control: s.allowlist.DialControl(errNotPublic)}
+	control := s.allowlist.DialControl(errNotPublic)
+	transport := newTransport(control)
+	// Plain HTTP has its own transport, which connects only to allowlisted addresses.
+	transport.RegisterProtocol("http", newTransport(func(network, address string, c syscall.RawConn) error {
+		if err := control(network, address, c); err != nil {
+			return err
+		}
+		if to, err := netip.ParseAddrPort(address); err != nil || !s.allowlist.Contains(to.Addr()) {
+			return errPlainHTTP
+		}
+		return nil
+	}))
 	s.client = &http.Client{
-		Transport: &http.Transport{
-			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // deliberately no Proxy
-			MaxResponseHeaderBytes: maxResponseHeaderSize, MaxIdleConns: 100, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second,
-			DisableCompression: true,
-		},
+		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	return s
+}
+
+// newTransport returns a transport that connects only if control, a [net.Dialer.Control] function,
+// accepts the address. It deliberately uses no proxy.
+func newTransport(control func(network, address string, c syscall.RawConn) error) *http.Transport {
+	dialer := &net.Dialer{Timeout: requestTimeout, Control: control}
+	return &http.Transport{
+		DialContext:            dialer.DialContext,
+		ForceAttemptHTTP2:      true,
+		MaxResponseHeaderBytes: maxResponseHeaderSize,
+		MaxIdleConns:           100,
+		MaxIdleConnsPerHost:    8,
+		IdleConnTimeout:        30 * time.Second,
+		DisableCompression:     true,
+	}
 }
 
 // A Message is one webhook request.
@@ -153,6 +176,8 @@ func (s *Sender) parseRetryAfter(text string) time.Duration {
 // cannot be used to probe networks that only the nodes can reach.
 var errNotPublic = errors.New("the receiver's name has no public address: it must be reachable from the Internet over port 443, or its network allowed with [webhooks] allow")
 
+var errPlainHTTP = errors.New("the receiver is outside the networks in [webhooks] allow: use https, so that nobody can read the events on their way")
+
 // CheckURL returns an error if text is not an acceptable receiver URL. It does not resolve the host
 // name.
 func (s *Sender) CheckURL(text string) error {
@@ -173,6 +198,8 @@ func (s *Sender) CheckURL(text string) error {
 		return fmt.Errorf("the URL has port %s: receivers must use port 443", port)
 	case addrErr == nil && !s.allowlist.Permits(address):
 		return errNotPublic
+	case addrErr == nil && u.Scheme == "http" && !s.allowlist.Contains(address):
+		return errPlainHTTP
 	}
 	return nil
 }

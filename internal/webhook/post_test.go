@@ -128,3 +128,17 @@ func TestResponseLimitsAndRetryAfter(t *testing.T) {
 		t.Errorf("Post() with a 1 MiB response header = %+v, want a failure", r)
 	}
 }
+
+// An allowlist permits plain HTTP only within its own networks.
+func TestPlainHTTPToPublicAddressIsRejected(t *testing.T) {
+	const url = "http://8.8.8.8:443/"
+	const want = "use https"
+	s := New(loopback, time.Now)
+	if err := s.CheckURL(url); err == nil || !strings.Contains(err.Error(), want) {
+		t.Fatalf("CheckURL(%s) = %v, want %q", url, err, want)
+	}
+	// A host name passes CheckURL, so the dialer must reject its address.
+	if _, err := s.client.Get(url); err == nil || !strings.Contains(describeFailure(err), want) {
+		t.Errorf("Get(%s) = %v, want %q", url, err, want)
+	}
+}
