@@ -137,7 +137,7 @@ func detectFormat(start []byte) fileFormat {
 		prefix string
 		format fileFormat
 	}{
-		{"\x1f\x8b", formatGzip}, {"PK\x03\x04", formatZip},
+		{"\x1f\x8b", formatGzip}, {zipEntrySignature, formatZip},
 		{"\xff\xfe", formatUTF16LE}, {"<\x00", formatUTF16LE}, {"\xfe\xff", formatUTF16BE}, {"\x00<", formatUTF16BE},
 	} {
 		if bytes.HasPrefix(start, []byte(magic.prefix)) {
@@ -193,6 +193,23 @@ func openGzip(in *bufio.Reader) (io.Reader, error) {
 	return zr, nil
 }
 
+const (
+	// zipEntrySignature starts the local header of each entry in a zip archive.
+	zipEntrySignature = "PK\x03\x04"
+	// maxZipDirectoryData limits the bytes that skipZipDirectoryData examines.
+	maxZipDirectoryData = 64
+)
+
+// skipZipDirectoryData advances from the end of a directory's header to the next entry. Some
+// writers, such as Java's, put an empty deflate stream and a data descriptor in between, and leave
+// their size out of the header.
+func skipZipDirectoryData(in *bufio.Reader) {
+	data, _ := in.Peek(maxZipDirectoryData) // a later read reports any error
+	if n := bytes.Index(data, []byte(zipEntrySignature)); n > 0 {
+		_, _ = in.Discard(n) // cannot fail: the bytes are buffered
+	}
+}
+
 // openFirstZipEntry returns a reader for the first file in a zip archive. It uses only the local
 // file headers, because reading the central directory could take unbounded memory.
 func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
@@ -201,7 +218,7 @@ func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 		if _, err := io.ReadFull(in, header[:]); err != nil {
 			return nil, err
 		}
-		if string(header[:4]) != "PK\x03\x04" {
+		if string(header[:4]) != zipEntrySignature {
 			break
 		}
 		uint16At := func(offset int) int { return int(binary.LittleEndian.Uint16(header[offset:])) }
@@ -214,7 +231,8 @@ func openFirstZipEntry(in *bufio.Reader) (io.Reader, error) {
 		}
 		flags, method := uint16At(6), uint16At(8)
 		switch {
-		case bytes.HasSuffix(name, []byte("/")): // skip directory entries
+		case bytes.HasSuffix(name, []byte("/")):
+			skipZipDirectoryData(in)
 			continue
 		case flags&1 != 0:
 			return nil, errors.New("zip archive is password-protected")

@@ -1,6 +1,7 @@
 package dmarc
 
 import (
+	"archive/zip"
 	"bytes"
 	"context"
 	"fmt"
@@ -262,5 +263,28 @@ func TestMessageWithTwoReportsIsRejected(t *testing.T) {
 		if !strings.Contains(fmt.Sprint(err), c.want) || err == nil && report.Domain != "customer.example" {
 			t.Errorf("%s: ReadReport() error = %v, want %s", name, err, c.want)
 		}
+	}
+}
+
+// Java deflates directory entries like files, so they have data and a data descriptor.
+func TestZipDirectoryEntryWithDataIsSkipped(t *testing.T) {
+	var archive bytes.Buffer
+	zw := zip.NewWriter(&archive)
+	// Package zip writes no data for a directory, so this one starts out as an empty file.
+	if _, err := zw.Create("reports_"); err != nil {
+		t.Fatal(err)
+	}
+	w, err := zw.Create("reports/report.xml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	fmt.Fprint(w, reportStart+reportEnd)
+	if err := zw.Close(); err != nil {
+		t.Fatal(err)
+	}
+	raw := bytes.ReplaceAll(archive.Bytes(), []byte("reports_"), []byte("reports/"))
+	report, err := readReportFile(bytes.NewReader(raw), 1<<20)
+	if err != nil || report.Domain != "customer.example" {
+		t.Errorf("readReportFile() = report for %q, %v, want customer.example, nil", report.Domain, err)
 	}
 }
