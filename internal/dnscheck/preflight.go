@@ -180,16 +180,18 @@ func (c *checker) findCAAAndDMARC(ctx context.Context, p *PreflightResult) error
 	if err := c.trace(ctx, 1, questions...); err != nil {
 		return err
 	}
+	foundCAA := false // the closest RRset applies even without an "issue" (RFC 8659, section 3)
 	for _, n := range ancestors {
 		if policy, count := c.dmarcRecord(n); count == 1 && p.DMARC == "" {
 			p.DMARC = policy
 		}
-		if len(p.CAA) > 0 {
+		if foundCAA {
 			continue
 		}
 		for _, v := range c.traces[zone.Question{Name: n, Type: zone.TypeCAA}].Views {
 			for _, r := range v.Records {
-				if fields := strings.Fields(r.Value); len(fields) > 2 && strings.HasPrefix(fields[1], "issue") {
+				foundCAA = true
+				if fields := strings.Fields(r.Value); len(fields) > 2 && strings.EqualFold(fields[1], "issue") {
 					p.CAA = append(p.CAA, strings.Trim(fields[2], `";`))
 				}
 			}
