@@ -242,7 +242,7 @@ func FuzzReadImport(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		list, err := Read(strings.NewReader(text), noKeyFiles)
 		rows, bad := list.Items, list.BadLines
-		if err != nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
+		if err == nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
 			t.Fatalf("got %d items and %d bad lines, more than the lines in %q", len(rows), len(bad), text)
 		}
 		for _, r := range rows {
