@@ -113,15 +113,15 @@ type CertificateResult struct {
 type certRenewer struct {
 	term *term
 
-	mu          sync.Mutex // guards lastProblem
-	lastProblem string     // result of the last renewIfDue
+	mu      sync.Mutex // guards lastErr
+	lastErr error      // result of the last renewIfDue
 }
 
 func (c *certRenewer) run() {
 	for {
-		problem := c.renewIfDue()
+		err := c.renewIfDue()
 		c.mu.Lock()
-		c.lastProblem = problem
+		c.lastErr = err
 		c.mu.Unlock()
 		if !c.term.sleep(certCheckInterval) {
 			return
@@ -129,52 +129,49 @@ func (c *certRenewer) run() {
 	}
 }
 
-// problem returns the reason why the certificate is missing or overdue, or "" if it is not.
-func (c *certRenewer) problem() string {
+// lastError returns the reason why the certificate is missing or overdue, or nil if it is not.
+func (c *certRenewer) lastError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lastProblem
+	return c.lastErr
 }
 
-// renewIfDue obtains a certificate if one is due. It returns a description of the problem, or "" if
-// there is none.
-func (c *certRenewer) renewIfDue() (problem string) {
+// renewIfDue obtains a certificate if one is due. It returns an error if the certificate is still
+// missing or overdue.
+func (c *certRenewer) renewIfDue() error {
 	st, now := c.term.Node.State(), c.term.Now()
 	ca := st.Settings().ACMEDirectoryURL
 	cert, err := PublicCertificate(c.term.Keyring)
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	p, ok := st.PlatformConfig().FirstZone()
 	if ca == "" || !ok || st.Settings().VerificationDisabled {
 		// Development mode does not contact a CA.
 		if cert.AttemptedCA != "" {
-			err = c.storeCertificate(Certificate{})
+			return c.storeCertificate(Certificate{})
 		}
-		if err != nil {
-			return err.Error()
-		}
-		return ""
+		return nil
 	}
 	names := platform.WebNames(p.Apex)
 	renewAt, expiresAt := cert.renewalWindow(names)
 	if cert.CA == ca && now.Before(renewAt) {
-		return ""
+		return nil
 	}
-	prefix := "there is no public certificate yet: "
+	status := "there is no public certificate yet"
 	if !expiresAt.IsZero() {
-		prefix = "the public certificate ends on " + expiresAt.UTC().Format(time.DateOnly) + ", and there is no new one yet: "
+		status = "the public certificate ends on " + expiresAt.UTC().Format(time.DateOnly) + ", and there is no new one yet"
 	}
 	if cert.AttemptedCA == ca && now.Unix() < cert.NextAttemptAt {
-		return prefix + cert.LastError + ". The next attempt is at " + time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339)
+		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError, time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
-	if reason := c.term.parents.resolutionProblem(p.Apex, now); reason != "" {
-		return prefix + "the CA would not find " + p.Apex.Host() + ": " + reason
+	if err := c.term.parents.checkZoneUp(p.Apex, now); err != nil {
+		return fmt.Errorf("%s: the CA would not find %s: %w", status, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
-		return prefix + err.Error()
+		return fmt.Errorf("%s: %w", status, err)
 	}
-	return ""
+	return nil
 }
 
 // requestCertificate makes one attempt to obtain a certificate. It records the attempt as failed
@@ -258,13 +255,13 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 		expected[i] = expectedRecord{name: p.Owner, text: string(p.Data[0][1:])} // fits in a single character-string
 	}
 	for {
-		reason := c.term.propagation.checkRecords(ctx, index, expected)
-		if reason == "" {
+		err := c.term.propagation.checkRecords(ctx, index, expected)
+		if err == nil {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("not all name servers serve the ACME challenge: %s", reason)
+			return fmt.Errorf("not all name servers serve the ACME challenge: %w", err)
 		case <-time.After(time.Second):
 		}
 	}

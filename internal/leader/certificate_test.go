@@ -104,8 +104,8 @@ func (c *fakeCA) issue(names []zone.Name) CertificateResult {
 	return CertificateResult{Chain: [][]byte{der}, Key: []byte("key")}
 }
 
-// renewAfter advances the clock, runs one renewal check and returns the problem that it reports.
-func (c *fakeCA) renewAfter(elapsed time.Duration) string {
+// renewAfter advances the clock, runs one renewal check and returns its error.
+func (c *fakeCA) renewAfter(elapsed time.Duration) error {
 	c.now = c.now.Add(elapsed)
 	return (&certRenewer{term: c.leader.term.Load()}).renewIfDue()
 }
@@ -114,8 +114,8 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 	const day = 24 * time.Hour
 	c := newFakeCA(t)
 	for _, elapsed := range []time.Duration{0, time.Minute, 60*day - 2*time.Minute, 2 * time.Minute, day} {
-		if problem := c.renewAfter(elapsed); problem != "" {
-			t.Errorf("renewIfDue() after another %s = %q, want no problem", elapsed, problem)
+		if err := c.renewAfter(elapsed); err != nil {
+			t.Errorf("renewIfDue() after another %s = %v, want nil", elapsed, err)
 		}
 	}
 	if got := fmt.Sprint(c.requestTimes); got != "[0s 1440h1m0s]" {
@@ -139,15 +139,15 @@ func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
 func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
 	c := newFakeCA(t)
 	c.failWith = errors.New("CAA record of p-dns.test forbids it")
-	problem := c.renewAfter(0)
+	err := c.renewAfter(0)
 	for range 24 * 60 {
-		problem = c.renewAfter(time.Minute)
+		err = c.renewAfter(time.Minute)
 	}
 	if got := fmt.Sprint(c.requestTimes); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
 		t.Errorf("CA request times = %s, want [0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]", got)
 	}
-	if !strings.HasPrefix(problem, "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
-		t.Errorf("renewIfDue() = %q, want the CA's error and the time of the next attempt", problem)
+	if !strings.HasPrefix(fmt.Sprint(err), "there is no public certificate yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
+		t.Errorf("renewIfDue() = %v, want the CA's error and the time of the next attempt", err)
 	}
 	c.retryAfter = 48 * time.Hour // as for "too many certificates already issued"
 	wantRequests := len(c.requestTimes) + 1
@@ -180,8 +180,8 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	index := c.State().Index()
 	tm := c.leader.term.Load()
 	records := []expectedRecord{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
-	if problem := tm.propagation.checkRecords(t.Context(), index, records); problem != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
-		t.Errorf("checkRecords() with a node that lacks the record = %s, want NXDOMAIN from node-1", problem)
+	if err := tm.propagation.checkRecords(t.Context(), index, records); fmt.Sprint(err) != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
+		t.Errorf("checkRecords() with a node that lacks the record = %v, want NXDOMAIN from node-1", err)
 	}
 	c.apply(
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
@@ -193,8 +193,8 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		}
 		return []zone.TXTAnswer{{Text: "old"}}, nil
 	}
-	if problem := tm.propagation.checkRecords(t.Context(), index, records); !strings.HasPrefix(problem, "secondary backup: ") || !strings.HasSuffix(problem, " answers another record") {
-		t.Errorf("checkRecords() with an outdated secondary = %s, want it to name the secondary", problem)
+	if err := tm.propagation.checkRecords(t.Context(), index, records); !strings.HasPrefix(fmt.Sprint(err), "secondary backup: ") || !strings.HasSuffix(err.Error(), " answers another record") {
+		t.Errorf("checkRecords() with an outdated secondary = %v, want it to name the secondary", err)
 	}
 }
 
@@ -208,11 +208,11 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	tm.parents.zones = map[zone.Name]*parentHistory{apex: z}
 	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
 	second := c.renewAfter(0)
-	if !strings.Contains(first, "was not asked yet") || !strings.Contains(second, "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestTimes) != 0 {
-		t.Errorf("renewIfDue() = %q, then %q, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestTimes)
+	if !strings.Contains(fmt.Sprint(first), "was not asked yet") || !strings.Contains(fmt.Sprint(second), "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestTimes) != 0 {
+		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestTimes)
 	}
 	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusSame, resolvable: true}, c.now)
-	if problem := c.renewAfter(0); problem != "" || len(c.requestTimes) != 1 {
-		t.Errorf("renewIfDue() for a resolvable zone = %q with requests at %v, want no problem and one request", problem, c.requestTimes)
+	if err := c.renewAfter(0); err != nil || len(c.requestTimes) != 1 {
+		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request", err, c.requestTimes)
 	}
 }

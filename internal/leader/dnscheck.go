@@ -2,12 +2,14 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
@@ -107,9 +109,9 @@ type dnsChecker struct {
 	term             *term
 	prober           trackingProber
 	selfPreservation selfPreservation
-	// resolverProblem describes a problem with this node's resolvers. It is nil until they have
-	// been checked.
-	resolverProblem atomic.Pointer[string]
+	// resolverErr holds the result of the last check of this node's resolvers. It is nil until they
+	// have been checked.
+	resolverErr atomic.Pointer[error]
 
 	mu sync.Mutex // guards the fields below
 	checkScheduler
@@ -220,8 +222,7 @@ func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 		if improvement, improved := dnscheck.KeepOnlyImprovements(d, obs); improved && d.StateAfterCheck(improvement, c.term.Now().Unix()) == state.DomainVerified {
 			needed--
 			if needed == 0 {
-				_, committed := c.commitObservation(c.term.ctx, improvement)
-				return committed
+				return c.commitObservation(c.term.ctx, improvement) == nil
 			}
 		}
 	}
@@ -233,7 +234,7 @@ func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 func (c *dnsChecker) sendRecordReminder(id state.ID) {
 	st := c.term.Node.State()
 	if d, ok := st.Domain(id); ok && st.NeedsRecordReminder(d, c.term.Now().Unix()) {
-		c.commitObservation(c.term.ctx, dnscheck.EmptyResult(d))
+		_ = c.commitObservation(c.term.ctx, dnscheck.EmptyResult(d)) // the next check tries again
 	}
 }
 
@@ -253,12 +254,12 @@ func (c *dnsChecker) runFirstCheck(ctx context.Context, job checkJob) checkOutco
 	case err != nil:
 		return c.runFullCheck(ctx, job) // another node may get an answer
 	case found:
-		rejection, committed := c.commitObservation(ctx, obs)
-		if rejection != "" {
+		err := c.commitObservation(ctx, obs)
+		if _, rejected := errors.AsType[*apply.Rejection](err); rejected {
 			return out // the next check reports the reason
 		}
 		out.result = resultUnknown
-		if committed {
+		if err == nil {
 			out.result, out.partial = resultImproved, true
 		}
 		if d, ok = c.term.Node.State().Domain(d.ID); ok {
@@ -333,12 +334,10 @@ func (c *dnsChecker) runFullCheck(ctx context.Context, job checkJob) checkOutcom
 		improvement = obs // a waiting domain has nothing to lose
 	}
 	if (improved || awaitsRecords(d)) && d.IsChangedByCheck(improvement, now) {
-		rejection, committed := c.commitObservation(ctx, improvement)
-		if rejection != "" {
-			out.report.Notes = append(out.report.Notes, i18n.Message{Text: rejection})
-		}
-		if !committed {
-			if rejection == "" {
+		if err := c.commitObservation(ctx, improvement); err != nil {
+			if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
+				out.report.Notes = append(out.report.Notes, i18n.Message{Text: rejection.Message})
+			} else {
 				out.result = resultUnknown // makes the leader check again
 			}
 			return out
@@ -367,18 +366,18 @@ func awaitsRecords(d *state.Domain) bool {
 // of who triggered the check.
 const ActorDNSChecks = "dns-checks"
 
-// commitObservation proposes the observation of a check and reports whether it was accepted. If the
-// state machine rejected it, rejection holds the reason.
-func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSCheck) (rejection string, committed bool) {
+// commitObservation proposes the observation of a check. If the state machine rejects it, the error
+// is an [*apply.Rejection].
+func (c *dnsChecker) commitObservation(ctx context.Context, obs state.RecordDNSCheck) error {
 	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, obs)
 	switch {
 	case err != nil:
 		if c.term.ctx.Err() == nil {
 			c.term.Logger.Info("DNS check result was not committed; the leader will check again", "id", obs.ID, "error", err)
 		}
-		return "", false
+		return err
 	case results[0].Rejection != nil:
-		return results[0].Rejection.Message, false
+		return results[0].Rejection
 	}
-	return "", true
+	return nil
 }

@@ -79,7 +79,7 @@ func (c *dnsChecker) confirmFailure(ctx context.Context, job checkJob) checkOutc
 		held.preserved = true
 		return checkOutcome{state: d.State, failure: &held}
 	}
-	if _, committed := c.commitObservation(ctx, agreed); !committed {
+	if err := c.commitObservation(ctx, agreed); err != nil {
 		return checkOutcome{result: resultUnknown, state: d.State, failure: job.failure}
 	}
 	if unreachable {

@@ -45,7 +45,7 @@ func (c *dnsChecker) checkDemoDomains(st state.State, round int) {
 		cancel()
 		now := c.term.Now().Unix()
 		if obs := report.Command(); err == nil && d.IsChangedByCheck(obs, now) {
-			c.commitObservation(c.term.ctx, obs)
+			_ = c.commitObservation(c.term.ctx, obs) // a later round tries again
 		}
 		c.mu.Lock()
 		c.storeResult(d.ID, NewDNSCheckStatus(report, err, max(now, c.term.Node.State().Time())))

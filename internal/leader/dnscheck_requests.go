@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"authd/cluster/state"
@@ -157,14 +158,17 @@ func (c *dnsChecker) releasePreserved() (domains int) {
 	return domains
 }
 
-// problems returns the issue texts for self-preservation and for this node's resolvers. Each is ""
-// if there is no issue.
-func (c *dnsChecker) problems() (customers, resolvers string) {
-	customers = c.selfPreservation.problem(c.currentCounts().preserved)
-	if problem := c.resolverProblem.Load(); problem != nil && !c.term.Node.State().Settings().VerificationDisabled {
-		resolvers = *problem
+// selfPreservationError returns an error while self-preservation holds back confirmed failures.
+func (c *dnsChecker) selfPreservationError() error {
+	return c.selfPreservation.heldError(c.currentCounts().preserved)
+}
+
+// resolverError returns the error from the last check of this node's resolvers.
+func (c *dnsChecker) resolverError() error {
+	if err := c.resolverErr.Load(); err != nil && !c.term.Node.State().Settings().VerificationDisabled {
+		return *err
 	}
-	return customers, resolvers
+	return nil
 }
 
 const (
@@ -181,16 +185,16 @@ func (c *dnsChecker) monitorResolvers() {
 		ctx, cancel := context.WithTimeout(c.term.ctx, resolverCheckTimeout)
 		validates, err := c.term.ResolverValidatesDNSSEC(ctx)
 		cancel()
-		problem, delay := "", resolverRetryInterval
+		delay := resolverRetryInterval
 		switch {
 		case err != nil:
-			problem = "no resolver answers, so nobody finds the name servers of customers: " + oneLine(err.Error())
+			err = errors.New("no resolver answers, so nobody finds the name servers of customers: " + oneLine(err.Error()))
 		case !validates:
-			problem = "no resolver of this node checks DNSSEC signatures: a customer's records count as found although receivers that check them reject the whole zone; configure a resolver that validates"
+			err = errors.New("no resolver of this node checks DNSSEC signatures: a customer's records count as found although receivers that check them reject the whole zone; configure a resolver that validates")
 		default:
 			delay = resolverCheckInterval
 		}
-		c.resolverProblem.Store(&problem)
+		c.resolverErr.Store(&err)
 		if !c.term.sleep(delay) {
 			return
 		}

@@ -312,8 +312,8 @@ func TestSelfPreservationHoldsMassFailure(t *testing.T) {
 		if preserved := tc.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
 			t.Errorf("%d domains are degraded and %d are preserved, want at most 20 degraded and at least 100 in total", early, preserved)
 		}
-		if customers, _ := tc.leader.term.Load().dnsChecker.problems(); customers == "" {
-			t.Error("problems() reports nothing during self-preservation, want an issue")
+		if tc.leader.term.Load().dnsChecker.selfPreservationError() == nil {
+			t.Error("selfPreservationError() = nil during self-preservation, want an error")
 		}
 		tc.dns.locked(func() { tc.dns.hideAllRecords = false })
 		time.Sleep(90 * time.Minute)

@@ -387,10 +387,14 @@ func (l *Leader) Issues() []cluster.Issue {
 			list = append(list, cluster.Issue{Code: code, Message: text})
 		}
 	}
-	customers, resolvers := t.dnsChecker.problems()
+	addError := func(code string, err error) {
+		if err != nil {
+			add(code, err.Error())
+		}
+	}
 	add("rotation", strings.Join(t.rotator.problems(), "; "))
-	add("customer_dns", customers)
-	add("resolvers", resolvers)
+	addError("customer_dns", t.dnsChecker.selfPreservationError())
+	addError("resolvers", t.dnsChecker.resolverError())
 	list = slices.Concat(list, t.secondaries.issues(), t.revokedKeys.issues(), t.waits.issues(l.waitPolicies, t.Now().Unix()))
 	list = append(list, laggingSignerIssues(l.laggingSigners(t))...)
 	if since := t.dnsChecker.prober.isolatedSince(); since != 0 && t.Now().Unix()-since >= waitIssueSeconds/2 {
@@ -399,6 +403,6 @@ func (l *Leader) Issues() []cluster.Issue {
 	if lag := t.dnsChecker.currentLag(); lag > maxDNSCheckLag {
 		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", lag.Round(time.Minute)))
 	}
-	add("public_certificate", t.certRenewer.problem())
+	addError("public_certificate", t.certRenewer.lastError())
 	return list
 }

@@ -3,6 +3,7 @@ package leader
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -156,12 +157,12 @@ func TestPropagationCheckReportsProblemPerRecord(t *testing.T) {
 	a := parseName(t, "a.test.")
 	b := parseName(t, "b.test.")
 	nothing := parseName(t, "nothing.test.")
-	problems := l.term.Load().propagation.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedRecord{
+	errs := l.term.Load().propagation.checkNode(t.Context(), cluster.Member{ID: "node-1"}, n.State().Index(), []expectedRecord{
 		{name: a, text: "key of a.test"}, {name: b, text: "key of b.test"}, {name: nothing, text: "x"}, {name: a, text: "another"}, {},
 	})
-	want := []string{"", "", "192.0.2.1:53 answers NXDOMAIN", "192.0.2.1:53 answers another record", ""}
-	if fmt.Sprintf("%q", problems) != fmt.Sprintf("%q", want) {
-		t.Errorf("checkNode() = %q, want %q", problems, want)
+	const want = "[<nil> <nil> 192.0.2.1:53 answers NXDOMAIN 192.0.2.1:53 answers another record <nil>]"
+	if got := fmt.Sprint(errs); got != want {
+		t.Errorf("checkNode() = %s, want %s", got, want)
 	}
 }
 
@@ -247,7 +248,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	mx := keyusage.Signer{Name: "mx-1"}
 	tm.revokedKeys.uses = []RevokedKeyUse{{Signer: mx, NumKeys: 1, Since: 1}}
-	tm.certRenewer.lastProblem = "the CA does not answer"
+	tm.certRenewer.lastErr = errors.New("the CA does not answer")
 	tm.dnsChecker.counts.preserved = 5
 	tm.dnsChecker.entries = map[state.ID]*scheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextAt: now.Unix()}}
 	if got, want := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {

@@ -267,8 +267,8 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 			if h.QueryProblem != "" {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
 				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
-			} else if problem := foreignServerProblem(st, c.Zone, h); problem != "" {
-				c.Differences = append(c.Differences, ParentDifference{differenceLame, name, problem, "nothing at the registrar: see what answers there, or move the name with " + s.moveCommand})
+			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
+				c.Differences = append(c.Differences, ParentDifference{differenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.moveCommand})
 			}
 		}
 	}
@@ -426,24 +426,24 @@ func (pc *parentChecker) resolvesOnHelper(apex zone.Name) bool {
 	return pc.term.Node.CallHelper(ctx, 0, helperRequest{Zone: apex}, &r) && r.ZoneResolves
 }
 
-// delegationReference returns a message if the parent zone of apex still lists server, and "" if it
-// does not. Until the parent has answered, the server is assumed to be listed.
-func (pc *parentChecker) delegationReference(apex, server zone.Name) string {
+// checkNotListed returns an error if the parent zone of apex still lists server. Until the parent
+// has answered, the server is assumed to be listed.
+func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
 	if pc.term.QueryParent == nil || pc.term.Node.State().Settings().VerificationDisabled {
-		return ""
+		return nil
 	}
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	z := pc.zones[apex]
 	if z == nil || z.last.Status == "" {
-		return parentNotCheckedMessage
+		return errParentNotChecked
 	}
 	for _, s := range z.last.Servers {
 		if slices.Contains(s.NS, server) {
-			return "the parent zone " + z.last.Parent.Host() + " lists it: remove it at the registrar"
+			return fmt.Errorf("the parent zone %s lists it: remove it at the registrar", z.last.Parent.Host())
 		}
 	}
-	return ""
+	return nil
 }
 
 // issues returns the problems with the delegation and resolvability of the platform zones.

@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -27,11 +28,15 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 	var err error
 	for _, a := range signer.Addresses {
 		if view.MatchingDS, view.RequestedDS, err = l.cfg.QueryDS(ctx, a, apex); err == nil {
-			view.ValidationProblem = l.missingKeyProblem(ctx, st, apex, wantedDS(view.Servers, view), view)
-			if view.ValidationProblem != "" && view.RequestedDS != "" {
+			keyErr := l.checkSecondariesHaveKey(ctx, st, apex, wantedDS(view.Servers, view), view)
+			if keyErr != nil && view.RequestedDS != "" {
 				// The old key remains the right one until all secondaries have the new one.
 				view.RequestedDS = ""
-				view.ValidationProblem = l.missingKeyProblem(ctx, st, apex, wantedDS(view.Servers, view), view)
+				keyErr = l.checkSecondariesHaveKey(ctx, st, apex, wantedDS(view.Servers, view), view)
+			}
+			view.ValidationProblem = ""
+			if keyErr != nil {
+				view.ValidationProblem = keyErr.Error()
 			}
 			return
 		}
@@ -39,9 +44,9 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 	view.KeysProblem = oneLine(err.Error())
 }
 
-// missingKeyProblem describes a secondary whose copy of the zone lacks the key for ds, so that
-// validating resolvers would reject its answers. It returns "" if there is none.
-func (l *Leader) missingKeyProblem(ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView) string {
+// checkSecondariesHaveKey returns an error if a secondary's copy of the zone lacks the key for ds,
+// so that validating resolvers would reject its answers.
+func (l *Leader) checkSecondariesHaveKey(ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView) error {
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableIn(view)) {
 			if !s.MayBeQueried() || s.SignsZones {
@@ -49,13 +54,13 @@ func (l *Leader) missingKeyProblem(ctx context.Context, st state.State, apex zon
 			}
 			switch matching, _, err := l.cfg.QueryDS(ctx, a, apex); {
 			case err != nil:
-				return fmt.Sprintf("the secondary %s does not say which keys it has: %s", s.Name, oneLine(err.Error()))
+				return fmt.Errorf("the secondary %s does not say which keys it has: %s", s.Name, oneLine(err.Error()))
 			case !slices.Contains(matching, ds):
-				return fmt.Sprintf("the secondary %s has an old copy at %s, without the key of the zone", s.Name, a)
+				return fmt.Errorf("the secondary %s has an old copy at %s, without the key of the zone", s.Name, a)
 			}
 		}
 	}
-	return ""
+	return nil
 }
 
 // staleDS returns the DS records on s that match none of the zone's keys. It returns nil if the
@@ -111,16 +116,16 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 		return // this node does not query DNSSEC keys
 	}
 	wantDS := wantedDS(servers, view)
-	notReady := c.dsNotReadyReason(st, servers, view, now)
+	notReady := c.checkReadyForDS(st, servers, view, now)
 	replaceRemedy := "enter DS " + wantDS + " in its place"
-	if notReady != "" {
+	if notReady != nil {
 		replaceRemedy = "remove it"
 	}
 	addDifference(differenceDS, c.Zone, numAllStale, "the DS record "+staleText+" fits no key of the zone: resolvers that validate refuse every answer", replaceRemedy)
 	addDifference(differenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" fits no key of the zone any more: if the right one goes too, resolvers refuse every answer", "remove it")
 	switch {
-	case st.PlatformConfig().NodesHidden() && notReady != "" && numWithDS == numAllStale:
-		c.Detail = "the zone is signed. Enter no DS record yet: " + notReady
+	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllStale:
+		c.Detail = "the zone is signed. Enter no DS record yet: " + notReady.Error()
 	case st.PlatformConfig().NodesHidden():
 		c.DS = []string{wantDS}
 		if numWithDS == 0 {
@@ -157,58 +162,61 @@ func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 	return view.MatchingDS[0]
 }
 
-// dsNotReadyReason returns the reason why validating resolvers would reject answers if the parent
-// published a DS record now, or "" if that is safe.
-func (c *ParentCheck) dsNotReadyReason(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) string {
+// checkReadyForDS returns an error if a DS record that the parent published now would make
+// validating resolvers reject answers.
+func (c *ParentCheck) checkReadyForDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) error {
 	if name, ok := findUnsignedServer(st, c.Zone, servers); ok {
-		return "the parent lists " + name.Host() + ", which does not sign. Remove it at the registrar, and wait for two days"
+		return fmt.Errorf("the parent lists %s, which does not sign. Remove it at the registrar, and wait for two days", name.Host())
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(c.Zone)
 	if !ok || !st.PlatformConfig().NodesHidden() || p.FullySignedSince == 0 {
-		return "resolvers know answers without signatures. Wait for two days"
+		return errors.New("resolvers know answers without signatures. Wait for two days")
 	}
 	if until := time.Unix(p.FullySignedSince, 0).Add(delegationTTL); now.Before(until) {
-		return "resolvers may know answers without signatures until " + until.UTC().Format(time.RFC3339)
+		return fmt.Errorf("resolvers may know answers without signatures until %s", until.UTC().Format(time.RFC3339))
 	}
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableIn(view)) {
-			if problem := signatureProblem(s, hostAt(view, a), now); s.MayBeQueried() && problem != "" {
-				return "the secondary " + s.Name + " " + problem
+			if err := checkHostSigned(s, hostAt(view, a), now); s.MayBeQueried() && err != nil {
+				return fmt.Errorf("the secondary %s %w", s.Name, err)
 			}
 		}
 	}
-	return view.ValidationProblem
+	if view.ValidationProblem != "" {
+		return errors.New(view.ValidationProblem)
+	}
+	return nil
 }
 
-// signatureProblem returns the reason why validating resolvers would reject a secondary's answers
-// at one address, or "" if they are validly signed.
-func signatureProblem(s *platform.Secondary, h zone.ParentHost, now time.Time) string {
+// checkHostSigned returns an error if validating resolvers would reject a secondary's answers at
+// one address. The error's text lacks a subject, which the caller must add.
+func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) error {
 	switch {
 	case h.SignedUntil > now.Unix():
-		return ""
+		return nil
 	case h.QueryProblem != "":
-		return fmt.Sprintf("does not answer at %s: %s", h.Address, oneLine(h.QueryProblem))
+		return fmt.Errorf("does not answer at %s: %s", h.Address, oneLine(h.QueryProblem))
 	}
-	return fmt.Sprintf("gives no valid signature at %s. Give it its configuration again: authd server show %s --for all", h.Address, s.Name)
+	return fmt.Errorf("gives no valid signature at %s. Give it its configuration again: authd server show %s --for all", h.Address, s.Name)
 }
 
-// checkSignatures returns the reason why validating resolvers would reject the secondary's answers
-// for apex. It returns "" if the answers are signed or if resolvers cannot have a DS record for the
+// checkSignatures returns an error if validating resolvers would reject the secondary's answers for
+// apex. It returns nil if the answers are signed or if resolvers cannot have a DS record for the
 // zone.
-func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) string {
+func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) error {
 	now := w.term.Now()
 	if _, isSigned := st.PlatformConfig().SigningSecondary(); !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
-		return ""
+		return nil
 	}
 	for _, a := range sec.Addresses {
 		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 		h := w.term.QueryZoneHost(ctx, a, apex)
 		cancel()
-		if problem := signatureProblem(sec, h, now); problem != "" {
-			return "it " + problem
+		if err := checkHostSigned(sec, h, now); err != nil {
+			return fmt.Errorf("it %w", err)
 		}
 	}
-	return ""
+	return nil
 }
 
 // minSignatureValidity is the least remaining validity of an SOA record's signature while the

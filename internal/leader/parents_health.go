@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -90,25 +91,27 @@ func (h *zoneHealth) isUp(now time.Time) bool {
 	return !h.upSince.IsZero() && now.Sub(h.checkedAt) < zoneHealthTTL
 }
 
-// resolutionProblem returns the reason why outside resolvers may be unable to resolve a platform
-// zone, or "" if none is known.
-func (pc *parentChecker) resolutionProblem(apex zone.Name, now time.Time) string {
+// checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
+func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
 	if pc.term.QueryParent == nil {
-		return ""
+		return nil
 	}
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	z := pc.zones[apex]
 	switch {
 	case z == nil:
-		return parentNotCheckedMessage
+		return errParentNotChecked
 	case z.health.isUp(now), z.unknownReason == "" && z.last.Status == parentStatusNone:
-		return ""
+		return nil
 	}
-	return cmp.Or(z.last.DownReason, z.unknownReason, parentNotCheckedMessage)
+	if reason := cmp.Or(z.last.DownReason, z.unknownReason); reason != "" {
+		return errors.New(reason)
+	}
+	return errParentNotChecked
 }
 
-const parentNotCheckedMessage = "the parent zone was not asked yet, or does not answer"
+var errParentNotChecked = errors.New("the parent zone was not asked yet, or does not answer")
 
 // zoneStatusChanges returns the commands that mark platform zones as unresolvable or clear that
 // mark. It marks at most one zone at a time.

@@ -60,16 +60,16 @@ func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
 	return false
 }
 
-// foreignServerProblem describes the server that answers at h.Address in place of this cluster's
-// name server. It returns "" if the right server answers.
-func foreignServerProblem(st state.State, apex zone.Name, h zone.ParentHost) string {
+// checkOwnServer returns an error if another server answers at h.Address in place of this cluster's
+// name server.
+func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
 	switch {
 	case h.Answer != "":
-		return fmt.Sprintf("what answers at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
+		return fmt.Errorf("what answers at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
 	case !isOwnServer(st, apex, h):
-		return fmt.Sprintf("what answers at %s is not authd: its SOA record names %s", h.Address, h.Primary.Host())
+		return fmt.Errorf("what answers at %s is not authd: its SOA record names %s", h.Address, h.Primary.Host())
 	}
-	return ""
+	return nil
 }
 
 // CheckServerAddresses queries the addresses and returns a message for each one at which no name
@@ -88,8 +88,8 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	for _, h := range l.queryHosts(ctx, apex, addresses) {
 		if h.QueryProblem != "" {
 			problems = append(problems, fmt.Sprintf("no name server answers at %s (%s)", h.Address, oneLine(h.QueryProblem)))
-		} else if problem := foreignServerProblem(st, apex, h); problem != "" && apex != zone.Root {
-			problems = append(problems, problem)
+		} else if err := checkOwnServer(st, apex, h); err != nil && apex != zone.Root {
+			problems = append(problems, err.Error())
 		}
 	}
 	return problems

@@ -58,18 +58,18 @@ type PropagationWait struct {
 func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map[string][]state.DueTask {
 	st := p.term.Node.State()
 	records, tasks := p.expectedRecords(st, batch.tasks)
-	waits := make([]map[string]string, len(tasks)) // for each task: the problem, by node
+	waits := make([]map[string]error, len(tasks)) // for each task: the error, by node
 	for i := range waits {
-		waits[i] = make(map[string]string)
+		waits[i] = make(map[string]error)
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	addWaits := func(node string, problems []string) {
+	addWaits := func(node string, errs []error) {
 		mu.Lock()
 		defer mu.Unlock()
-		for i, problem := range problems {
-			if problem != "" {
-				waits[i][node] = problem
+		for i, err := range errs {
+			if err != nil {
+				waits[i][node] = err
 			}
 		}
 	}
@@ -90,26 +90,26 @@ func (p *propagationChecker) checkKeys(ctx context.Context, batch taskBatch) map
 	return passed
 }
 
-// checkRecords checks records that were published by the given log index. It describes the first
-// node or secondary that does not serve them, or returns "" if all do.
-func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, records []expectedRecord) string {
+// checkRecords checks records that were published by the given log index. It returns an error for
+// the first node or secondary that does not serve them.
+func (p *propagationChecker) checkRecords(ctx context.Context, index uint64, records []expectedRecord) error {
 	for _, member := range p.term.Serving.List() {
-		if problem := strings.Join(p.checkNode(ctx, member, index, records), ""); problem != "" {
-			return member.ID + ": " + problem
+		if err := cmp.Or(p.checkNode(ctx, member, index, records)...); err != nil {
+			return fmt.Errorf("%s: %w", member.ID, err)
 		}
 	}
 	for _, s := range p.term.secondaries.queriedSecondaries(p.term.Node.State()) {
-		if problem := strings.Join(p.checkSecondary(ctx, s, records), ""); problem != "" {
-			return secondaryLabel(s.Name) + ": " + problem
+		if err := cmp.Or(p.checkSecondary(ctx, s, records)...); err != nil {
+			return fmt.Errorf("%s: %w", secondaryLabel(s.Name), err)
 		}
 	}
-	return ""
+	return nil
 }
 
 // canConfirm reports whether a key may be confirmed, given the servers in waits that do not serve
 // it yet. If there are any, they must all be secondaries, and the key must belong to an emergency
 // rotation that has waited long enough. The skipped result then names them.
-func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits map[string]string) (skipped string, ok bool) {
+func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits map[string]error) (skipped string, ok bool) {
 	if len(waits) == 0 {
 		return "", true
 	}
@@ -128,7 +128,7 @@ func (p *propagationChecker) canConfirm(st state.State, t state.DueTask, waits m
 
 // isVisibleToResolvers reports whether any public name server serves d's new key. If the nodes are
 // hidden, that must be a secondary.
-func isVisibleToResolvers(st state.State, d *state.Domain, waits map[string]string) bool {
+func isVisibleToResolvers(st state.State, d *state.Domain, waits map[string]error) bool {
 	if !st.PlatformConfig().NodesHidden() {
 		return true
 	}
@@ -175,52 +175,52 @@ func (p *propagationChecker) expectedRecords(st state.State, tasks []state.DueTa
 	return list, pending
 }
 
-// checkNode checks one node. For each record it returns the problem with the node's answer, or ""
-// if there is none.
-func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Member, index uint64, records []expectedRecord) []string {
-	problems := make([]string, len(records))
-	failAll := func(err error) []string {
-		for i := range problems {
-			problems[i] = err.Error()
+// checkNode checks one node. For each record it returns an error, which is nil if the node serves
+// the record.
+func (p *propagationChecker) checkNode(ctx context.Context, member cluster.Member, index uint64, records []expectedRecord) []error {
+	errs := make([]error, len(records))
+	failAll := func(err error) []error {
+		for i := range errs {
+			errs[i] = err
 		}
-		return problems
+		return errs
 	}
 	server, err := p.term.Serving.ConfirmApplied(ctx, member, index)
 	switch {
 	case err != nil:
 		return failAll(err)
 	case server == "":
-		return problems // its listeners are closed, and open only after it has caught up
+		return errs // its listeners are closed, and open only after it has caught up
 	}
-	if err := p.checkListener(ctx, server, records, func(rec expectedRecord) bool { return rec.name != "" }, problems); err != nil {
+	if err := p.checkListener(ctx, server, records, func(rec expectedRecord) bool { return rec.name != "" }, errs); err != nil {
 		return failAll(err)
 	}
-	return problems
+	return errs
 }
 
 // checkSecondary is like checkNode, for a secondary. Every address must answer, because each may
 // belong to a different server.
-func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Secondary, records []expectedRecord) []string {
-	problems := make([]string, len(records))
+func (p *propagationChecker) checkSecondary(ctx context.Context, s *platform.Secondary, records []expectedRecord) []error {
+	errs := make([]error, len(records))
 	shouldServe := func(rec expectedRecord) bool {
 		return rec.name != "" && (rec.domain == nil || s.ServesKeys(rec.domain.Mode)) && !slices.ContainsFunc(s.PendingZones, rec.name.In)
 	}
 	for _, address := range s.Addresses {
 		server := netip.AddrPortFrom(address, SecondaryPort).String()
-		if err := p.checkListener(ctx, server, records, shouldServe, problems); err != nil {
+		if err := p.checkListener(ctx, server, records, shouldServe, errs); err != nil {
 			for i, rec := range records {
 				if shouldServe(rec) {
-					problems[i] = err.Error()
+					errs[i] = err
 				}
 			}
 		}
 	}
-	return problems
+	return errs
 }
 
-// checkListener queries server for the records selected by include, and stores a message in
-// problems for each wrong answer.
-func (p *propagationChecker) checkListener(ctx context.Context, server string, records []expectedRecord, include func(expectedRecord) bool, problems []string) error {
+// checkListener queries server for the records selected by include, and stores an error in errs
+// for each wrong answer.
+func (p *propagationChecker) checkListener(ctx context.Context, server string, records []expectedRecord, include func(expectedRecord) bool, errs []error) error {
 	var names []zone.Name
 	var indexes []int
 	for i, rec := range records {
@@ -239,16 +239,16 @@ func (p *propagationChecker) checkListener(ctx context.Context, server string, r
 	for j, t := range answers {
 		switch {
 		case t.Problem != "":
-			problems[indexes[j]] = fmt.Sprintf("%s answers %s", server, t.Problem)
+			errs[indexes[j]] = fmt.Errorf("%s answers %s", server, t.Problem)
 		case t.Text != records[indexes[j]].text:
-			problems[indexes[j]] = fmt.Sprintf("%s answers another record", server)
+			errs[indexes[j]] = fmt.Errorf("%s answers another record", server)
 		}
 	}
 	return nil
 }
 
 // updateWaits records which keys are waiting for which servers, and since when.
-func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[string]string) {
+func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[string]error) {
 	now := p.term.Now().Unix()
 	st := p.term.Node.State()
 	relevant := make(map[string]bool) // servers that keys must wait for
@@ -265,8 +265,8 @@ func (p *propagationChecker) updateWaits(tasks []state.DueTask, waits []map[stri
 	checked := make(map[propagationKey]bool) // keys without the node field
 	for i, t := range tasks {
 		checked[propagationKey{domain: t.Domain, key: t.Step.KeyID}] = true
-		for node, problem := range waits[i] {
-			w := PropagationWait{Domain: t.Domain, Key: t.Step.KeyID, Node: node, Since: now, Reason: problem}
+		for node, err := range waits[i] {
+			w := PropagationWait{Domain: t.Domain, Key: t.Step.KeyID, Node: node, Since: now, Reason: err.Error()}
 			if prev, ok := old[propagationKey{t.Domain, t.Step.KeyID, node}]; ok {
 				w.Since = prev.Since
 			}

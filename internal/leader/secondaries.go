@@ -343,8 +343,8 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	serial, ignored, err := w.queryEffectiveSerial(sec, p.Apex)
 	if err != nil {
 		problem, unsigned = oneLine(err.Error()), false
-	} else if reason := w.checkSignatures(st, w.effectiveSecondary(sec), p.Apex); reason != "" {
-		problem, unsigned = reason, false
+	} else if err := w.checkSignatures(st, w.effectiveSecondary(sec), p.Apex); err != nil {
+		problem, unsigned = err.Error(), false
 	}
 	w.mu.Lock()
 	now := w.term.Now()

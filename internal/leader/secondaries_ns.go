@@ -144,8 +144,8 @@ func (w *secondaryWatcher) findReferences(st state.State, sec *platform.Secondar
 		if err != nil {
 			continue
 		}
-		if ref := w.term.parents.delegationReference(p.Apex, host); ref != "" {
-			refs[p.Apex] = ref
+		if err := w.term.parents.checkNotListed(p.Apex, host); err != nil {
+			refs[p.Apex] = err.Error()
 		}
 	}
 	for _, s := range w.listStates() {

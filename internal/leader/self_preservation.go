@@ -157,13 +157,13 @@ func (p *selfPreservation) confirmAll(now int64) {
 	p.failing = nil
 }
 
-// problem returns the issue text for the given number of held domains, or "" if that is zero.
-func (p *selfPreservation) problem(preserved int) string {
+// heldError returns the error to report for the given number of held domains, or nil for zero.
+func (p *selfPreservation) heldError(preserved int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if preserved == 0 {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain gone",
+	return fmt.Errorf("the DNS records of many customers seem to be gone since %s; %d domains keep their state for six hours: check this cluster's resolvers; if the records are really gone: authd domain gone",
 		time.Unix(p.activeFrom+preserveWindowSeconds, 0).UTC().Format("15:04 UTC"), preserved)
 }
