@@ -65,8 +65,9 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
 	for i := range r.Customers {
 		c := &r.Customers[i]
-		c.ExclusionReason = c.exclusionReason(files)
-		if c.ExclusionReason != "" {
+		c.ExclusionReason = ""
+		if err := c.checkImportable(files); err != nil {
+			c.ExclusionReason = err.Error()
 			continue
 		}
 		var targets string
@@ -78,23 +79,23 @@ func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 	return text.Bytes()
 }
 
-// exclusionReason returns why the customer cannot be imported, or "" if it can.
-func (c *Customer) exclusionReason(files KeyFiles) string {
+// checkImportable returns an error if the customer cannot be imported.
+func (c *Customer) checkImportable(files KeyFiles) error {
 	switch {
 	case c.Kind == KindUnknown:
-		return "nobody answered for them: run this command again"
+		return errors.New("nobody answered for them: run this command again")
 	case c.Kind == KindNone:
-		return "receivers find no key"
+		return errors.New("receivers find no key")
 	case c.UnusableKey:
-		return "receivers refuse the key, because it has fewer than 1,024 bits"
+		return errors.New("receivers refuse the key, because it has fewer than 1,024 bits")
 	case c.algorithm != keys.RSA2048:
-		return "the key is not an RSA key"
+		return errors.New("the key is not an RSA key")
 	case !isValidTenantID(c.Tenant):
-		return "the column tenant does not have 1 to 63 of a-z, 0-9 and hyphens"
+		return errors.New("the column tenant does not have 1 to 63 of a-z, 0-9 and hyphens")
 	case files[c.key] == "":
-		return "the private key is not in the directory"
+		return errors.New("the private key is not in the directory")
 	}
-	return ""
+	return nil
 }
 
 // isValidTenantID reports whether id is a valid tenant ID.
