@@ -206,12 +206,12 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	z := &parentHistory{}
 	tm.parents.zones = map[zone.Name]*parentHistory{apex: z}
-	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
+	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "its parent does not delegate it"}, c.now)
 	second := c.renewAfter(0)
 	if !strings.Contains(fmt.Sprint(first), "was not asked yet") || !strings.Contains(fmt.Sprint(second), "the CA would not find p-dns.test: its parent does not delegate it") || len(c.requestTimes) != 0 {
 		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestTimes)
 	}
-	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: parentStatusSame, resolvable: true}, c.now)
+	tm.parents.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)
 	if err := c.renewAfter(0); err != nil || len(c.requestTimes) != 1 {
 		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request", err, c.requestTimes)
 	}

@@ -270,9 +270,9 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
 	// zone's status is then unknown.
 	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}}}
-	unreached := ParentCheck{Zone: apex, Status: parentStatusSame}
+	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
-	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: differenceGlue, Name: apex}}} {
+	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
 		checker.zones = map[zone.Name]*parentHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
@@ -293,7 +293,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 
 	// A zone that has never resolved is probably not delegated yet. One that has resolved before
 	// breaks mail, unless another node can still resolve it.
-	down := ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "no server answers"}
+	down := ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "no server answers"}
 	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
 		checker.zones = map[zone.Name]*parentHistory{apex: {}}
 		n.apply(platform.RecordParentStatus{Apex: apex, Resolvable: c.resolvedBefore})

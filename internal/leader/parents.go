@@ -38,16 +38,19 @@ const (
 	parentCheckTimeout = 30 * time.Second
 )
 
+// A ParentStatus summarizes a [ParentCheck].
+type ParentStatus string
+
 // These are the values of [ParentCheck.Status].
 const (
-	// parentStatusSame means that the delegation matches the configuration.
-	parentStatusSame = "same"
-	// parentStatusDiffers means that it does not; see Differences.
-	parentStatusDiffers = "differs"
-	// parentStatusUnknown means that no server gave a usable answer.
-	parentStatusUnknown = "unknown"
-	// parentStatusNone means that there is nothing to compare; see Detail.
-	parentStatusNone = "none"
+	// ParentStatusSame means that the delegation matches the configuration.
+	ParentStatusSame ParentStatus = "same"
+	// ParentStatusDiffers means that it does not; see Differences.
+	ParentStatusDiffers ParentStatus = "differs"
+	// ParentStatusUnknown means that no server gave a usable answer.
+	ParentStatusUnknown ParentStatus = "unknown"
+	// ParentStatusNone means that there is nothing to compare; see Detail.
+	ParentStatusNone ParentStatus = "none"
 )
 
 // A ParentCheck is the result of comparing a platform zone's delegation in its parent zone with the
@@ -55,8 +58,8 @@ const (
 type ParentCheck struct {
 	Zone        zone.Name
 	Parent      zone.Name // empty if the parent zone was not found
-	Status      string    // "same", "differs", "unknown" or "none"
-	Detail      string    // the reason for "unknown" or "none"; otherwise the next step for DNSSEC
+	Status      ParentStatus
+	Detail      string // the reason for "unknown" or "none"; otherwise the next step for DNSSEC
 	Servers     []zone.ParentServer
 	Differences []ParentDifference // most serious first
 	// Notes lists the things that this node could not check. They are not differences.
@@ -90,25 +93,28 @@ type unreachableServer struct {
 
 // A ParentDifference is one mismatch between a platform zone's delegation and the configuration.
 type ParentDifference struct {
-	Kind    string    // "ds", "undelegated", "lame", "glue", "missing" or "extra"
+	Kind    DifferenceKind
 	Name    zone.Name // the name server concerned, or else the zone
 	Message string    // describes the parent's data and the expected data
 	Remedy  string    // the change to make, usually at the registrar
 }
 
+// A DifferenceKind classifies a [ParentDifference].
+type DifferenceKind string
+
 // These are the values of [ParentDifference.Kind].
 const (
-	differenceDS          = "ds"          // a DS record matches no key, or signatures are missing
-	differenceUndelegated = "undelegated" // the parent has no delegation
-	differenceLame        = "lame"        // another server answers at a configured address
-	differenceGlue        = "glue"        // the glue differs from the configured addresses
-	differenceMissing     = "missing"     // a name server is missing from the delegation
-	differenceExtra       = "extra"       // the delegation lists a name server that it should not
+	DifferenceDS          DifferenceKind = "ds"          // a DS record matches no key, or signatures are missing
+	DifferenceUndelegated DifferenceKind = "undelegated" // the parent has no delegation
+	DifferenceLame        DifferenceKind = "lame"        // another server answers at a configured address
+	DifferenceGlue        DifferenceKind = "glue"        // the glue differs from the configured addresses
+	DifferenceMissing     DifferenceKind = "missing"     // a name server is missing from the delegation
+	DifferenceExtra       DifferenceKind = "extra"       // the delegation lists a name server that it should not
 )
 
 // compareParent compares the parent zone's view of apex with the configuration in st.
 func compareParent(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
-	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: parentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
+	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: ParentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
 	var servers []zone.ParentServer
 	var unreachable []string
 	servesChild := false
@@ -124,11 +130,11 @@ func compareParent(st state.State, apex zone.Name, view zone.ParentView, now tim
 	}
 	switch {
 	case len(servers) == 0 && servesChild:
-		c.Status = parentStatusNone
+		c.Status = ParentStatusNone
 		c.Detail = "the servers of its parent " + view.Parent.Host() + " answer for the zone themselves: what they delegate cannot be seen"
 		return c
 	case len(servers) == 0:
-		c.Status = parentStatusUnknown
+		c.Status = ParentStatusUnknown
 		c.Detail = "no server of " + view.Parent.Host() + " gave an answer that counts: " + strings.Join(unreachable, "; ")
 		return c
 	}
@@ -137,7 +143,7 @@ func compareParent(st state.State, apex zone.Name, view zone.ParentView, now tim
 	c.findLameServers(st, view.Hosts)
 	c.checkResolvable(st, servers, &view, now)
 	if len(c.Differences) > 0 {
-		c.Status = parentStatusDiffers
+		c.Status = ParentStatusDiffers
 	}
 	return c
 }
@@ -156,7 +162,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 		}
 		return n
 	}
-	addDifference := func(kind string, name zone.Name, n int, text, remedy string) {
+	addDifference := func(kind DifferenceKind, name zone.Name, n int, text, remedy string) {
 		if n == 0 {
 			return
 		}
@@ -167,12 +173,12 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 	}
 	delegates := func(s zone.ParentServer) bool { return len(s.NS) > 0 }
 	c.compareDS(st, servers, view, now, addDifference)
-	addDifference(differenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone: nobody finds it", "enter the records that authd zone show shows at the registrar")
+	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone: nobody finds it", "enter the records that authd zone show shows at the registrar")
 	hosts := expectedNameServers(st, c.Zone)
 	for _, s := range hosts {
 		name, want := s.name, formatAddresses(s.addresses)
 		if s.required {
-			addDifference(differenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
+			addDifference(DifferenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
 				"this name server is not listed", c.addressRemedy(st, view, s, nil, "add it, with "+want))
 		}
 		var parentGlue []netip.Addr
@@ -183,7 +189,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			}
 			return false
 		})
-		addDifference(differenceGlue, name, n, "the parent gives "+formatAddresses(parentGlue)+", authd has "+want, c.addressRemedy(st, view, s, parentGlue, "change its addresses to "+want))
+		addDifference(DifferenceGlue, name, n, "the parent gives "+formatAddresses(parentGlue)+", authd has "+want, c.addressRemedy(st, view, s, parentGlue, "change its addresses to "+want))
 	}
 	var listed []zone.Name
 	for _, s := range servers {
@@ -199,7 +205,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			if _, ok := st.PlatformConfig().NameServer(name.FirstLabel()); ok && name.Parent() == c.Zone {
 				text = "this name server is listed, and the nodes are hidden"
 			}
-			addDifference(differenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "remove it")
+			addDifference(DifferenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "remove it")
 		}
 	}
 }
@@ -268,7 +274,7 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
 				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
-				c.Differences = append(c.Differences, ParentDifference{differenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.moveCommand})
+				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "nothing at the registrar: see what answers there, or move the name with " + s.moveCommand})
 			}
 		}
 	}
@@ -290,12 +296,12 @@ func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	case res := <-check:
 		return res.Val.(ParentCheck)
 	case <-ctx.Done():
-		return ParentCheck{Zone: apex, Status: parentStatusUnknown, Detail: "the check of the parent has not ended yet: " + ctx.Err().Error()}
+		return ParentCheck{Zone: apex, Status: ParentStatusUnknown, Detail: "the check of the parent has not ended yet: " + ctx.Err().Error()}
 	}
 }
 
 func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
-	c := ParentCheck{Zone: apex, Status: parentStatusNone}
+	c := ParentCheck{Zone: apex, Status: ParentStatusNone}
 	switch {
 	case l.cfg.Node.State().Settings().VerificationDisabled:
 		c.Detail = "this is a cluster to try things with (authd dev): nothing is delegated to it"
@@ -308,7 +314,7 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	defer cancel()
 	view, err := l.cfg.QueryParent(ctx, apex)
 	if err != nil {
-		c.Status = parentStatusUnknown
+		c.Status = ParentStatusUnknown
 		c.Detail = oneLine(err.Error())
 		return c
 	}
@@ -402,7 +408,7 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	}
 	z.nextCheckAt = now.Add(parentCheckInterval - parentCheckInterval/5 + pc.randomFraction(2*parentCheckInterval/5))
 	z.health.recordCheck(c, now)
-	if c.Status == parentStatusUnknown {
+	if c.Status == ParentStatusUnknown {
 		if z.unknownReason == "" {
 			z.unknownSince = now
 		}

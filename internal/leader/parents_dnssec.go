@@ -80,7 +80,7 @@ func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) 
 
 // compareDS compares the parent's DS records with the zone's keys. It reports differences through
 // addDifference, and sets c.DS and the next step in c.Detail.
-func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind string, name zone.Name, n int, text, remedy string)) {
+func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string)) {
 	signer, isSigned := st.PlatformConfig().SigningSecondary()
 	numWithDS := 0
 	numAllStale := 0
@@ -105,7 +105,7 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	slices.Sort(old)
 	staleText := strings.Join(slices.Compact(old), " and ")
 	if !isSigned {
-		addDifference(differenceDS, c.Zone, numAllStale, "there is a DS record, and the zone is not signed: resolvers that validate refuse every answer", "remove the DS record")
+		addDifference(DifferenceDS, c.Zone, numAllStale, "there is a DS record, and the zone is not signed: resolvers that validate refuse every answer", "remove the DS record")
 		return
 	}
 	if view.KeysProblem != "" {
@@ -121,8 +121,8 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	if notReady != nil {
 		replaceRemedy = "remove it"
 	}
-	addDifference(differenceDS, c.Zone, numAllStale, "the DS record "+staleText+" fits no key of the zone: resolvers that validate refuse every answer", replaceRemedy)
-	addDifference(differenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" fits no key of the zone any more: if the right one goes too, resolvers refuse every answer", "remove it")
+	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+" fits no key of the zone: resolvers that validate refuse every answer", replaceRemedy)
+	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" fits no key of the zone any more: if the right one goes too, resolvers refuse every answer", "remove it")
 	switch {
 	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllStale:
 		c.Detail = "the zone is signed. Enter no DS record yet: " + notReady.Error()
@@ -136,7 +136,7 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 			c.Detail = "the zone's key is changing. Keep the old one for two more days, and enter DS " + wantDS + " in place of the old DS record"
 		}
 	case numWithDS > numAllStale:
-		addDifference(differenceDS, c.Zone, numWithDS-numAllStale, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings --hidden-nodes, or remove the DS record")
+		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings --hidden-nodes, or remove the DS record")
 	default:
 		c.Detail = "the secondary " + signer.Name + " signs the zone, and the nodes do not: hide the nodes before you enter a DS record"
 	}
@@ -244,7 +244,7 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 			default:
 				continue
 			}
-			c.Differences = append(c.Differences, ParentDifference{differenceDS, name, problem,
+			c.Differences = append(c.Differences, ParentDifference{DifferenceDS, name, problem,
 				"nothing at the registrar: see whether " + signer.Name + " runs and signs, and whether " + s.Name + " copies the zone from it"})
 		}
 	}
@@ -299,7 +299,7 @@ func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.Re
 	_, isSigned := st.PlatformConfig().SigningSecondary()
 	for apex, z := range pc.zones {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
-		if !ok || z.unknownReason != "" || z.last.Status != parentStatusSame && z.last.Status != parentStatusDiffers {
+		if !ok || z.unknownReason != "" || z.last.Status != ParentStatusSame && z.last.Status != ParentStatusDiffers {
 			continue
 		}
 		_, hasUnsigned := findUnsignedServer(st, apex, z.last.Servers)

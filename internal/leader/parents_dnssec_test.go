@@ -87,26 +87,26 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 	other := []string{otherDS}
 	for name, c := range map[string]struct {
 		zone     signedZoneCase
-		status   string
+		status   ParentStatus
 		down     bool
 		wantText string
 	}{
-		"matching DS":                          {zone: signedZoneCase{ds: current, matchingDS: current}, status: parentStatusSame},
-		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: parentStatusSame, wantText: "enter DS " + currentDS},
-		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: parentStatusSame, wantText: "hide the nodes before"},
-		"matching DS, public nodes":            {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: parentStatusDiffers, wantText: "hide the nodes with"},
-		"matching and stale DS":                {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: parentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
-		"only stale DS":                        {zone: signedZoneCase{ds: other, matchingDS: current}, status: parentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
-		"rollover, new key not yet propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: parentStatusSame},
-		"rollover, new key propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame,
+		"matching DS":                          {zone: signedZoneCase{ds: current, matchingDS: current}, status: ParentStatusSame},
+		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "enter DS " + currentDS},
+		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hide the nodes before"},
+		"matching DS, public nodes":            {zone: signedZoneCase{ds: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
+		"matching and stale DS":                {zone: signedZoneCase{ds: []string{currentDS, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " fits no key of the zone any more"},
+		"only stale DS":                        {zone: signedZoneCase{ds: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "enter DS " + currentDS + " in its place"},
+		"rollover, new key not yet propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{otherDS, currentDS}, requestedDS: currentDS}, status: ParentStatusSame},
+		"rollover, new key propagated": {zone: signedZoneCase{ds: current, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
 			wantText: "enter DS " + otherDS + " in place of the old"},
-		"rollover, new DS published":        {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: parentStatusSame},
-		"DS with another digest type":       {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: parentStatusSame},
-		"signing secondary does not answer": {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: parentStatusSame, wantText: "no reply"},
-		"stale DS, too early for a new one": {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: parentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
-		"secondary without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: parentStatusDiffers,
+		"rollover, new DS published":        {zone: signedZoneCase{ds: other, matchingDS: []string{currentDS, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
+		"DS with another digest type":       {zone: signedZoneCase{ds: []string{"1 13 4 CC"}, matchingDS: []string{currentDS, "1 13 4 CC"}, requestedDS: currentDS}, status: ParentStatusSame},
+		"signing secondary does not answer": {zone: signedZoneCase{ds: other, keysProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
+		"stale DS, too early for a new one": {zone: signedZoneCase{ds: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "refuse every answer: remove it"},
+		"secondary without signatures": {zone: signedZoneCase{ds: current, matchingDS: current, signatureDays: noSignatures}, status: ParentStatusDiffers,
 			wantText: "203.0.113.2 answers without signatures"},
-		"expiring signatures, signing secondary down": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: parentStatusDiffers,
+		"expiring signatures, signing secondary down": {zone: signedZoneCase{ds: current, keysProblem: "no reply", signatureDays: 5}, status: ParentStatusDiffers,
 			wantText: "the signatures at 203.0.113.2 are old"},
 	} {
 		got := c.zone.compare(t)
@@ -219,7 +219,7 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	n.apply(state.SetSettings{Settings: settings})
 	checker := l.term.Load().parents
 	checker.dueZones(time.Now())
-	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: parentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
+	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: ParentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
 		t.Errorf("parentStatusChanges() without a signing secondary = %+v, want none", changes)
 	}
@@ -244,7 +244,7 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		check := func(ds ...string) time.Time {
 			parent := parentServerWith(t, defaultDelegation)
 			parent.DS = ds
-			checker.recordCheck(ParentCheck{Zone: apex, Status: parentStatusSame, Servers: []zone.ParentServer{parent}}, time.Now())
+			checker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, Servers: []zone.ParentServer{parent}}, time.Now())
 			checker.commitZoneStatus(time.Now())
 			return dsCachedUntil(n.State(), apex, time.Now())
 		}

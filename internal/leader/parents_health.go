@@ -102,7 +102,7 @@ func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
 	switch {
 	case z == nil:
 		return errParentNotChecked
-	case z.health.isUp(now), z.unknownReason == "" && z.last.Status == parentStatusNone:
+	case z.health.isUp(now), z.unknownReason == "" && z.last.Status == ParentStatusNone:
 		return nil
 	}
 	if reason := cmp.Or(z.last.DownReason, z.unknownReason); reason != "" {

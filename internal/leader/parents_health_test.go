@@ -108,7 +108,7 @@ func TestSolePlatformZoneIsNeverMarkedDown(t *testing.T) {
 		checker := l.term.Load().parents
 		checker.dueZones(time.Now())
 		for range 10 {
-			checker.recordCheck(ParentCheck{Zone: apex, Status: parentStatusDiffers, DownReason: "x"}, time.Now())
+			checker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, DownReason: "x"}, time.Now())
 		}
 		if changes := checker.zoneStatusChanges(n.State(), time.Now()); len(changes) > 0 {
 			t.Errorf("zoneStatusChanges() = %+v, want none", changes)

@@ -41,7 +41,7 @@ func parentServerWith(t *testing.T, delegation string) zone.ParentServer {
 func formatDifferences(c ParentCheck) string {
 	var parts []string
 	for _, d := range c.Differences {
-		parts = append(parts, d.Kind+" "+d.Name.Host())
+		parts = append(parts, string(d.Kind)+" "+d.Name.Host())
 	}
 	return strings.Join(parts, ", ")
 }
@@ -64,33 +64,33 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 	for name, c := range map[string]struct {
 		servers   []zone.ParentServer
 		hosts     []zone.ParentHost
-		status    string
+		status    ParentStatus
 		wantDiffs string
 		wantText  string // substring of the messages
 	}{
-		"correct delegation": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: parentStatusSame},
+		"correct delegation": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: ParentStatusSame},
 		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
-			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
+			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives 192.0.2.9, authd has 192.0.2.53"},
 		"no glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
-			status: parentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives no address"},
+			status: ParentStatusDiffers, wantDiffs: "glue ns1.p-dns.test", wantText: "the parent gives no address"},
 		"missing name server": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
-			status: parentStatusDiffers, wantDiffs: "missing ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
+			status: ParentStatusDiffers, wantDiffs: "missing ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
 		"foreign name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
-			status: parentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "remove it"},
+			status: ParentStatusDiffers, wantDiffs: "extra ns1.old.example", wantText: "remove it"},
 		"removed name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
-			status: parentStatusDiffers, wantDiffs: "extra ns3.p-dns.test"},
+			status: ParentStatusDiffers, wantDiffs: "extra ns3.p-dns.test"},
 		"DS difference comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
-			status: parentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 servers"},
-		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: parentStatusDiffers, wantDiffs: "undelegated p-dns.test"},
-		"one parent server unreachable":     {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: parentStatusSame, wantText: "i/o timeout"},
-		"all parent servers unreachable":    {servers: []zone.ParentServer{unreachable}, status: parentStatusUnknown, wantText: "i/o timeout"},
-		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentStatusNone, wantText: "cannot be seen"},
+			status: ParentStatusDiffers, wantDiffs: "ds p-dns.test, missing ns2.p-dns.test", wantText: "1 of the 2 servers"},
+		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: ParentStatusDiffers, wantDiffs: "undelegated p-dns.test"},
+		"one parent server unreachable":     {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: ParentStatusSame, wantText: "i/o timeout"},
+		"all parent servers unreachable":    {servers: []zone.ParentServer{unreachable}, status: ParentStatusUnknown, wantText: "i/o timeout"},
+		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: ParentStatusNone, wantText: "cannot be seen"},
 		"foreign server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
-			status: parentStatusDiffers, wantDiffs: "lame ns1.p-dns.test, lame ns2.p-dns.test", wantText: "REFUSED"},
+			status: ParentStatusDiffers, wantDiffs: "lame ns1.p-dns.test, lame ns2.p-dns.test", wantText: "REFUSED"},
 		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""), host("192.0.2.54", "", "", "i/o timeout")},
-			status: parentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
+			status: ParentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := compareParent(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
@@ -252,7 +252,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	}
 
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
-	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusNone || !strings.Contains(c.Detail, "authd dev") {
+	if c := l.CheckParent(t.Context(), apex); c.Status != ParentStatusNone || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("CheckParent() in development mode = %+v, want status none", c)
 	}
 }
@@ -275,7 +275,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 20 {
-		if c := l.CheckParent(canceled, apex); c.Status != parentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
+		if c := l.CheckParent(canceled, apex); c.Status != ParentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
 			t.Errorf("CheckParent() with a canceled context = %+v, want status unknown", c)
 		}
 	}
@@ -283,7 +283,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	result := make(chan ParentCheck)
 	go func() { result <- l.CheckParent(t.Context(), apex) }()
 	close(release)
-	if c := <-result; c.Status != parentStatusSame {
+	if c := <-result; c.Status != ParentStatusSame {
 		t.Errorf("CheckParent() = %+v, want status same", c)
 	}
 	// The last call may have arrived after the check had finished.
@@ -291,7 +291,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 		t.Errorf("%d extra checks were started, want at most 1", extra)
 	}
 	before := len(started)
-	if c := l.CheckParent(t.Context(), apex); c.Status != parentStatusSame || len(started) != before+1 {
+	if c := l.CheckParent(t.Context(), apex); c.Status != ParentStatusSame || len(started) != before+1 {
 		t.Errorf("later CheckParent() = %+v, want status same from a new check", c)
 	}
 }

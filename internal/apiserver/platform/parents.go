@@ -69,7 +69,7 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 
 func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 	out := api.ParentCheck{
-		Zone: c.Zone.Host(), Status: c.Status, Detail: c.Detail,
+		Zone: c.Zone.Host(), Status: string(c.Status), Detail: c.Detail,
 		Servers: []api.ParentServer{}, Differences: []api.ParentDifference{}, Notes: append([]string{}, c.Notes...),
 	}
 	if c.Parent != "" {
@@ -95,7 +95,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 		out.UnreachableServers = append(out.UnreachableServers, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
 	}
 	for _, d := range c.Differences {
-		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
+		out.Differences = append(out.Differences, api.ParentDifference{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
 	}
 	slices.Sort(out.Notes)
 	return out

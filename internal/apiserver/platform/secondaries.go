@@ -32,7 +32,7 @@ func (check parentChecker) checkCanStopSigning(ctx context.Context, field string
 	}
 	for p := range st.PlatformConfig().AllZones() {
 		c := check(ctx, p.Apex)
-		if c.Status == "unknown" {
+		if c.Status == leader.ParentStatusUnknown {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, field, "authd cannot tell whether the parent of %s has a DS record, which must go first: try again. %s", p.Apex.Host(), c.Detail)
 		}
 		for _, s := range c.Servers {
