@@ -48,12 +48,12 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.LocalSecondaryStates())
+			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.term.Load().secondaries.listStates())
 		}
 		changedAt := n.State().Time()
 		n.addDelegatedDomain(t, 20)
 		time.Sleep(10 * time.Second)
-		for _, zs := range l.LocalSecondaryStates() {
+		for _, zs := range l.term.Load().secondaries.listStates() {
 			switch {
 			case zs.Zone == rejected && (zs.HasChange(changedAt, 0) || !zs.IsRejectingZone(time.Now().Unix())):
 				t.Errorf("state of the rejected zone = %+v, want it behind and reported as rejected", zs)
@@ -67,8 +67,8 @@ func TestRejectedDelegatedZoneIsIsolated(t *testing.T) {
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if issues := formatIssues(monitor.issues()); issues != "" || len(l.LocalSecondaryStates()) != 2 {
-			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.LocalSecondaryStates())
+		if issues := formatIssues(monitor.issues()); issues != "" || len(l.term.Load().secondaries.listStates()) != 2 {
+			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.term.Load().secondaries.listStates())
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
 			time.Sleep(700 * time.Millisecond)
 		}
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.term.Load().secondaries.listStates())
 		}
 	})
 }
@@ -89,7 +89,7 @@ func TestSecondaryIsListedDespiteConstantNewZones(t *testing.T) {
 func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		catalogState := func() SecondaryState {
-			for _, zs := range l.LocalSecondaryStates() {
+			for _, zs := range l.term.Load().secondaries.listStates() {
 				if zs.Zone == zone.CatalogName {
 					return zs
 				}
@@ -139,7 +139,7 @@ func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 		s.locked(func() { s.down, s.transfersStuck, s.serials[apex] = false, true, s.serials[apex]-1 })
 		for range 120 {
 			time.Sleep(time.Second)
-			if !slices.ContainsFunc(l.LocalSecondaryStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
+			if !slices.ContainsFunc(l.term.Load().secondaries.listStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
 				t.Fatal("secondary has a stale zone, but no state reports a problem")
 			}
 		}

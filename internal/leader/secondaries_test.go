@@ -190,7 +190,7 @@ func TestSecondaryIsListedOnceItServesAllZones(t *testing.T) {
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if one := n.mustGetBackup(t); one.ListedAt == 0 {
-			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.term.Load().secondaries.listStates())
 		}
 	})
 }
@@ -249,7 +249,7 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		checkListedAddr := func(want string) {
 			t.Helper()
 			if sec := n.mustGetBackup(t); sec.Addresses[0].String() != want || !sec.IsListed() {
-				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.LocalSecondaryStates())
+				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.term.Load().secondaries.listStates())
 			}
 		}
 		time.Sleep(time.Minute)
@@ -261,13 +261,13 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		if queried := monitor.queriedSecondaries(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("after moving to a wrong address: keys wait for %+v, issues = %s; want only the old address and no issues", queried, formatIssues(monitor.issues()))
 		}
-		if states := l.LocalSecondaryStates(); len(states) != 1 || states[0].Problem != "" || states[0].MoveProblem != "no reply" {
+		if states := l.term.Load().secondaries.listStates(); len(states) != 1 || states[0].Problem != "" || states[0].MoveProblem != "no reply" {
 			t.Errorf("states = %+v, want one with only a MoveProblem", states)
 		}
 		move("203.0.113.54")
 		time.Sleep(2 * maxSerialPollInterval)
 		checkListedAddr("203.0.113.54")
-		if states := l.LocalSecondaryStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].MoveProblem != "" {
+		if states := l.term.Load().secondaries.listStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].MoveProblem != "" {
 			t.Errorf("states after the move = %+v, want one that is up to date", states)
 		}
 		if len(monitor.watchers) != 1 {
@@ -307,20 +307,20 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				time.Sleep(2 * maxSerialPollInterval)
 				queried := monitor.queriedSecondaries(n.State())
 				if c.wantEffective == nil {
-					if states := l.LocalSecondaryStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
+					if states := l.term.Load().secondaries.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no answer at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
 						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
 					}
 					return
 				}
 				if len(queried) != 1 || !slices.Equal(queried[0].Addresses, c.wantEffective) {
-					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.LocalSecondaryStates())
+					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.term.Load().secondaries.listStates())
 				}
-				if states := l.LocalSecondaryStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
+				if states := l.term.Load().secondaries.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no answer at "+c.unreachableAddr.String()) || states[0].Problem != "" {
 					t.Errorf("states = %+v, want the unreachable address in IgnoredAddresses and no problem", states)
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
 				time.Sleep(2 * maxSerialPollInterval)
-				if queried := monitor.queriedSecondaries(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.LocalSecondaryStates()[0].IgnoredAddresses != "" {
+				if queried := monitor.queriedSecondaries(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaries.listStates()[0].IgnoredAddresses != "" {
 					t.Errorf("after all addresses answer again, keys wait for %+v, want all addresses", queried)
 				}
 			})
@@ -363,12 +363,12 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, putBackupSecondary())
 		time.Sleep(maxSecondaryLag + time.Minute)
 		if sec := n.mustGetBackup(t); sec.ListedAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
-			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.LocalSecondaryStates())
+			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.term.Load().secondaries.listStates())
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
 		if sec := n.mustGetBackup(t); sec.IsZonePending(apex) {
-			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.LocalSecondaryStates())
+			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.term.Load().secondaries.listStates())
 		}
 	})
 }
@@ -386,12 +386,12 @@ func TestSecondaryBehindSignerMayRefuseNotify(t *testing.T) {
 		n.apply(signer)
 		time.Sleep(time.Minute)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.term.Load().secondaries.listStates())
 		}
 		s.locked(func() { s.transfersStuck = true })
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
-		for _, c := range l.LocalSecondaryStates() {
+		for _, c := range l.term.Load().secondaries.listStates() {
 			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
 				t.Errorf("state = %+v, want it behind, with a problem only for the signing secondary", c)
 			}
@@ -407,13 +407,13 @@ func TestUnsignedSecondaryIsNotListedWithDS(t *testing.T) {
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
-		if c := l.LocalSecondaryStates()[0]; n.mustGetBackup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
+		if c := l.term.Load().secondaries.listStates()[0]; n.mustGetBackup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
 			t.Errorf("ListedAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetBackup(t).ListedAt, c)
 		}
 		s.locked(func() { s.signed = true })
 		time.Sleep(2 * maxSerialPollInterval)
 		if n.mustGetBackup(t).ListedAt == 0 {
-			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.LocalSecondaryStates())
+			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.term.Load().secondaries.listStates())
 		}
 	})
 }
@@ -446,11 +446,11 @@ func TestAlwaysLaggingProviderIsStillListed(t *testing.T) {
 			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
-		if c := l.LocalSecondaryStates()[0]; n.mustGetBackup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
+		if c := l.term.Load().secondaries.listStates()[0]; n.mustGetBackup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
 			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)
-		if c := l.LocalSecondaryStates()[0]; c.BehindSince != 0 || c.Problem != "" {
+		if c := l.term.Load().secondaries.listStates()[0]; c.BehindSince != 0 || c.Problem != "" {
 			t.Errorf("state after the changes stopped = %+v, want it up to date without a problem", c)
 		}
 	})
@@ -462,7 +462,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
 		}
 		onlyState := func() SecondaryState {
-			states := l.LocalSecondaryStates()
+			states := l.term.Load().secondaries.listStates()
 			if len(states) != 1 {
 				t.Fatalf("states = %+v, want exactly one", states)
 			}
@@ -513,7 +513,7 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 			t.Errorf("serial went from %d to %d, want it one past the secondary's, which was a million ahead", p.Serial, current.Serial)
 		}
 		time.Sleep(2 * maxSerialPollInterval)
-		if c := l.LocalSecondaryStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
+		if c := l.term.Load().secondaries.listStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
 			t.Errorf("state = %+v, want it up to date with the raised serial", c)
 		}
 	})
@@ -535,7 +535,7 @@ func TestRemovedSecondaryCountsUntilCachesExpire(t *testing.T) {
 		if n.mustGetBackup(t).DeletingSince == 0 || len(l.term.Load().secondaries.queriedSecondaries(n.State())) != 1 {
 			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
-		if c := l.LocalSecondaryStates()[0]; !strings.Contains(c.ReferredBy, "test lists it") {
+		if c := l.term.Load().secondaries.listStates()[0]; !strings.Contains(c.ReferredBy, "test lists it") {
 			t.Errorf("state = %+v, want ReferredBy to name the parent zone", c)
 		}
 		s.locked(func() { s.delegation = defaultDelegation })
@@ -543,10 +543,10 @@ func TestRemovedSecondaryCountsUntilCachesExpire(t *testing.T) {
 		n.mustGetBackup(t)
 		time.Sleep(5 * time.Minute)
 		if _, exists := n.State().PlatformConfig().Secondary("backup1"); exists {
-			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", delegationTTL, l.LocalSecondaryStates())
+			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", delegationTTL, l.term.Load().secondaries.listStates())
 		}
 		time.Sleep(time.Minute)
-		if states := l.LocalSecondaryStates(); len(states) != 0 {
+		if states := l.term.Load().secondaries.listStates(); len(states) != 0 {
 			t.Errorf("states after the removal = %+v, want none", states)
 		}
 	})
@@ -568,7 +568,7 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
-		if c := l.LocalSecondaryStates()[0]; c.BehindSince != 0 {
+		if c := l.term.Load().secondaries.listStates()[0]; c.BehindSince != 0 {
 			t.Errorf("state of a running secondary that is marked down = %+v, want it kept up to date", c)
 		}
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(false)})
@@ -685,9 +685,4 @@ func formatIssues(list []cluster.Issue) (text string) {
 		text += issue.Code + ": " + issue.Message + "\n"
 	}
 	return text
-}
-
-// LocalSecondaryStates returns the states of the secondaries if this node is the leader.
-func (l *Leader) LocalSecondaryStates() []SecondaryState {
-	return callIfLeader[[]SecondaryState](l, leaderRequest{Kind: requestSecondaryStates})
 }

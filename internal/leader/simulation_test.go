@@ -473,7 +473,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	for _, issue := range sim.leader.Issues() {
 		add("unexpected issue "+issue.Code, "%s", issue.Message)
 	}
-	for _, s := range sim.leader.LocalSecondaryStates() {
+	for _, s := range callIfLeader[[]SecondaryState](sim.leader, leaderRequest{Kind: requestSecondaryStates}) {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
 			add("secondary is behind", "%+v", s)
 		}
