@@ -77,10 +77,10 @@ func (e *extractor) readPart(header textproto.MIMEHeader, body io.Reader, depth 
 // decompressed in full, because an attacker could attach hundreds of small files that each expand
 // to the size limit. Of later parts it reads just enough to reject a message with a second report,
 // which would otherwise be dropped silently.
-func (e *extractor) readMultipart(readMultipart *multipart.Reader, depth int) (api.DMARCReport, error) {
+func (e *extractor) readMultipart(parts *multipart.Reader, depth int) (api.DMARCReport, error) {
 	var first *api.DMARCReport
 	for range maxParts {
-		part, err := readMultipart.NextRawPart()
+		part, err := parts.NextRawPart()
 		if err != nil {
 			break // the end of the message, or a malformed part
 		}

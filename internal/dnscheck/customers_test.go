@@ -41,7 +41,7 @@ func TestCustomerDNSScenarios(t *testing.T) {
 		}
 		s, err := readScenario(name, path)
 		if err != nil {
-			t.Fatalf("%s: %v", path, err)
+			t.Fatalf("readScenario(%s): %v", path, err)
 		}
 		all = append(all, s)
 	}

@@ -26,7 +26,10 @@ var policyTypes = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TX
 // values, until none is left. All records must then be found. It undoes its changes before
 // returning.
 func (s *scenario) followAdvice(n int) (err error) {
-	before, zones, parent, edited := *s.simulation, maps.Clone(s.zones), s.parent, map[zone.Name]bool{}
+	before := *s.simulation
+	zones := maps.Clone(s.zones)
+	parent := s.parent
+	edited := map[zone.Name]bool{}
 	defer func() {
 		s.servers.publish(s.st, before.st, s.simulation.changed)
 		*s.simulation = before

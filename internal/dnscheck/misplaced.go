@@ -129,7 +129,9 @@ func (c *checker) markMisplaced(ctx context.Context, records []*Record) (found b
 	}
 	for _, r := range records {
 		if c.hasNameAndValueSwapped(r) {
-			r.verdict.misplacementCode, r.verdict.misplacedAt, found = "name-exchanged", c.swappedQuestion(r).Name, true
+			r.verdict.misplacementCode = "name-exchanged"
+			r.verdict.misplacedAt = c.swappedQuestion(r).Name
+			found = true
 			continue
 		}
 		for _, s := range misplacements {

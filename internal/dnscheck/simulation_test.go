@@ -135,7 +135,8 @@ func (sim *simulation) addDomain(words []string) error {
 		if len(c.Names.DKIM) == 0 {
 			c.Names.DKIM = []string{"letters1", "letters2", "letters3"}
 		}
-		c.Names.Bounce, c.Names.Tracking = cmp.Or(c.Names.Bounce, "letters-bounce"), cmp.Or(c.Names.Tracking, "links")
+		c.Names.Bounce = cmp.Or(c.Names.Bounce, "letters-bounce")
+		c.Names.Tracking = cmp.Or(c.Names.Tracking, "links")
 	}
 	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
 	c.Active = []keys.Material{sim.newKeyMaterial(keys.Placement{ID: 1}, c.Mode)}
@@ -207,7 +208,8 @@ func (sim *simulation) placeholders() map[string]string {
 			case state.PurposeDKIM:
 				word = fmt.Sprint("dkim", i+1)
 			}
-			all["{"+prefix+word+"}"], all["{"+prefix+word+" without dot}"] = r.Value, strings.TrimSuffix(r.Value, ".")
+			all["{"+prefix+word+"}"] = r.Value
+			all["{"+prefix+word+" without dot}"] = strings.TrimSuffix(r.Value, ".")
 		}
 		for _, k := range d.Ring().Keys {
 			word := fmt.Sprint(prefix, "key", k.ID)

@@ -52,7 +52,7 @@ func TestReportSizeIsBounded(t *testing.T) {
 	} {
 		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
 		if r := results[0].Rejection; r != nil {
-			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
+			t.Fatalf("Apply(%T) rejected field %q: %s; want success", c, r.Field, r.Message)
 		}
 		st = next
 	}

@@ -118,7 +118,8 @@ func (b *QueryBudget) startQuery() (done func(), err error) {
 	defer b.mu.Unlock()
 	b.inFlight++
 	if b.inFlight == 1 {
-		b.activeSince, b.timer = time.Now(), time.AfterFunc(b.timeLeft, func() { b.cancel(errBudgetExhausted) })
+		b.activeSince = time.Now()
+		b.timer = time.AfterFunc(b.timeLeft, func() { b.cancel(errBudgetExhausted) })
 	}
 	return b.finishQuery, nil
 }

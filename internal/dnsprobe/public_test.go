@@ -73,11 +73,13 @@ func TestFailuresHidePrivateServerNames(t *testing.T) {
 	failures := func(name string) []string {
 		return mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT send." + name)}})[0].Failures
 	}
-	if private, nonexistent := failures("there.test"), failures("nowhere.test"); !slices.Equal(private, nonexistent) || !slices.Equal(private, []string{errNotPublic.Error()}) {
+	private := failures("there.test")
+	nonexistent := failures("nowhere.test")
+	if !slices.Equal(private, nonexistent) || !slices.Equal(private, []string{errNotPublic.Error()}) {
 		t.Errorf("failures = %q for a private server and %q for a nonexistent one, want errNotPublic for both", private, nonexistent)
 	}
-	private := failures("beside.test")
-	nonexistent := failures("alone.test")
+	private = failures("beside.test")
+	nonexistent = failures("alone.test")
 	if !slices.Equal(private, nonexistent) || len(private) != 1 {
 		t.Errorf("next to a public server, failures = %q for a private server and %q for a nonexistent one, want the same single failure", private, nonexistent)
 	}

@@ -185,7 +185,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	if cert.NumFailures < 5 {
 		backoff = min(backoff, minCertBackoff<<(2*cert.NumFailures))
 	}
-	cert.NumFailures = cert.NumFailures + 1
+	cert.NumFailures++
 	cert.NextAttemptAt = now.Add(backoff).Unix()
 	cert.LastError = "the attempt of " + now.UTC().Format(time.RFC3339) + " did not end"
 	if err := c.storeCertificate(cert); err != nil {

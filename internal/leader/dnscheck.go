@@ -48,6 +48,10 @@ const (
 	maxHelperAttempts = 2
 	// One in checksPerHelperCheck checks of an unverified domain is repeated by another node.
 	checksPerHelperCheck = 4
+	// finalCheckWindow is the period before a pending domain's deletion in which all other nodes
+	// repeat its checks. It must cover the check that the deletion waits for, which may be as old
+	// as switchCheckTTL.
+	finalCheckWindow = switchCheckTTL
 	// maxConcurrentHelperChecks limits the checks that a node runs for the leader at one time.
 	maxConcurrentHelperChecks = 64
 )
@@ -205,7 +209,7 @@ func (c *dnsChecker) runCheck(job checkJob) {
 func (c *dnsChecker) verifyViaHelpers(job checkJob) bool {
 	numHelpers, needed := 0, 1
 	switch d := job.domain; {
-	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= switchCheckTTL:
+	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= finalCheckWindow:
 		numHelpers = len(c.term.Serving.List())
 	case d.State == state.DomainVerified || job.checkNumber == 0 || job.checkNumber%checksPerHelperCheck != 0:
 	case d.State == state.DomainPending:

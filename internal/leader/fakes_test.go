@@ -317,7 +317,9 @@ func (tc *testCluster) stateOf(id state.ID) state.DomainState {
 func (tc *testCluster) startTerm() {
 	ctx, cancel := context.WithCancel(context.Background())
 	tm := &term{Config: tc.leader.cfg, leader: tc.leader, ctx: ctx}
-	tm.dnsChecker, tm.parents, tm.rotator = newDNSChecker(tm), &parentChecker{term: tm}, newRotator(tm)
+	tm.dnsChecker = newDNSChecker(tm)
+	tm.parents = &parentChecker{term: tm}
+	tm.rotator = newRotator(tm)
 	tc.leader.term.Store(tm)
 	tc.cancel, tc.done = cancel, make(chan struct{})
 	tm.wg.Go(tm.dnsChecker.run)

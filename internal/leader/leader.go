@@ -199,9 +199,14 @@ func (l *Leader) Lead(ctx context.Context) {
 		defer client.Close()
 		t.QueryTXT = client.QueryTXT
 	}
-	t.rotator, t.propagation = newRotator(t), &propagationChecker{term: t, waits: make(map[propagationKey]PropagationWait)}
-	t.dnsChecker, t.parents, t.webhooks, t.secondaries = newDNSChecker(t), &parentChecker{term: t}, newWebhookDispatcher(t), newSecondaryMonitor(t)
-	t.revokedKeys, t.certRenewer = newRevokedKeyMonitor(t), &certRenewer{term: t}
+	t.rotator = newRotator(t)
+	t.propagation = &propagationChecker{term: t, waits: make(map[propagationKey]PropagationWait)}
+	t.dnsChecker = newDNSChecker(t)
+	t.parents = &parentChecker{term: t}
+	t.webhooks = newWebhookDispatcher(t)
+	t.secondaries = newSecondaryMonitor(t)
+	t.revokedKeys = newRevokedKeyMonitor(t)
+	t.certRenewer = &certRenewer{term: t}
 	l.term.Store(t)
 	defer l.endTerm(t)
 	t.wg.Go(t.rotator.run)

@@ -86,9 +86,14 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 	l, err := New(c)
 	must(t, err)
 	tm := &term{Config: l.cfg, leader: l, ctx: context.Background()}
-	tm.rotator, tm.propagation = newRotator(tm), &propagationChecker{term: tm, waits: make(map[propagationKey]PropagationWait)}
-	tm.dnsChecker, tm.parents, tm.webhooks, tm.secondaries = newDNSChecker(tm), &parentChecker{term: tm}, newWebhookDispatcher(tm), newSecondaryMonitor(tm)
-	tm.revokedKeys, tm.certRenewer = newRevokedKeyMonitor(tm), &certRenewer{term: tm}
+	tm.rotator = newRotator(tm)
+	tm.propagation = &propagationChecker{term: tm, waits: make(map[propagationKey]PropagationWait)}
+	tm.dnsChecker = newDNSChecker(tm)
+	tm.parents = &parentChecker{term: tm}
+	tm.webhooks = newWebhookDispatcher(tm)
+	tm.secondaries = newSecondaryMonitor(tm)
+	tm.revokedKeys = newRevokedKeyMonitor(tm)
+	tm.certRenewer = &certRenewer{term: tm}
 	l.term.Store(tm)
 	return l, n
 }
@@ -251,7 +256,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
 	tm.dnsChecker.counts.preserved = 5
 	tm.dnsChecker.entries = map[state.ID]*scheduleEntry{{1}: {overdueSince: now.Add(-time.Hour).Unix(), nextAt: now.Unix()}}
-	if got, want := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
+	want := "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"
+	if got := issueCodes(append(l.Issues(), laggingSignerIssues(map[keyusage.Signer]int{mx: 2})...)); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
 	}
 

@@ -212,7 +212,10 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	first.ServesDelegated = true
 	n.apply(first, platform.RecordSecondaryStatus{Name: first.Name, Listed: new(true)})
 	other := putBackupSecondary().(platform.PutSecondary)
-	other.Name, other.Addresses, other.ServesDelegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, platform.SecondarySecretName("backup2")
+	other.Name = "backup2"
+	other.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
+	other.ServesDelegated = true
+	other.Secret.Name = platform.SecondarySecretName("backup2")
 	n.apply(other, platform.RecordSecondaryStatus{Name: other.Name, Listed: new(true)})
 	settings := n.State().Settings()
 	settings.HiddenNodes = true

@@ -301,8 +301,8 @@ func (p *propagationChecker) listWaits(id state.ID) []PropagationWait {
 			list = append(list, w)
 		}
 	}
-	slices.SortFunc(list, func(a, p PropagationWait) int {
-		return cmp.Or(slices.Compare(a.Domain[:], p.Domain[:]), cmp.Compare(a.Key, p.Key), cmp.Compare(a.Node, p.Node))
+	slices.SortFunc(list, func(a, b PropagationWait) int {
+		return cmp.Or(slices.Compare(a.Domain[:], b.Domain[:]), cmp.Compare(a.Key, b.Key), cmp.Compare(a.Node, b.Node))
 	})
 	return list
 }
@@ -313,6 +313,6 @@ func (p *propagationChecker) waitSummary() string {
 	if len(list) == 0 {
 		return ""
 	}
-	oldest := slices.MinFunc(list, func(a, p PropagationWait) int { return cmp.Compare(a.Since, p.Since) })
+	oldest := slices.MinFunc(list, func(a, b PropagationWait) int { return cmp.Compare(a.Since, b.Since) })
 	return fmt.Sprintf("%d standby keys wait: for %s since %s: %s", len(list), oldest.Node, time.Unix(oldest.Since, 0).UTC().Format(time.RFC3339), oldest.Reason)
 }

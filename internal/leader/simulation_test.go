@@ -135,7 +135,8 @@ func (sim *simulation) injectRandomEvent() {
 		sim.changeVisibility(func() { sim.deadZones[registrableOf(d.Name)] = !sim.deadZones[registrableOf(d.Name)] })
 	case 6:
 		count("domain added")
-		if d := sim.addDomain(); sim.numDomainsCreated%2 == 0 {
+		d := sim.addDomain()
+		if sim.numDomainsCreated%2 == 0 {
 			// Its customer adds the records in the last second.
 			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setRecords(d, allRecords) })
 		}

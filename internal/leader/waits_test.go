@@ -51,7 +51,10 @@ func (sim *simulation) isRotating(id byte) bool {
 func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
 	sim.locked(func() { sim.rejectedZone = apex; delete(sim.secondaryZones, apex) })
 	add := putBackupSecondary().(platform.PutSecondary)
-	add.Name, add.Secret.Name, add.Addresses, add.ServesDelegated = "backup2", platform.SecondarySecretName("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
+	add.Name = "backup2"
+	add.Secret.Name = platform.SecondarySecretName("backup2")
+	add.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
+	add.ServesDelegated = true
 	sim.mustApply(add)
 	return func() bool { s, _ := sim.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
 }

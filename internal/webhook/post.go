@@ -144,7 +144,9 @@ func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 	defer resp.Body.Close()
 	// The status counts even if reading the body fails.
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBodySize))
-	r.Status, r.Body, r.RetryAfter = resp.StatusCode, strings.ToValidUTF8(string(body), "?"), s.parseRetryAfter(resp.Header.Get("Retry-After"))
+	r.Status = resp.StatusCode
+	r.Body = strings.ToValidUTF8(string(body), "?")
+	r.RetryAfter = s.parseRetryAfter(resp.Header.Get("Retry-After"))
 	return r, nil
 }
 
