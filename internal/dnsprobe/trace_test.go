@@ -357,7 +357,8 @@ func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
 	})
 	p.noIPv6.Store(true)
 	var r TraceRequest
-	for i := range maxQuestions {
+	// The last question starts only after maxFailuresPerServer others have finished.
+	for i := range maxParallelQueries + maxFailuresPerServer {
 		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", i)))
 	}
 	for _, got := range mustTrace(t, p, r) {
