@@ -205,6 +205,7 @@ func readEvents(r io.Reader, yield func(Event) bool) (more bool, err error) {
 	const maxLineSize = 1 << 20
 	scanner := bufio.NewScanner(r)
 	scanner.Buffer(nil, maxLineSize)
+	scanner.Split(scanCompleteLines)
 	for scanner.Scan() {
 		data, ok := strings.CutPrefix(scanner.Text(), "data: ")
 		if !ok {
@@ -222,4 +223,9 @@ func readEvents(r io.Reader, yield func(Event) bool) (more bool, err error) {
 		return true, err
 	}
 	return true, nil // the connection was closed
+}
+
+// scanCompleteLines is like [bufio.ScanLines], but drops a final line that has no newline.
+func scanCompleteLines(data []byte, _ bool) (advance int, line []byte, err error) {
+	return bufio.ScanLines(data, false)
 }

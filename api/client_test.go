@@ -400,3 +400,24 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 		t.Errorf("Preflight() = %v and requested %s, want /v1/preflight/send.customer.example?mode=cname", err, requestURI)
 	}
 }
+
+// A connection can break in the middle of an event. The client must then reconnect and resume.
+func TestEventsResumeAfterPartialLine(t *testing.T) {
+	c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Get("after") == "0" {
+			fmt.Fprint(w, "data: {\"seq\":1}\n\ndata: {\"se")
+			return
+		}
+		fmt.Fprint(w, "data: {\"seq\":2}\n\n")
+	}))
+	want := uint64(1)
+	for e, err := range c.Events(t.Context(), 0) {
+		if err != nil || e.Seq != want {
+			t.Fatalf("Events() yielded event %d, %v, want event %d", e.Seq, err, want)
+		}
+		if want == 2 {
+			break
+		}
+		want++
+	}
+}
