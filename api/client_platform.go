@@ -2,13 +2,13 @@ package api
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"iter"
-	"maps"
 	"net/http"
 	"net/url"
 	"reflect"
-	"slices"
 	"strings"
 )
 
@@ -72,8 +72,10 @@ func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolS
 	if err != nil && !HasCode(err, CodeNotFound) {
 		return p, err
 	}
-	before := p.PoolSpec
-	before.Labels, before.SPF = maps.Clone(p.Labels), slices.Clone(p.SPF) // change may modify them in place
+	before, err := p.PoolSpec.clone() // change may modify slices and maps in place
+	if err != nil {
+		return p, fmt.Errorf("copy pool: %w", err)
+	}
 	if err := change(&p.PoolSpec); err != nil {
 		return p, err
 	}
@@ -84,6 +86,17 @@ func (c *Client) ChangePool(ctx context.Context, pool string, change func(*PoolS
 	fields := changedFields(oldSpec, newSpec)
 	fields["was"] = changedFields(newSpec, oldSpec) // also for a new pool, which another client may create meanwhile
 	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", pool), fields, options)
+}
+
+// clone returns a deep copy of s.
+func (s PoolSpec) clone() (PoolSpec, error) {
+	data, err := json.Marshal(s)
+	if err != nil {
+		return PoolSpec{}, err
+	}
+	var out PoolSpec
+	err = json.Unmarshal(data, &out)
+	return out, err
 }
 
 // changedFields returns the fields of the struct after that differ from before, keyed by their JSON

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -419,5 +420,27 @@ func TestEventsResumeAfterPartialLine(t *testing.T) {
 			break
 		}
 		want++
+	}
+}
+
+func TestChangePoolSendsInPlaceEdits(t *testing.T) {
+	for field, edit := range map[string]func(*PoolSpec){
+		"mx":           func(p *PoolSpec) { p.MX[0].Preference = 20 },
+		"tenants":      func(p *PoolSpec) { p.Tenants[0] = "globex" },
+		"click":        func(p *PoolSpec) { p.TrackingHosts.A[0] = "192.0.2.81" },
+		"keep_pending": func(p *PoolSpec) { *p.KeepPending = true },
+	} {
+		c := newTestClient(t, startNode(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPatch {
+				var body map[string]any
+				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 2 || body[field] == nil {
+					t.Errorf("PATCH body = %v, %v, want only %q and \"was\"", body, err, field)
+				}
+			}
+			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"tenants":["acme"],"click":{"a":["192.0.2.80"]},"keep_pending":false}`)
+		}))
+		if _, err := c.ChangePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
+			t.Errorf("ChangePool() with an edit of %s = %v, want nil", field, err)
+		}
 	}
 }
