@@ -444,3 +444,27 @@ func TestChangePoolSendsInPlaceEdits(t *testing.T) {
 		}
 	}
 }
+
+func TestConfirmCallbacksAreOptional(t *testing.T) {
+	node := startNode(t, func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/large.test") {
+			writeProblem(w, http.StatusConflict, CodeConfirmationRequired)
+			return
+		}
+		w.Header().Set(WarningHeader, "something broke")
+		fmt.Fprint(w, `{}`)
+	})
+	c := newTestClient(t, node)
+	c.config.ConfirmOptions = &ConfirmOptions{Threshold: 10}
+	defer func() {
+		if p := recover(); p != nil {
+			t.Errorf("SetZone() panicked: %v", p)
+		}
+	}()
+	if _, err := c.SetZone(t.Context(), "small.test", ZoneSpec{}); err != nil {
+		t.Errorf("SetZone(small.test) = %v, want nil", err)
+	}
+	if _, err := c.SetZone(t.Context(), "large.test", ZoneSpec{}); !HasCode(err, CodeConfirmationRequired) {
+		t.Errorf("SetZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
+	}
+}

@@ -13,9 +13,9 @@ type ConfirmOptions struct {
 	// Threshold is the number of affected domains at or above which a change needs confirmation.
 	Threshold int
 	// Confirm is called with a description of the change. If it returns an error, the change is not
-	// made.
+	// made. If Confirm is nil, such a change fails with [CodeConfirmationRequired].
 	Confirm func(effect string) error
-	// Warn is called with each warning about something that the change broke.
+	// Warn, if not nil, is called with each warning about something that the change broke.
 	Warn func(text string)
 }
 
@@ -36,7 +36,7 @@ func (o *ConfirmOptions) setThresholdHeader(req *request) {
 }
 
 func (o *ConfirmOptions) reportWarnings(header http.Header) {
-	if o != nil {
+	if o != nil && o.Warn != nil {
 		for _, text := range header.Values(WarningHeader) {
 			o.Warn(text)
 		}
@@ -48,7 +48,7 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, err error) (T, error) {
 	out, err := doJSON[T](ctx, c, req, err)
 	p, ok := errors.AsType[*Problem](err)
-	if !ok || p.Code != CodeConfirmationRequired || c.config.ConfirmOptions == nil {
+	if !ok || p.Code != CodeConfirmationRequired || c.config.ConfirmOptions == nil || c.config.ConfirmOptions.Confirm == nil {
 		return out, err
 	}
 	if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
