@@ -104,8 +104,12 @@ func (c SecondaryConfig) validate() error {
 		return errors.New("no name server has an address yet: add one with authd server set")
 	}
 	source := c.transferSource()
-	for _, name := range append([]string{c.Key, c.Algorithm, source.Key}, c.Zones...) {
-		if !isPlainName(name) || c.Catalog != "" && !isPlainName(c.Catalog) {
+	names := append([]string{c.Key, c.Algorithm, source.Key}, c.Zones...)
+	if c.Catalog != "" {
+		names = append(names, c.Catalog)
+	}
+	for _, name := range names {
+		if !isPlainName(name) {
 			return fmt.Errorf("%q is not a name", name)
 		}
 	}

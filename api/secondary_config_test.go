@@ -108,3 +108,11 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 		t.Errorf("Render(nsd) with a catalog zone = %v, want an error that lists knot, bind and powerdns", err)
 	}
 }
+
+func TestSecondaryConfigNamesInvalidCatalog(t *testing.T) {
+	c := testSecondaryConfig()
+	c.Catalog = "bad;catalog"
+	if _, err := c.Render("bind"); err == nil || !strings.Contains(err.Error(), c.Catalog) {
+		t.Errorf("Render() = %v, want an error that names %q", err, c.Catalog)
+	}
+}
