@@ -116,3 +116,20 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		t.Errorf("domain list with scope read = %s, want a download link", p.text)
 	}
 }
+
+func TestConsoleDomainListFollowsCursor(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDomain("acme", "one.example", "cname")
+	env.AddDomain("acme", "two.example", "cname")
+	first := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1", ""))
+	skipped := first.Items[0].Domain
+	remaining := "one.example"
+	if skipped == remaining {
+		remaining = "two.example"
+	}
+	b := newBrowser(env)
+	b.signIn(env.Tokens["admin"])
+	if p := b.open("GET", "/domains?cursor="+first.Next, nil); strings.Contains(p.text, skipped) || !strings.Contains(p.text, remaining) {
+		t.Errorf("second page = %q, want %s and not %s", p.text, remaining, skipped)
+	}
+}

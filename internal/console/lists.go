@@ -96,6 +96,7 @@ func (req *request) serveDomains() error {
 	filter := req.domainFilter()
 	state := query.Get("state")
 	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: req.canEdit()}
+	cursor := query.Get("cursor")
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
 	counts := api.Overview{}
@@ -121,11 +122,11 @@ func (req *request) serveDomains() error {
 		}
 		p.StateFilters = append(p.StateFilters, link)
 	}
-	list, err := req.DomainPage(req.ctx, filter, query.Get("cursor"), listPageSize)
+	list, err := req.DomainPage(req.ctx, filter, cursor, listPageSize)
 	if err != nil {
 		return err
 	}
-	if list.Next == "" && query.Get("cursor") == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
+	if list.Next == "" && cursor == "" && filter.State != api.DomainPending && state != "waiting" && state != "troubled" {
 		// Sort by name only if the list fits on one page and the API's order is not significant.
 		slices.SortFunc(list.Items, api.Domain.CompareNames)
 	}
