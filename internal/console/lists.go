@@ -244,9 +244,10 @@ func badParamError(name, text string) error {
 	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "the address of this page has a wrong " + name + ": " + truncate(text)}
 }
 
+// truncate shortens text to 60 bytes and an ellipsis, without splitting a character.
 func truncate(text string) string {
 	if len(text) > 60 {
-		return text[:60] + "…"
+		return strings.ToValidUTF8(text[:60], "") + "…"
 	}
 	return text
 }
