@@ -102,7 +102,7 @@ func (i Identity) Quota() (bucket string, reservedQuarters int64) {
 // have its own bucket.
 func TenantQuota(flowBucket, tenantBucket, account string) (bucket string, reservedQuarters int64) {
 	if tenantBucket == "" {
-		return account, 3
+		return flowBucket + account, 3 // flowBucket is empty, or the prefix for customers
 	}
 	return flowBucket, 2
 }

@@ -53,3 +53,14 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 		t.Error("a mail server was rejected while one tenant's customers held requests, want it admitted")
 	}
 }
+
+// A tenant's customers must not use up the quota of its own programs.
+func TestSetupLinksAndTokensHaveSeparateQuotas(t *testing.T) {
+	for _, tenantBucket := range []string{"", "acme.example"} {
+		tokens, _ := Identity{Tenant: "acme", Bucket: tenantBucket}.Quota()
+		links, _ := Identity{Tenant: "acme", Bucket: tenantBucket, SetupLink: &SetupLink{}}.Quota()
+		if tokens == links {
+			t.Errorf("with tenant bucket %q, Quota() = %q for both tokens and setup links, want different buckets", tenantBucket, tokens)
+		}
+	}
+}
