@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -29,7 +30,7 @@ import (
 
 type clusterResponse struct{ Body api.Cluster }
 
-// An API serves the operations that manage the cluster. Its fields are its dependencies.
+// An API serves the operations that manage the cluster. Its exported fields are its dependencies.
 type API struct {
 	*request.Writer
 	Node          Node // the local node
@@ -40,6 +41,10 @@ type API struct {
 	SnapshotSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
 	NodeID        string               // the ID of the local node
 	Now           func() time.Time
+
+	// downloadKEKVersions maps a token ID to the oldest KEK version, as a uint16, that the token's
+	// last snapshot from this node needs.
+	downloadKEKVersions sync.Map
 }
 
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.

@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 )
 
@@ -55,12 +56,12 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 		if h.BackupHistory == nil {
 			return nil, nil
 		}
-		st := request.FromContext(ctx).State
-		oldest := st.KEKVersion()
-		for version := range st.SealedCountByKEK() {
-			oldest = min(oldest, version)
+		req := request.FromContext(ctx)
+		version, ok := h.downloadKEKVersions.Load(req.Caller.ID)
+		if !ok {
+			version = oldestKEKVersion(req.State) // the snapshot came from another node
 		}
-		return nil, h.BackupHistory.RecordBackup(h.Now(), oldest)
+		return nil, h.BackupHistory.RecordBackup(h.Now(), version.(uint16))
 	})
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshotSize,
@@ -79,6 +80,15 @@ func (h *API) registerSnapshots(routes *request.Routes) {
 	}, request.AccessAdmin, h.restoreSnapshot)
 }
 
+// oldestKEKVersion returns the oldest version of the key-encryption key that st needs.
+func oldestKEKVersion(st state.State) uint16 {
+	oldest := st.KEKVersion()
+	for version := range st.SealedCountByKEK() {
+		oldest = min(oldest, version)
+	}
+	return oldest
+}
+
 func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !h.SnapshotSlots.TryAcquire(caller.ID, 1) {
@@ -91,6 +101,7 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	out := w.(*request.StatusWriter)
+	kekVersion := oldestKEKVersion(h.Replica.State())
 	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
 		h.Logger.Error("cannot save snapshot", "error", err)
 		if out.Status != 0 {
@@ -99,7 +110,9 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 		}
 		w.Header().Del("Content-Disposition")
 		h.writeError(w, err)
+		return
 	}
+	h.downloadKEKVersions.Store(caller.ID, kekVersion)
 }
 
 func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 )
@@ -23,7 +24,34 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	}
 }
 
-type fakeBackupHistory struct{ savedAt time.Time }
+// The KEK can be replaced between the download and its confirmation. The backup still needs the old
+// one.
+func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
+	env := servertest.New(t)
+	history := &fakeBackupHistory{}
+	env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
+	env.MustApply(state.SetKEK{Version: 1})
+	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	env.MustApply(state.SetKEK{Version: 2})
+	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/snapshot/saved", "")
+	if history.kekVersion != 1 {
+		t.Errorf("KEK version of the first backup = %d, want 1", history.kekVersion)
+	}
+	env.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/snapshot/saved", "")
+	if history.kekVersion != 2 {
+		t.Errorf("KEK version of the second backup = %d, want 2", history.kekVersion)
+	}
+}
 
-func (s *fakeBackupHistory) RecordBackup(at time.Time, _ uint16) error { s.savedAt = at; return nil }
-func (s *fakeBackupHistory) LastBackup() (time.Time, uint16)           { return s.savedAt, 1 }
+type fakeBackupHistory struct {
+	savedAt    time.Time
+	kekVersion uint16
+}
+
+func (s *fakeBackupHistory) RecordBackup(at time.Time, kekVersion uint16) error {
+	s.savedAt, s.kekVersion = at, kekVersion
+	return nil
+}
+
+func (s *fakeBackupHistory) LastBackup() (time.Time, uint16) { return s.savedAt, s.kekVersion }
