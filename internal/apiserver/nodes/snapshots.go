@@ -118,18 +118,21 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 	req := request.FromContext(r.Context())
 	body := http.MaxBytesReader(w, r.Body, maxSnapshotSize)
-	err := h.acquireLeadership(r.Context())
-	var index uint64
-	if err == nil {
-		actor := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
-		opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
-		index, err = h.Snapshots.Restore(r.Context(), actor, body, opts)
-	}
-	if err != nil {
+	fail := func(err error, toAPIError func(error) error) {
 		h.Logger.Error("cannot restore snapshot", "error", err)
 		// Many clients read the response only after they have sent the whole body.
 		io.Copy(io.Discard, body)
-		h.writeError(w, toRestoreError(err))
+		h.writeError(w, toAPIError(err))
+	}
+	if err := h.acquireLeadership(r.Context()); err != nil {
+		fail(err, toNoLeaderError)
+		return
+	}
+	actor := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
+	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
+	index, err := h.Snapshots.Restore(r.Context(), actor, body, opts)
+	if err != nil {
+		fail(err, toRestoreError)
 		return
 	}
 	req.SetIndex(index)
@@ -176,9 +179,14 @@ func toRestoreError(err error) error {
 	case errors.Is(err, cluster.ErrOutcomeUnknown):
 		return request.FromProposeError(err)
 	case errors.Is(err, cluster.ErrNoLeader):
-		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).WithHeader("Retry-After", "1")
+		return toNoLeaderError(err)
 	}
 	return request.Invalid("", "the snapshot was not restored, nothing was changed: %s", err)
+}
+
+// toNoLeaderError returns the API error for a restore that failed because this node does not lead.
+func toNoLeaderError(err error) error {
+	return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).WithHeader("Retry-After", "1")
 }
 
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error

@@ -1,10 +1,13 @@
 package nodes_test
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"testing"
 	"time"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
@@ -55,3 +58,21 @@ func (s *fakeBackupHistory) RecordBackup(at time.Time, kekVersion uint16) error 
 }
 
 func (s *fakeBackupHistory) LastBackup() (time.Time, uint16) { return s.savedAt, s.kekVersion }
+
+// A node that cannot become the leader must not blame the snapshot.
+func TestRestoreReportsFailedLeadershipTransfer(t *testing.T) {
+	env := servertest.New(t)
+	env.Configure(func(c *apiserver.Config) { c.Members = failingTransfer{env.Replica} })
+	env.IsFollower = true
+	resp := env.Do("POST", "/v1/cluster/snapshot", string(env.Snapshot()))
+	if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
+		t.Errorf("restore = %d %s, want 503 with code %s", resp.Code, resp.Body, api.CodeNoLeader)
+	}
+}
+
+// A failingTransfer is a replica whose leadership transfers fail.
+type failingTransfer struct{ *servertest.Replica }
+
+func (failingTransfer) TransferLeadership(context.Context, string) error {
+	return errors.New("transfer timed out")
+}
