@@ -229,7 +229,7 @@ func (s *Server) configureTLS(c Config) error {
 		cert, err := newCertReloader(&c)
 		if err != nil && c.GetFallbackCertificate != nil {
 			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "for", c.Name, "error", err)
-			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, current: c.GetFallbackCertificate(), stamps: [2]fileStamp{{size: -1}}}
+			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetFallbackCertificate, stamps: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
 		}
@@ -313,6 +313,7 @@ type certReloader struct {
 	certFile, keyFile string
 	interval          time.Duration
 	logger            *slog.Logger
+	getFallback       func() *tls.Certificate // used while current is nil
 
 	// mu guards the fields below. Every handshake locks it.
 	mu        sync.Mutex
@@ -362,7 +363,15 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reloadLocked()
-	return c.current, nil
+	return c.certificateLocked(), nil
+}
+
+// certificateLocked returns the certificate in use. The caller must hold c.mu.
+func (c *certReloader) certificateLocked() *tls.Certificate {
+	if c.current == nil {
+		return c.getFallback()
+	}
+	return c.current
 }
 
 // reloadLocked reloads the files if the interval has elapsed and they have changed. The caller must
@@ -387,5 +396,5 @@ func (c *certReloader) status() (notAfter time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reloadLocked()
-	return c.current.Leaf.NotAfter, c.loadErr
+	return c.certificateLocked().Leaf.NotAfter, c.loadErr
 }
