@@ -152,12 +152,13 @@ func (h *auditHandler) listAudit(ctx context.Context, in *auditQuery) (*struct{ 
 		}
 		return &struct{ Body api.AuditPage }{out}, nil
 	}
+	isFiltered := req.Caller.Tenant != "" || in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly
 	scanned := 0
 	for e := range st.AuditLog().EventsAfter(max(after, rangeStart)) {
 		if e.Seq > rangeEnd {
 			break
 		}
-		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage && (in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly) {
+		if len(out.Items) == in.Limit || scanned == request.MaxScanPerPage && isFiltered {
 			out.Next = &after
 			break
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
+	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -113,5 +115,18 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
 	if page.First != page.Items[0].Seq || page.Last-page.First+1 != audit.MaxEvents {
 		t.Errorf("audit page = %+v, want it to start at the oldest of %d retained events", page, audit.MaxEvents)
+	}
+}
+
+// A tenant with few events must not make one request scan the whole log.
+func TestAuditScanIsLimitedForTenants(t *testing.T) {
+	env := newTestEnv(t)
+	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{Event: "cluster.restored"}}, request.MaxScanPerPage)
+	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
+		t.Fatal(err)
+	}
+	page := servertest.Decode[api.AuditPage](env, env.As("tenant:acme", "GET", "/v1/audit", ""))
+	if page.Next == nil || *page.Next != request.MaxScanPerPage {
+		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.Next), page.Last, request.MaxScanPerPage)
 	}
 }
