@@ -121,7 +121,7 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 		return state.ID{}, err
 	}
 	batch := []state.Command{batchIndexTenant: ensureTenantCommand(st, domain.Tenant, tenantName), batchIndexDomain: command, batchIndexLink: state.AddSetupLink{Domain: command.ID}}
-	if t, exists := st.Accounts().Tenant(domain.Tenant); !exists || cmp.Or(tenantName, t.Name) != t.Name {
+	if changesTenant(st, domain.Tenant, tenantName) {
 		if err := request.DryRun(st, batch); err != nil {
 			// Without the dry run, a rejected domain would still create or rename its tenant.
 			return state.ID{}, err
@@ -132,6 +132,12 @@ func (h *API) createDomain(ctx context.Context, wait request.WaitParam, reason s
 		return state.ID{}, err
 	}
 	return results[batchIndexDomain].ID, nil
+}
+
+// changesTenant reports whether [ensureTenantCommand] would create or rename the tenant.
+func changesTenant(st state.State, id, name string) bool {
+	t, exists := st.Accounts().Tenant(id)
+	return !exists || cmp.Or(name, t.Name) != t.Name
 }
 
 // ensureTenantCommand returns a command that creates the tenant if it does not exist, and otherwise

@@ -187,11 +187,12 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 		commands = append(commands, p.command)
 		items = append(items, p)
 	}
+	items, commands = r.dropRejectedTenants(st, items, commands)
 	if len(commands) == 0 {
 		return nil
 	}
 	if r.dryRunState != nil {
-		r.recordBatchResults(items, commands, r.applyDryRun(commands))
+		r.recordBatchResults(items, r.applyDryRun(commands))
 		return nil
 	}
 	results, index, err := r.h.Propose(ctx, r.reason, commands...)
@@ -201,13 +202,51 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 	r.index = index
 	// All domains of a batch are in the same log entry, so it is enough to query the last one.
 	r.questions = append(r.questions, r.h.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
-	r.recordBatchResults(items, commands, results)
+	r.recordBatchResults(items, results)
 	return nil
+}
+
+// dropRejectedTenants removes from a batch each tenant that it would create or rename without adding
+// any of the tenant's domains. It records the rejections of those domains, and returns the rest of
+// the batch.
+func (r *importRun) dropRejectedTenants(st state.State, items []*plannedItem, commands []state.Command) (keptItems []*plannedItem, keptCommands []state.Command) {
+	drop := map[string]bool{} // by tenant ID
+	for i, p := range items {
+		if p == nil && changesTenant(st, items[i+1].item.Tenant, items[i+1].item.TenantName) {
+			drop[items[i+1].item.Tenant] = true
+		}
+	}
+	if len(drop) == 0 {
+		return items, commands
+	}
+	_, results := applyToCopy(st, commands)
+	for i, p := range items {
+		if p != nil && results[i].Rejection == nil {
+			delete(drop, p.item.Tenant)
+		}
+	}
+	var droppedItems []*plannedItem
+	var droppedResults []state.Result
+	for i, p := range items {
+		owner := p
+		if owner == nil {
+			owner = items[i+1] // the tenant's first domain follows its command
+		}
+		if drop[owner.item.Tenant] {
+			droppedItems = append(droppedItems, p)
+			droppedResults = append(droppedResults, results[i])
+		} else {
+			keptItems = append(keptItems, p)
+			keptCommands = append(keptCommands, commands[i])
+		}
+	}
+	r.recordBatchResults(droppedItems, droppedResults)
+	return keptItems, keptCommands
 }
 
 // recordBatchResults records the outcome of each item in a batch. If an item's tenant could not be
 // added, the item is rejected for that reason.
-func (r *importRun) recordBatchResults(items []*plannedItem, commands []state.Command, results []state.Result) {
+func (r *importRun) recordBatchResults(items []*plannedItem, results []state.Result) {
 	tenantRejections := map[string]*apply.Rejection{}
 	for i, result := range results {
 		p := items[i]
@@ -248,13 +287,19 @@ func (r *importRun) recordResult(p *plannedItem, result state.Result) {
 
 // applyDryRun applies commands to the run's private copy of the state.
 func (r *importRun) applyDryRun(commands []state.Command) []state.Result {
-	entries := make([]state.Entry, len(commands))
-	for i, c := range commands {
-		entries[i] = state.Entry{At: r.dryRunState.Time(), Command: c}
-	}
-	next, results, _ := r.dryRunState.Apply(r.dryRunState.Index()+1, entries)
+	next, results := applyToCopy(*r.dryRunState, commands)
 	*r.dryRunState = next
 	return results
+}
+
+// applyToCopy returns the state and the results that applying commands to st would produce.
+func applyToCopy(st state.State, commands []state.Command) (state.State, []state.Result) {
+	entries := make([]state.Entry, len(commands))
+	for i, c := range commands {
+		entries[i] = state.Entry{At: st.Time(), Command: c}
+	}
+	next, results, _ := st.Apply(st.Index()+1, entries)
+	return next, results
 }
 
 // parseImportItem validates an import item by the same rules as a request for a single domain.

@@ -299,3 +299,24 @@ func TestImportReportsAndAppliesDifferences(t *testing.T) {
 		t.Errorf("after the update, mode = %s, pool = %s, labels = %v, want delegated, both, tier=gold and no differences", d.Mode, d.Pool, d.Labels)
 	}
 }
+
+func TestRejectedImportItemLeavesTenantUnchanged(t *testing.T) {
+	h := newImportFixture(t)
+	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[
+		{"tenant":"rejected","domain":"a.p-dns.test","mode":"delegated","pool":"ed"},
+		{"tenant":"acme","tenant_name":"Renamed","domain":"b.p-dns.test","mode":"delegated","pool":"ed"},
+		{"tenant":"mixed","domain":"c.p-dns.test","mode":"delegated","pool":"ed"},
+		{"tenant":"mixed","domain":"send.mixed.example","mode":"delegated","pool":"ed"}]}`))
+	if out.Added != 1 || out.Rejected != 3 {
+		t.Errorf("import added %d and rejected %d, want 1 and 3", out.Added, out.Rejected)
+	}
+	for id, want := range map[string]string{"rejected": "", "acme": "Acme", "mixed": "mixed"} {
+		got := ""
+		if tenant, ok := h.State().Accounts().Tenant(id); ok {
+			got = tenant.Name
+		}
+		if got != want {
+			t.Errorf("name of tenant %s = %q, want %q", id, got, want)
+		}
+	}
+}
