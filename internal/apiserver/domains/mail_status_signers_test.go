@@ -1,0 +1,19 @@
+package domains_test
+
+import (
+	"strings"
+	"testing"
+
+	"authd/internal/leader"
+)
+
+// A mail server that still has a revoked key does get keys. The tenant must not learn its address.
+func TestTenantSeesMailServerBehind(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddSigningDomain("customer.example", "cname")
+	h.RevokedUses = []leader.RevokedKeyUse{{Signer: h.SignerStatuses[0].Signer, NumKeys: 2, Since: h.ClusterTime - 600}}
+	p := h.GetDomainAs("tenant:acme", d.ID).Mail.Problem
+	if p == nil || p.Code != "mail_server_behind" || strings.Contains(p.Message, "192.0.2.25") {
+		t.Errorf("problem = %+v, want mail_server_behind without the server's address", p)
+	}
+}
