@@ -57,9 +57,9 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 	}
 	var first *api.Diagnosis
 	for _, v := range list {
-		t.observedAt = v.ReportedAt
 		problem := signing.DiagnoseVendor(v.Vendor, v.status.State, name, now, t.req.Caller)
 		if problem == nil && v.status.State == state.VendorReady {
+			t.observedAt = v.ReportedAt
 			return fmt.Sprintf("The mail vendor %s signs for %s.", v.Name, name), nil
 		}
 		if problem == nil {
@@ -68,6 +68,7 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 		// Prefer a problem that needs action to one that resolves by itself.
 		if first == nil || first.Responsible == api.ResponsibleNone && problem.Responsible != api.ResponsibleNone {
 			first = problem
+			t.observedAt = v.ReportedAt
 		}
 	}
 	if first != nil {
@@ -75,11 +76,14 @@ func (e *mailEvaluator) checkVendors(t *mailTrace, pool *platform.Pool, list []v
 	}
 	for v := range t.st.Vendors() {
 		if v.Account.Kind == pool.Vendor {
-			t.observedAt = v.ReportedAt
 			if problem := signing.DiagnoseVendor(v, state.VendorWaiting, name, now, t.req.Caller); problem != nil {
-				first = cmp.Or(first, problem)
+				if first == nil {
+					first = problem
+					t.observedAt = v.ReportedAt
+				}
 				continue
 			}
+			t.observedAt = v.ReportedAt
 			return "", request.Diagnosisf("vendor_waiting", api.ResponsibleNone, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
 		}
 	}

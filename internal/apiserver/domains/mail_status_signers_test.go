@@ -3,7 +3,9 @@ package domains_test
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"authd/cluster/state"
 	"authd/internal/leader"
 )
 
@@ -15,5 +17,18 @@ func TestTenantSeesMailServerBehind(t *testing.T) {
 	p := h.GetDomainAs("tenant:acme", d.ID).Mail.Problem
 	if p == nil || p.Code != "mail_server_behind" || strings.Contains(p.Message, "192.0.2.25") {
 		t.Errorf("problem = %+v, want mail_server_behind without the server's address", p)
+	}
+}
+
+func TestMailStatusHasTimeOfReportedVendor(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddSigningDomain("customer.example", "cname")
+	h.ReportVendorState("customer.example", "ses-a", state.VendorFailed, "a quota is used up")
+	want := h.Now
+	h.AdvanceTime(time.Minute)
+	h.ReportVendorState("customer.example", "ses-b", state.VendorWaiting, "pending")
+	m := h.GetDomainAs("admin", d.ID).Mail
+	if m.Problem == nil || m.Problem.Code != "vendor_failed" || m.ObservedAt == nil || !m.ObservedAt.Equal(want) {
+		t.Errorf("problem = %+v observed at %v, want vendor_failed at %v", m.Problem, m.ObservedAt, want)
 	}
 }
