@@ -261,7 +261,11 @@ func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.Pag
 	if err != nil {
 		return nil, err
 	}
-	if i := slices.IndexFunc(all, func(r *state.BulkRotation) bool { return r.ID.String() == after }); i >= 0 {
+	if after != "" {
+		i := slices.IndexFunc(all, func(r *state.BulkRotation) bool { return r.ID.String() == after })
+		if i < 0 {
+			return nil, invalidCursorError(after)
+		}
 		all = all[i+1:]
 	}
 	out := &struct{ Body BulkRotationList }{BulkRotationList{Items: []api.BulkRotation{}}}

@@ -13,6 +13,7 @@ import (
 	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
 )
@@ -329,5 +330,14 @@ func TestBulkRotationReportsSkipReasons(t *testing.T) {
 	want := map[string]string{"send.good.example": "", "new.example": "no key signs for it yet", "send.left.example": "the domain is leaving", "send.stopped.example": "its tenant is suspended"}
 	if !maps.Equal(got, want) {
 		t.Errorf("skip reasons = %v, want %v", got, want)
+	}
+}
+
+// A cursor becomes unknown when its rotation is evicted. The list must not start over.
+func TestListRotationsRejectsUnknownCursor(t *testing.T) {
+	h := newFixture(t)
+	resp := h.Do("GET", "/v1/rotations?cursor="+request.CursorAfter(state.ID{1}.String()), "")
+	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "cursor" {
+		t.Errorf("list with an unknown cursor = %d %s, want 422 for field cursor", resp.Code, resp.Body)
 	}
 }
