@@ -58,7 +58,12 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 			if strings.Contains(addr, ":") {
 				rrType = zone.TypeAAAA
 			}
-			glue = append(glue, api.RRset{Name: s.Name, Type: rrType.String(), TTL: zone.TTLNameServer, Values: []string{addr}})
+			i := slices.IndexFunc(glue, func(set api.RRset) bool { return set.Name == s.Name && set.Type == rrType.String() })
+			if i < 0 {
+				i = len(glue)
+				glue = append(glue, api.RRset{Name: s.Name, Type: rrType.String(), TTL: zone.TTLNameServer})
+			}
+			glue[i].Values = append(glue[i].Values, addr)
 		}
 	}
 	if len(ns.Values) > 0 {

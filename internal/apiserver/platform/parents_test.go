@@ -48,3 +48,18 @@ func TestCheckZoneParent(t *testing.T) {
 	}
 	env.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
 }
+
+func TestExpectedGlueHasOneRRsetPerNameAndType(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53","198.51.100.54"]}`)
+	c := servertest.Decode[api.ParentCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	var got [][]string
+	for _, set := range c.Want.Records {
+		if set.Name == "ns2.p-dns.test." {
+			got = append(got, set.Values)
+		}
+	}
+	if want := [][]string{{"198.51.100.53", "198.51.100.54"}}; !reflect.DeepEqual(got, want) {
+		t.Errorf("glue RRsets of ns2 = %v, want %v", got, want)
+	}
+}
