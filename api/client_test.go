@@ -126,8 +126,8 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 	if keys := takeKeys(); err == nil || len(keys) != 1 {
 		t.Errorf("TransferLeadership() = %v after %d attempts, want an error after 1", err, len(keys))
 	}
-	if errors.Is(errors.New("x"), ErrUnreachable) {
-		t.Error("an unrelated error matches ErrUnreachable")
+	if errors.Is(err, ErrUnreachable) {
+		t.Errorf("TransferLeadership() = %v, want an error other than ErrUnreachable, because the request was sent", err)
 	}
 }
 

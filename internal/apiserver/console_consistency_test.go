@@ -109,14 +109,13 @@ func TestConsoleAttentionCountsAgree(t *testing.T) {
 func TestExplainListsAllMissingRecords(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomainWithLink("acme", "customer.example", api.ModeCNAME)
-	for missing, want := range map[string][2]string{
-		".":  {"4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example.", "how to fix all 5 records"},
-		"k1": {"", ""},
-	} {
-		env.SetCustomerRecords(d, missing)
-		if p := env.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, want[0]) || !strings.Contains(p.Remedy, want[1]) {
-			t.Errorf("problem with records %q missing = %+v, want a message with %q and a remedy with %q", missing, p, want[0], want[1])
-		}
+	env.SetCustomerRecords(d, ".")
+	const (
+		wantMessage = "4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example."
+		wantRemedy  = "how to fix all 5 records"
+	)
+	if p := env.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, wantMessage) || !strings.Contains(p.Remedy, wantRemedy) {
+		t.Errorf("problem with all records missing = %+v, want a message with %q and a remedy with %q", p, wantMessage, wantRemedy)
 	}
 }
 

@@ -140,7 +140,7 @@ func TestEveryIssueCodeIsDocumentedAndTested(t *testing.T) {
 		}
 	}
 	source := readFiles(t, "../../cluster/issues.go", "../../cluster/heartbeats.go", "../../internal/leader/*.go", "health.go", "issues.go", "signing/vendor_accounts.go")
-	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\tadd\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
+	for _, found := range regexp.MustCompile(`(?:Issue\{Code: |\n\t+add\(|newIssuef\(|request\.Diagnosisf\()"([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
 		if code := found[1]; sections[code] == "" && !slices.ContainsFunc(cases, func(c issueCase) bool { return c.code == code }) {
 			t.Errorf("the source reports the issue %q, which is in neither issueKinds nor derivedIssueCases", code)
 		}

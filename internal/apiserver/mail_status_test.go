@@ -102,7 +102,10 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 			c.setUp(env)
 
 			got := env.GetDomainAs("admin", domain)
-			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
+			if got.Mail == nil {
+				t.Fatalf("mail status = nil, want state %s", c.state)
+			}
+			if m := got.Mail; m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
 				t.Fatalf("mail status = %+v with problem %+v, want state %s and code %q", m, m.Problem, c.state, c.code)
 			} else if summary := m.Message; m.Problem == nil && !strings.Contains(summary, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
 				t.Errorf("mail status = %+v with problem %+v, want a message with %q", m, m.Problem, c.message)

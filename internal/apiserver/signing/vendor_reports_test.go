@@ -275,10 +275,18 @@ func TestRetiredKeyShowsBlockingVendor(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
+	numRetired := 0
 	for _, k := range env.GetDomainAs("admin", d.ID).Keys {
-		if waitsForVendor := k.Stage == api.KeyRetired && len(k.WaitingFor) == 1 && k.WaitingFor[0].Signer != nil && k.WaitingFor[0].Signer.Name == "ses-eu"; waitsForVendor != (k.Stage == api.KeyRetired) {
-			t.Errorf("%s key %s waits for %+v, want only ses-eu", k.Stage, k.Selector, k.WaitingFor)
+		if k.Stage != api.KeyRetired {
+			continue
 		}
+		numRetired++
+		if len(k.WaitingFor) != 1 || k.WaitingFor[0].Signer == nil || k.WaitingFor[0].Signer.Name != "ses-eu" {
+			t.Errorf("retired key %s waits for %+v, want only ses-eu", k.Selector, k.WaitingFor)
+		}
+	}
+	if numRetired != 1 {
+		t.Errorf("%d keys are retired, want 1", numRetired)
 	}
 }
 
