@@ -295,9 +295,9 @@ func ExpiredContext() (context.Context, context.CancelFunc) {
 }
 
 // ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
-// to t.
+// to t. Only e can set the server's clock.
 func (e *Env) ForSubtest(t *testing.T) *Env {
-	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, LogBuffer: e.LogBuffer, Tokens: e.Tokens}
+	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, Tokens: e.Tokens}
 }
 
 // DoContext is like [Env.Do], but uses ctx for the request.

@@ -186,6 +186,8 @@ func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSChec
 
 // RecordSignature increments the domain's entry in r.Signatures.
 func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
+	r.Mutex.Lock()
+	defer r.Mutex.Unlock()
 	if r.Signatures == nil {
 		r.Signatures = map[state.ID]uint64{}
 	}
@@ -194,6 +196,8 @@ func (r *Replica) RecordSignature(id state.ID, _ uint32, _ keyusage.Signer) {
 
 // SignatureCounts returns the contents of r.Signatures for every token.
 func (r *Replica) SignatureCounts(context.Context, string, int64) (list []keyusage.SignatureCount, unreachable []string) {
+	r.Mutex.Lock()
+	defer r.Mutex.Unlock()
 	for id, n := range r.Signatures {
 		list = append(list, keyusage.SignatureCount{Domain: id, Signatures: n, LastSignedAt: r.ClusterTime})
 	}
