@@ -72,8 +72,8 @@ func (h *healthChecker) localIssues() (issues []cluster.Issue) {
 			issues = append(issues, cluster.Issue{Code: "dns", Message: strings.Join(reasons, "; ")})
 		}
 	}
-	if code, message := h.certificateProblem(); message != "" {
-		issues = append(issues, cluster.Issue{Code: code, Message: message})
+	if issue, ok := h.certificateIssue(); ok {
+		issues = append(issues, issue)
 	}
 	return issues
 }
@@ -124,24 +124,22 @@ func (h *healthChecker) report(mask trafficMask) api.Health {
 // then, a routine renewal is at least two weeks overdue.
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
 
-// certificateProblem returns the issue code and message for the API's certificate, or empty strings
-// if there is no issue.
-func (h *healthChecker) certificateProblem() (code, message string) {
+// certificateIssue returns the issue with the API's certificate, if there is one.
+func (h *healthChecker) certificateIssue() (cluster.Issue, bool) {
 	status := h.certStatus.Load()
 	if status == nil {
-		return "", ""
+		return cluster.Issue{}, false
 	}
-	code = "api_certificate"
 	notAfter, err := (*status)()
 	remaining := notAfter.Sub(h.now())
 	day := notAfter.UTC().Format(time.DateOnly)
 	switch {
 	case remaining <= 0:
-		return "api_certificate_ended", "the API's certificate ended on " + day + ": clients refuse it"
+		return cluster.Issue{Code: "api_certificate_ended", Message: "the API's certificate ended on " + day + ": clients refuse it"}, true
 	case err != nil:
-		return code, fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)
+		return cluster.Issue{Code: "api_certificate", Message: fmt.Sprintf("the API's certificate cannot be used as it is in the files (%v); another one is in use until %s", err, day)}, true
 	case remaining < certExpiryWarningPeriod:
-		return code, "the API's certificate ends on " + day + " and was not replaced"
+		return cluster.Issue{Code: "api_certificate", Message: "the API's certificate ends on " + day + " and was not replaced"}, true
 	}
-	return "", ""
+	return cluster.Issue{}, false
 }

@@ -99,15 +99,14 @@ func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domai
 	return formatCountWithNames(n, "domain", names)
 }
 
-// staleReason returns the reason why this node may lack the newest domains, or "" if it is up to
-// date.
-func (tr *issueTracker) staleReason() string {
+// checkUpToDate returns an error if this node may lack the newest domains.
+func (tr *issueTracker) checkUpToDate() error {
 	for _, issue := range tr.replica.Issues() {
 		if issueKinds[issue.Code].blocks&blocksAPI != 0 && issue.Subject == "" || issue.Code == "leader" {
-			return issue.Code + ": " + issue.Message
+			return fmt.Errorf("%s: %s", issue.Code, issue.Message)
 		}
 	}
-	return ""
+	return nil
 }
 
 // nodeIssues returns the issues that the local node has detected.

@@ -3,6 +3,7 @@ package listen
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -55,9 +56,13 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		}
 		tc := &trackedConn{Conn: c, tracker: l.connTracker, client: client}
 		tc.idleSince.Store(time.Now().UnixNano())
-		evicted, rejectReason := l.admit(tc)
-		if rejectReason != "" {
-			l.onReject(rejectReason)
+		evicted, err := l.admit(tc)
+		if err != nil {
+			reason := "connections"
+			if errors.Is(err, errAddrLimit) {
+				reason = "address"
+			}
+			l.onReject(reason)
 			c.Close()
 			continue
 		}
@@ -73,22 +78,28 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	}
 }
 
+// Errors of [connTracker.admit].
+var (
+	errAddrLimit = errors.New("too many connections from one address")
+	errConnLimit = errors.New("too many connections")
+)
+
 // admit starts tracking c. If that evicts another connection, admit stops tracking that one and
-// returns it for the caller to close. If c cannot be admitted, admit returns the name of the
-// exceeded limit.
-func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason string) {
+// returns it for the caller to close. If c cannot be admitted, admit returns errAddrLimit or
+// errConnLimit.
+func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
 	case !c.client.IsLoopback() && t.countByAddr[c.client] >= t.limits.MaxConnsPerAddr:
 		evicted = t.chooseVictim(c.client)
 		if evicted == nil {
-			return nil, "address"
+			return nil, errAddrLimit
 		}
 	case len(t.open) >= t.limits.MaxConns:
 		evicted = t.chooseVictim(netip.Addr{})
 		if evicted == nil {
-			return nil, "connections"
+			return nil, errConnLimit
 		}
 	}
 	if evicted != nil {
@@ -96,7 +107,7 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, rejectReason 
 	}
 	t.open[c] = struct{}{}
 	t.countByAddr[c.client]++
-	return evicted, ""
+	return evicted, nil
 }
 
 // chooseVictim returns the connection to evict, or nil if there is none. If client is valid, it

@@ -2,6 +2,7 @@ package listen
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -17,35 +18,35 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 	loopback := netip.MustParseAddr("127.0.0.1")
 	remote := netip.MustParseAddr("192.0.2.1")
 	other := netip.MustParseAddr("192.0.2.2")
-	admit := func(client netip.Addr, idleSince int64) (c, evicted *trackedConn, reason string) {
+	admit := func(client netip.Addr, idleSince int64) (c, evicted *trackedConn, err error) {
 		c = &trackedConn{tracker: tracker, client: client}
 		c.idleSince.Store(idleSince)
-		evicted, reason = tracker.admit(c)
-		return c, evicted, reason
+		evicted, err = tracker.admit(c)
+		return c, evicted, err
 	}
 	const busy = 0 // an authenticated request is in flight
 	first, _, _ := admit(remote, busy)
 	idle, _, _ := admit(remote, 20)
 	oldestIdle, _, _ := admit(other, 10)
-	if _, evicted, reason := admit(remote, busy); evicted != idle || reason != "" {
-		t.Errorf("admit at the address limit = %v, %q; want that address's idle connection evicted", evicted, reason)
+	if _, evicted, err := admit(remote, busy); evicted != idle || err != nil {
+		t.Errorf("admit at the address limit = %v, %v; want that address's idle connection evicted", evicted, err)
 	}
-	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "address" {
-		t.Errorf("admit at the address limit without idle connections = %v, %q; want nil, \"address\"", evicted, reason)
+	if _, evicted, err := admit(remote, busy); evicted != nil || !errors.Is(err, errAddrLimit) {
+		t.Errorf("admit at the address limit without idle connections = %v, %v; want nil, errAddrLimit", evicted, err)
 	}
 	tracker.removeLocked(first)
 	tracker.removeLocked(first)
-	if _, evicted, reason := admit(remote, busy); evicted != nil || reason != "" {
-		t.Errorf("admit after a removal = %v, %q; want no eviction and no rejection", evicted, reason)
+	if _, evicted, err := admit(remote, busy); evicted != nil || err != nil {
+		t.Errorf("admit after a removal = %v, %v; want no eviction and no rejection", evicted, err)
 	}
 	for range 7 {
 		admit(loopback, busy)
 	}
-	if _, evicted, reason := admit(loopback, busy); evicted != oldestIdle || reason != "" {
-		t.Errorf("admit at the total limit = %v, %q; want the oldest idle connection evicted", evicted, reason)
+	if _, evicted, err := admit(loopback, busy); evicted != oldestIdle || err != nil {
+		t.Errorf("admit at the total limit = %v, %v; want the oldest idle connection evicted", evicted, err)
 	}
-	if _, evicted, reason := admit(loopback, busy); evicted != nil || reason != "connections" {
-		t.Errorf("admit at the total limit without idle connections = %v, %q; want nil, \"connections\"", evicted, reason)
+	if _, evicted, err := admit(loopback, busy); evicted != nil || !errors.Is(err, errConnLimit) {
+		t.Errorf("admit at the total limit without idle connections = %v, %v; want nil, errConnLimit", evicted, err)
 	}
 	if len(tracker.open) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
 		t.Errorf("%d connections open, by address %v; want 10, with 2 remote and 8 on loopback", len(tracker.open), tracker.countByAddr)
@@ -62,8 +63,8 @@ func TestManyTenantsCannotHoldAllConnections(t *testing.T) {
 		if tenant != "" {
 			c.bucket.Store(tenantBucketPrefix + tenant)
 		}
-		if _, reason := tracker.admit(c); reason != "" {
-			t.Fatalf("connection of tenant %q was rejected (%s), want it admitted", tenant, reason)
+		if _, err := tracker.admit(c); err != nil {
+			t.Fatalf("connection of tenant %q was rejected (%v), want it admitted", tenant, err)
 		}
 		return c
 	}
@@ -92,8 +93,8 @@ func TestOneTokenCannotHoldAllConnections(t *testing.T) {
 	admit := func(token string) *trackedConn {
 		c := &trackedConn{tracker: tracker, client: netip.MustParseAddr("192.0.2.1")}
 		c.bucket.Store(platformBucketPrefix + token)
-		if _, reason := tracker.admit(c); reason != "" {
-			t.Fatalf("connection with token %s was rejected (%s), want it admitted", token, reason)
+		if _, err := tracker.admit(c); err != nil {
+			t.Fatalf("connection with token %s was rejected (%v), want it admitted", token, err)
 		}
 		return c
 	}

@@ -2,6 +2,7 @@ package request
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"time"
 
@@ -29,21 +30,27 @@ func newAdmission(processors int) *AdmissionControl {
 	return &AdmissionControl{fairqueue.NewSemaphore(maxRequestsInFlight), fairqueue.NewSemaphore(maxBodyBytesInFlight), make(chan struct{}, processors)}
 }
 
+// Errors of [AdmissionControl.tryAcquire].
+var (
+	errRequestLimit = errors.New("too many requests in progress")
+	errBodyLimit    = errors.New("too many request body bytes in memory")
+)
+
 // tryAcquire admits a request with a body of the given size, and returns a function that releases
-// its capacity. If it cannot, it returns the name of the exhausted resource instead.
-func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func(), exhausted string) {
+// its capacity. If it cannot, it returns errRequestLimit or errBodyLimit.
+func (a *AdmissionControl) tryAcquire(caller Identity, size int64) (release func(), err error) {
 	bucket, reservedQuarters := caller.Quota()
 	if !a.Requests.TryAcquireReserving(reservedQuarters*a.Requests.Limit()/4, bucket, 1) {
-		return nil, "requests"
+		return nil, errRequestLimit
 	}
 	if !a.Bodies.TryAcquireReserving(reservedQuarters*a.Bodies.Limit()/4, bucket, size) {
 		a.Requests.Release(bucket, 1)
-		return nil, "bodies"
+		return nil, errBodyLimit
 	}
 	return func() {
 		a.Requests.Release(bucket, 1)
 		a.Bodies.Release(bucket, size)
-	}, ""
+	}, nil
 }
 
 // A ScanLimiter limits concurrent requests that scan all domains or events.

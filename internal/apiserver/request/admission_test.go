@@ -1,6 +1,7 @@
 package request
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 
@@ -10,15 +11,15 @@ import (
 // A request that is rejected for the size of its body must not keep its request slot.
 func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 	a := newAdmission(1)
-	if _, exhausted := a.tryAcquire(Identity{ID: "acme"}, maxBodyBytesInFlight+1); exhausted != "bodies" {
-		t.Fatalf("exhausted resource = %q, want bodies", exhausted)
+	if _, err := a.tryAcquire(Identity{ID: "acme"}, maxBodyBytesInFlight+1); !errors.Is(err, errBodyLimit) {
+		t.Fatalf("tryAcquire() = %v, want %v", err, errBodyLimit)
 	}
 	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
 		t.Errorf("after a rejection, %d requests and %d bytes are free, want all", a.Requests.Available(), a.Bodies.Available())
 	}
-	release, exhausted := a.tryAcquire(Identity{ID: "acme"}, 7)
-	if exhausted != "" || a.Requests.Available() != maxRequestsInFlight-1 || a.Bodies.Available() != maxBodyBytesInFlight-7 {
-		t.Fatalf("tryAcquire() = %q with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", exhausted, a.Requests, a.Bodies)
+	release, err := a.tryAcquire(Identity{ID: "acme"}, 7)
+	if err != nil || a.Requests.Available() != maxRequestsInFlight-1 || a.Bodies.Available() != maxBodyBytesInFlight-7 {
+		t.Fatalf("tryAcquire() = %v with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", err, a.Requests, a.Bodies)
 	}
 	release()
 	if a.Requests.Available() != maxRequestsInFlight || a.Bodies.Available() != maxBodyBytesInFlight {
@@ -31,13 +32,14 @@ func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range 2 * maxRequestsInFlight {
-		for exhausted := ""; exhausted == ""; {
-			_, exhausted = a.tryAcquire(Identity{ID: "x", Tenant: fmt.Sprint("free", i)}, 1000)
+		var err error
+		for err == nil {
+			_, err = a.tryAcquire(Identity{ID: "x", Tenant: fmt.Sprint("free", i)}, 1000)
 		}
 	}
 	for i := range maxRequestsInFlight / 8 {
-		if _, exhausted := a.tryAcquire(Identity{ID: "mx1", Scope: accounts.ScopeSigner}, 0); exhausted != "" {
-			t.Fatalf("mail server request %d was rejected for too many %s, want it admitted", i, exhausted)
+		if _, err := a.tryAcquire(Identity{ID: "mx1", Scope: accounts.ScopeSigner}, 0); err != nil {
+			t.Fatalf("mail server request %d was rejected (%v), want it admitted", i, err)
 		}
 	}
 }
@@ -49,7 +51,7 @@ func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 		caller := Identity{ID: fmt.Sprint("link:", i), Tenant: "acme", SetupLink: &SetupLink{}}
 		a.tryAcquire(caller, 0)
 	}
-	if _, exhausted := a.tryAcquire(Identity{ID: "signer"}, 0); exhausted != "" {
+	if _, err := a.tryAcquire(Identity{ID: "signer"}, 0); err != nil {
 		t.Error("a mail server was rejected while one tenant's customers held requests, want it admitted")
 	}
 }

@@ -1,6 +1,7 @@
 package request
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"mime"
@@ -148,11 +149,15 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 	if rt.maxBodySize > maxBodyBytesInFlight {
 		size = 0 // the body is streamed, not held in memory
 	}
-	release, exhausted := rs.AdmissionControl.tryAcquire(caller, size)
-	if exhausted == "" {
+	release, err := rs.AdmissionControl.tryAcquire(caller, size)
+	switch {
+	case err == nil:
 		return release, nil
+	case errors.Is(err, errBodyLimit):
+		rs.config.OnReject("bodies")
+	default:
+		rs.config.OnReject("requests")
 	}
-	rs.config.OnReject(exhausted)
 	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
 }

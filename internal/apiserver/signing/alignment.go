@@ -2,6 +2,7 @@ package signing
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -15,7 +16,7 @@ import (
 // An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
 // tenant.
 type alignmentHandler struct {
-	staleReason func() string // see [API.StaleReason]
+	checkUpToDate func() error // see [API.CheckUpToDate]
 }
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
@@ -49,13 +50,13 @@ func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuer
 
 	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
-	reason := h.staleReason()
+	staleErr := h.checkUpToDate()
 	if _, ok := req.State.PlatformConfig().FirstZone(); !ok {
-		reason = "the cluster has no data yet"
+		staleErr = errors.New("the cluster has no data yet")
 	}
-	if reason != "" {
+	if staleErr != nil {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node may not know the newest domains, so ask another node: %s", reason).WithHeader("Retry-After", "5")
+			"this node may not know the newest domains, so ask another node: %s", staleErr).WithHeader("Retry-After", "5")
 	}
 
 	tenant := in.Tenant

@@ -28,15 +28,15 @@ type keyRequest struct {
 
 // A keyHandler serves the current signing keys to mail servers.
 type keyHandler struct {
-	replica     Replica
-	recordRead  func(auditlog.KeyRead) error
-	decrypt     func(*state.Domain, keys.Key) (*keys.Pair, error)
-	usage       KeyUsage
-	staleReason func() string
-	cache       *keyCache
-	fallbacks   *fallbackCreator
-	now         func() time.Time
-	logger      *slog.Logger
+	replica       Replica
+	recordRead    func(auditlog.KeyRead) error
+	decrypt       func(*state.Domain, keys.Key) (*keys.Pair, error)
+	usage         KeyUsage
+	checkUpToDate func() error
+	cache         *keyCache
+	fallbacks     *fallbackCreator
+	now           func() time.Time
+	logger        *slog.Logger
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -86,9 +86,9 @@ const reasonAwaitingRecords = "the customer's DNS does not have the domain's rec
 // writeNoSigner replies that no domain signs for the requested name, which allows the mail server
 // to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigner(w http.ResponseWriter, caller request.Identity, unsigned state.UnsignedReason) {
-	if reason := h.staleReason(); reason != "" {
+	if err := h.checkUpToDate(); err != nil {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+caller.RedactDetail(". "+reason))
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+caller.RedactDetail(". "+err.Error()))
 		return
 	}
 	if _, hasZone := h.replica.State().PlatformConfig().FirstZone(); !hasZone {

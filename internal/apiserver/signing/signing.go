@@ -48,10 +48,10 @@ type API struct {
 
 	// RevokedKeyUses returns the signers that still use revoked keys. See [leader.Leader].
 	RevokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
-	// LastCaughtUp returns when this node last had all changes. StaleReason explains why it may be
-	// missing recent domains, or returns "" if it is up to date.
+	// LastCaughtUp returns when this node last had all changes.
 	LastCaughtUp func(context.Context) time.Time
-	StaleReason  func() string
+	// CheckUpToDate returns an error if this node may lack the newest domains.
+	CheckUpToDate func() error
 	// GenerateInitialKeys generates the ID and initial keys of a new domain.
 	GenerateInitialKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
 }
@@ -76,13 +76,13 @@ type KeyUsage interface {
 // Register adds the signing operations to routes.
 func (a *API) Register(routes *request.Routes) {
 	keyServer := &keyHandler{
-		replica: a.Replica, recordRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, staleReason: a.StaleReason, cache: newKeyCache(),
+		replica: a.Replica, recordRead: a.RecordKeyRead, decrypt: a.OpenKey, usage: a.KeyUsage, checkUpToDate: a.CheckUpToDate, cache: newKeyCache(),
 		fallbacks: &fallbackCreator{Writer: a.Writer, assignKeys: a.GenerateInitialKeys, now: a.Now}, now: a.Now, logger: a.Writer.Logger,
 	}
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer, signDigest: a.Sign, lastCaughtUp: a.LastCaughtUp}).Register(routes)
 	(&feedHandler{a.ScanLimiter, a.Replica, a.KeyUsage, a.Now, a.Shutdown}).Register(routes)
-	(&alignmentHandler{staleReason: a.StaleReason}).Register(routes)
+	(&alignmentHandler{checkUpToDate: a.CheckUpToDate}).Register(routes)
 	a.newSignerHandler().Register(routes)
 	(&vendorRecordHandler{Writer: a.Writer, customerDNS: a.CustomerDNS, now: a.Now}).Register(routes)
 }
