@@ -79,7 +79,7 @@ func (h *Handler) client(r *http.Request, token string) *api.Client {
 		}
 		return nil
 	}
-	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: confirmThreshold, Warn: func(string) {}, Confirm: confirm})
+	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: confirmThreshold, Confirm: confirm})
 }
 
 // page is the data of every template.

@@ -95,7 +95,7 @@ func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
-	v := newSetupView(s, r.PathValue("link"), pageParamsWithCookie(r), h.config.Language(r), h.config.Now())
+	v := newSetupView(s, r.PathValue("link"), pageParamsWithCookie(r), h.config.Language(r))
 	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
 	if v.FrameAncestorList != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))

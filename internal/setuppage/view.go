@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"authd/api"
 	"authd/internal/i18n"
@@ -28,7 +27,6 @@ type setupView struct {
 	ShareURL string
 	// FrameAncestorList holds the origins that may embed this page, separated by spaces.
 	FrameAncestorList string
-	Now               time.Time
 	lang              *i18n.Language
 
 	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
@@ -58,9 +56,9 @@ type modeChoice struct {
 
 // newSetupView builds the view of s. It does no I/O, so the same arguments always produce the same
 // page.
-func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language, now time.Time) *setupView {
+func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
 	v := &setupView{
-		Setup: s, Params: params, LinkSecret: linkSecret, Now: now, lang: l, Mode: string(s.Domain.Mode),
+		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
 		Name: unicodeName(s.Domain.Domain), SendsAs: unicodeName(s.SendsAs), Zone: unicodeName(s.Zone),
 	}
 	v.ProviderName = s.Provider

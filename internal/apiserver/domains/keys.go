@@ -104,7 +104,7 @@ func (h *keyHandler) rotateKeys(ctx context.Context, domain string, wait request
 	}
 	if c.To == state.RotateEmergency {
 		if !done {
-			h.dnsChecker.leader.CheckDNSSoon(ctx, d.ID) // the rotation relied on the last DNS check
+			h.leader.CheckDNSSoon(ctx, d.ID) // the rotation relied on the last DNS check
 		}
 		resp.Body.Emergency = h.emergencyResult(ctx, st, current, c, result)
 		warnAboutSharedKeys(ctx, st, d)

@@ -126,19 +126,12 @@ func (w *Recorder) Write(b []byte) (int, error) {
 // WriteJSON sends v as a JSON response, for handlers that do not use huma. It sets Content-Length,
 // because net/http would otherwise send a long body in chunks, each with its own TLS record and
 // system call.
-func WriteJSON(w http.ResponseWriter, status int, v any) { writeBody(w, status, EncodeJSON(v)) }
-
-func writeBody(w http.ResponseWriter, status int, parts ...[]byte) {
-	length := 0
-	for _, p := range parts {
-		length += len(p)
-	}
+func WriteJSON(w http.ResponseWriter, status int, v any) {
+	body := EncodeJSON(v)
 	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Content-Length", strconv.Itoa(length))
+	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
-	for _, p := range parts {
-		_, _ = w.Write(p) // an error means that the client has disconnected
-	}
+	_, _ = w.Write(body) // an error means that the client has disconnected
 }
 
 // EncodeJSON returns v as JSON, followed by a newline. It panics if v cannot be encoded.
