@@ -52,7 +52,9 @@ func derivedIssueCases() []issueCase {
 		return servertest.Decode[api.BulkRotation](env, r).ID
 	}
 	setLastBackup := func(env *testEnv, ago time.Duration) {
-		env.NoDefaultBackup, env.Members[0].LastBackupAt, env.Members[0].BackupKEKVersion = true, env.Now.Add(-ago), 1
+		env.NoDefaultBackup = true
+		env.Members[0].LastBackupAt = env.Now.Add(-ago)
+		env.Members[0].BackupKEKVersion = 1
 	}
 	return []issueCase{
 		{"machines", api.UrgencyLater, `^This is one machine\.`, func(*testEnv) {}},

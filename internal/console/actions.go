@@ -140,7 +140,9 @@ func (req *request) renderConfirmPage(a action, status int, errorText string) er
 	if err != nil {
 		return err
 	}
-	p.ErrorText, p.Path, p.CancelLabel = errorText, req.r.URL.Path, cmp.Or(p.CancelLabel, "Leave it as it is")
+	p.ErrorText = errorText
+	p.Path = req.r.URL.Path
+	p.CancelLabel = cmp.Or(p.CancelLabel, "Leave it as it is")
 	p.Fields = append(p.Fields, formField{Name: "sure"})
 	for i := range p.Fields {
 		f := &p.Fields[i]

@@ -117,7 +117,8 @@ func (req *request) renderDomain(observed *api.Domain) error {
 		RotationDays: int(parseDurationOrZero(timeline.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(timeline.Changes),
 		CanEdit: req.canEdit(), CanSupport: req.canSupport(), IsAdmin: req.isAdmin(),
 	}
-	p.VerificationDisabled, p.PoolPath = d.Mail != nil && d.Mail.VerificationDisabled && observed == nil, req.poolPath(d.Pool)
+	p.VerificationDisabled = d.Mail != nil && d.Mail.VerificationDisabled && observed == nil
+	p.PoolPath = req.poolPath(d.Pool)
 	for _, r := range d.CustomerRecords() {
 		if r.Type == "TXT" {
 			r.Value = webui.TruncateValue(r.Value)

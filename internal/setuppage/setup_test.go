@@ -664,7 +664,9 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		{"help@acme.example", "https://app.acme.example", false},
 	} {
 		s := delegatedSetup()
-		s.Appearance.Help, s.FrameAncestors, s.Modes = c.help, strings.Fields(c.frames), []api.DomainMode{api.ModeDelegated}
+		s.Appearance.Help = c.help
+		s.FrameAncestors = strings.Fields(c.frames)
+		s.Modes = []api.DomainMode{api.ModeDelegated}
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {

@@ -73,7 +73,7 @@ func TestEarlyRotateReportsReadyTime(t *testing.T) {
 	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "rotator"},
 		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &materials[0]})
 	if results[0].Rejection != nil {
-		t.Fatal(results[0].Rejection)
+		t.Fatalf("publishing a key was rejected: %v, want success", results[0].Rejection)
 	}
 	h.ConfirmStandbys(d.ID)
 	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)[api.KeyActive][0]+`"}`)

@@ -109,7 +109,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 	numValid := 0
 	lastActive := int64(0)
 	lastSilent := int64(0)
-	behind := (*api.SignerStatus)(nil)
+	var behind *api.SignerStatus
 	for i := range list.Items {
 		s := &list.Items[i]
 		lastRequest := s.LastRequestAt.Unix()
@@ -121,7 +121,7 @@ func (e *mailEvaluator) checkMailServers(ctx context.Context, t *mailTrace) (str
 			// The signer follows the change feed, but has stopped polling it.
 			lastSilent = max(lastSilent, lastRequest)
 		default:
-			numValid = numValid + 1
+			numValid++
 			lastActive = max(lastActive, lastRequest)
 		}
 	}

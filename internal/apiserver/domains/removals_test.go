@@ -14,7 +14,8 @@ import (
 // A faulty program can delete only 100 domains. A caller that confirms the count can continue.
 func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	h := newFixture(t)
-	now, self := h.Now, servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	now := h.Now
+	self := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for i := range domains.MaxUnconfirmedRemovals {
 		if p := h.Handler.Domains().AllowRemoval("t1", fmt.Sprint("tenant", i%3), 0, now); p != nil {
 			t.Fatalf("deletion %d = %v, want it allowed", i, p)

@@ -47,7 +47,8 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 	}
 	vendorSigns := false // a mail vendor signs with its own key, found only through the wildcard
 	if pool, ok := st.PlatformConfig().Pool(d.Pool); ok {
-		out.RequiresExactFrom, vendorSigns = pool.RequiresExactFrom && d.Name != d.RegisteredDomain, signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesTXTKeys()
+		out.RequiresExactFrom = pool.RequiresExactFrom && d.Name != d.RegisteredDomain
+		vendorSigns = signing.VendorUsesOwnKeys(pool.Vendor) && !d.UsesTXTKeys()
 	}
 	out.NoReplyHost = lacksReplyHost(st, d)
 	if d.RegisteredDomain != "" {

@@ -36,9 +36,9 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	var node *cluster.MemberStatus
 	otherServing := 0
 	for _, s := range h.Members.Status(ctx) {
-		if _, down := st.Nodes().MarkedDown(s.ID); s.ID == in.ID {
+		if s.ID == in.ID {
 			node = &s
-		} else if !down {
+		} else if _, down := st.Nodes().MarkedDown(s.ID); !down {
 			otherServing++
 		}
 	}

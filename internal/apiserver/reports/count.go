@@ -208,7 +208,8 @@ func (t *reportTotals) addKey(k *api.ReportKey, end int64) {
 				totals.Keys = append(totals.Keys, state.ReportedKey{Key: id})
 			}
 			key := &totals.Keys[index]
-			key.Passed, key.Failed = clampUint32(uint64(key.Passed)+k.Passed), clampUint32(uint64(key.Failed)+k.Failed)
+			key.Passed = clampUint32(uint64(key.Passed) + k.Passed)
+			key.Failed = clampUint32(uint64(key.Failed) + k.Failed)
 			t.keys[api.ReportKey{Domain: k.Domain, Selector: k.Selector}] = keyPosition{d, index}
 			return
 		}

@@ -110,7 +110,9 @@ func tenantAppearance(st state.State, tenant string) api.Appearance {
 		return platform
 	}
 	custom := viewAppearance(t.Appearance)
-	custom.Address, custom.Color, custom.TenantSpecific = platform.Address, cmp.Or(custom.Color, defaultColor), true
+	custom.Address = platform.Address
+	custom.Color = cmp.Or(custom.Color, defaultColor)
+	custom.TenantSpecific = true
 	return custom
 }
 

@@ -39,8 +39,9 @@ func TestCustomersSeeTenantAppearance(t *testing.T) {
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
-	if shown, want := customerView(), (api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}); shown != want {
-		t.Errorf("customers see %+v, want %+v", shown, want)
+	wantCustom := api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}
+	if shown := customerView(); shown != wantCustom {
+		t.Errorf("customers see %+v, want %+v", shown, wantCustom)
 	}
 	steps := servertest.Decode[api.Snippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
 	if !strings.Contains(steps.Text, "Acme") || strings.Contains(strings.ToLower(steps.Text), "help@platform") {

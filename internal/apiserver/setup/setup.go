@@ -127,7 +127,12 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.OneClickURL = h.oneClick.pageURL(ctx, d, entry.result.Zone, entry.offer)
 	}
 	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, st, d, lastCheck).Ready()
-	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.NoReplyHost = map[string]string{}, "", []api.Key{}, nil, false // internal to the platform
+	// Hide the fields that are internal to the platform.
+	out.Domain.Labels = map[string]string{}
+	out.Domain.Pool = ""
+	out.Domain.Keys = []api.Key{}
+	out.Domain.Vendors = nil
+	out.Domain.NoReplyHost = false
 	return &setupResponse{out}, nil
 }
 

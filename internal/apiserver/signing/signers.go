@@ -94,7 +94,8 @@ func (h *signerHandler) filterSigners(ctx context.Context, activity SignerActivi
 			view.TokenValid = true
 		}
 		if i := slices.IndexFunc(activity.revokedUses, func(u leader.RevokedKeyUse) bool { return u.Signer == s.Signer }); i >= 0 {
-			view.OldKeys, view.OldKeysSince = activity.revokedUses[i].NumKeys, request.UnixTimeOrNil(activity.revokedUses[i].Since)
+			view.OldKeys = activity.revokedUses[i].NumKeys
+			view.OldKeysSince = request.UnixTimeOrNil(activity.revokedUses[i].Since)
 		}
 		if view.OldKeys > 0 || h.now().Sub(view.LastRequestAt) < signerListRetention {
 			out.Items = append(out.Items, view)

@@ -126,7 +126,9 @@ func TestVendorStatusAppliesOnlyToSigningDomain(t *testing.T) {
 	claim := env.AddDomain("globex", "send.customer.example", api.ModeCNAME)
 	report := vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector)
 	env.As("signer", "POST", sesReportPath, report)
-	if own, others := env.GetDomainAs("tenant:acme", d.ID), env.GetDomainAs("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
+	own := env.GetDomainAs("tenant:acme", d.ID)
+	others := env.GetDomainAs("tenant:globex", claim.ID)
+	if len(own.Vendors) != 1 || others.Vendors != nil {
 		t.Errorf("Vendors = %+v for the signing domain and %+v for another tenant's claim, want one and nil", own.Vendors, others.Vendors)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
