@@ -1,8 +1,43 @@
-// Package api defines the JSON types of authd's HTTP API, and a [Client] that calls it.
+// Package api provides a client for authd's HTTP API, and the JSON types that the API exchanges.
 // It imports only the standard library, so any Go program can depend on it.
 //
-// The package does not serve the API. The handlers are in [authd/internal/apiserver].
+// authd serves the DNS records that let a mail platform send for its customers' domains. A customer
+// adds a few records that point to authd once, and authd then rotates the DKIM keys behind them.
 //
-// Two OpenAPI documents in this directory are generated from these types: openapi.json has the
-// operations for applications, and openapi-operators.json has those for operators.
+// # Adding a domain
+//
+// Create a [Client] with [NewClient], from the addresses of one or more nodes and an access token.
+// [Client.AddDomain] adds a customer's [Domain] to a [Tenant], which is an account at the platform.
+// The result has each [Record] that the customer must add, and a link to a page that explains how.
+// authd checks the customer's DNS by itself. [Client.Domain] returns the progress, and its
+// [MailStatus] tells whether mail can be sent. If it cannot, [Client.Explain] finds the cause.
+//
+// To learn about changes without polling, read each [Event] from [Client.Events], or register a
+// [Webhook] with [Client.AddWebhook].
+//
+// # Errors and retries
+//
+// If the server rejects a request, the error is a [*Problem]. Branch on its code with [HasCode],
+// and show its detail to people. The client tries other nodes, and retries whenever that cannot
+// apply a change twice. [ErrUnreachable] means that nothing was sent. After [CodeOutcomeUnknown],
+// or any other error that is not a Problem, a write may or may not have happened.
+//
+// # Options and lists
+//
+// Most writes accept an [Option]. [WithReason] records a reason in the audit log, [IfUnchanged]
+// guards against concurrent edits, and [WaitForPropagation] waits until DNS serves the change.
+// Methods that list objects, such as [Client.Domains], return iterators that fetch pages as needed.
+//
+// # Other users
+//
+// Mail servers fetch private keys with [Client.SigningKeys], or have authd sign with
+// [Client.SignDigest]. They learn about new keys from [Client.FollowSigningChanges].
+//
+// Operators configure each platform [Zone] and each [Pool] of settings that domains share. They
+// replace keys with [Client.RotateKey] and [Client.StartRotation], and watch the cluster with
+// [Client.Issues].
+//
+// The package does not serve the API; see [authd/internal/apiserver]. For clients in other
+// languages, every node serves OpenAPI documents that are generated from these types:
+// GET /openapi.json for applications, and GET /openapi-operators.json for operators.
 package api

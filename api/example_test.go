@@ -4,33 +4,80 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
 	"os"
 
 	"authd/api"
 )
 
+// newFakeNode starts a server that stands in for a node, and gives every request the same response.
+func newFakeNode(status int, contentType, body string) *httptest.Server {
+	return httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", contentType)
+		w.WriteHeader(status)
+		fmt.Fprint(w, body)
+	}))
+}
+
 // This example adds a customer's domain and prints the records to enter at the customer's DNS
 // provider.
 func Example() {
-	ctx := context.Background()
-	c, err := api.NewClient(api.Config{
-		Nodes: []string{"https://192.0.2.11:8301", "https://192.0.2.12:8301"}, // the client fails over between them
-		Token: os.Getenv("AUTHD_TOKEN"),
-	})
+	node := newFakeNode(http.StatusCreated, "application/json", `{
+		"domain": "send.initech.example",
+		"records": [
+			{"host": "send", "type": "NS", "value": "x7k2.ns1.platform.example."},
+			{"host": "send", "type": "NS", "value": "x7k2.ns2.platform.example."}
+		]
+	}`)
+	defer node.Close()
+
+	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
 	if err != nil {
-		panic(err)
+		log.Fatal(err)
 	}
-	d, err := c.AddDomain(ctx, api.NewDomain{Tenant: "7731", From: "initech.example"}, api.WithReason("new customer"))
-	if problem, ok := errors.AsType[*api.Problem](err); ok {
-		fmt.Println("not added:", problem.Field, problem.Detail)
-		return
-	}
+	defer c.Close()
+
+	d, err := c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", Domain: "send.initech.example", Mode: "delegated"})
 	if err != nil {
-		panic(err)
+		log.Fatal(err)
 	}
 	for _, r := range d.Records {
 		fmt.Println(r.Host, r.Type, r.Value)
 	}
+	// Output:
+	// send NS x7k2.ns1.platform.example.
+	// send NS x7k2.ns2.platform.example.
+}
+
+// This example tells a rejected request from one that was never sent, and from one whose outcome is
+// unknown.
+func ExampleProblem() {
+	node := newFakeNode(http.StatusUnprocessableEntity, "application/problem+json",
+		`{"status": 422, "code": "invalid", "field": "from", "detail": "co.uk is a public suffix"}`)
+	defer node.Close()
+
+	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, Token: os.Getenv("AUTHD_TOKEN")})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	_, err = c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", From: "co.uk"})
+	problem, isProblem := errors.AsType[*api.Problem](err)
+	switch {
+	case err == nil:
+		fmt.Println("added")
+	case isProblem && problem.Status < http.StatusInternalServerError:
+		fmt.Printf("rejected (%s): field %s: %s\n", problem.Code, problem.Field, problem.Detail)
+	case errors.Is(err, api.ErrUnreachable):
+		fmt.Println("not sent:", err)
+	default:
+		fmt.Println("not confirmed, and safe to repeat:", err)
+	}
+	// Output:
+	// rejected (invalid): field from: co.uk is a public suffix
 }
 
 // This example adds an address range to a pool. Concurrent changes to the pool are kept.
