@@ -206,9 +206,9 @@ func (r *importRun) propose(ctx context.Context, st state.State, plan []*planned
 	return nil
 }
 
-// dropRejectedTenants removes from a batch each tenant that it would create or rename without adding
-// any of the tenant's domains. It records the rejections of those domains, and returns the rest of
-// the batch.
+// dropRejectedTenants removes from a batch each tenant that it would create or rename without
+// adding any of the tenant's domains. It records the rejections of those domains, and returns the
+// rest of the batch.
 func (r *importRun) dropRejectedTenants(st state.State, items []*plannedItem, commands []state.Command) (keptItems []*plannedItem, keptCommands []state.Command) {
 	drop := map[string]bool{} // by tenant ID
 	for i, p := range items {
