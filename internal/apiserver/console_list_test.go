@@ -119,8 +119,8 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 
 func TestConsoleDomainListFollowsCursor(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDomain("acme", "one.example", "cname")
-	env.AddDomain("acme", "two.example", "cname")
+	env.AddDomain("acme", "one.example", api.ModeCNAME)
+	env.AddDomain("acme", "two.example", api.ModeCNAME)
 	first := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1", ""))
 	skipped := first.Items[0].Domain
 	remaining := "one.example"

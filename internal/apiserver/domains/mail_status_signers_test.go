@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/leader"
 )
@@ -12,7 +13,7 @@ import (
 // A mail server that still has a revoked key does get keys. The tenant must not learn its address.
 func TestTenantSeesMailServerBehind(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddSigningDomain("customer.example", "cname")
+	d := h.AddSigningDomain("customer.example", api.ModeCNAME)
 	h.RevokedUses = []leader.RevokedKeyUse{{Signer: h.SignerStatuses[0].Signer, NumKeys: 2, Since: h.ClusterTime - 600}}
 	p := h.GetDomainAs("tenant:acme", d.ID).Mail.Problem
 	if p == nil || p.Code != "mail_server_behind" || strings.Contains(p.Message, "192.0.2.25") {
@@ -22,7 +23,7 @@ func TestTenantSeesMailServerBehind(t *testing.T) {
 
 func TestMailStatusHasTimeOfReportedVendor(t *testing.T) {
 	h := newFixture(t)
-	d := h.AddSigningDomain("customer.example", "cname")
+	d := h.AddSigningDomain("customer.example", api.ModeCNAME)
 	h.ReportVendorState("customer.example", "ses-a", state.VendorFailed, "a quota is used up")
 	want := h.Now
 	h.AdvanceTime(time.Minute)
