@@ -81,30 +81,30 @@ func (c *Client) Rotations(ctx context.Context) iter.Seq2[BulkRotation, error] {
 
 // RotationDomains iterates over the outcome for each domain of a bulk rotation. If outcome is not
 // empty, it includes only domains with that outcome.
-func (c *Client) RotationDomains(ctx context.Context, id, outcome string) iter.Seq2[RotationOutcome, error] {
-	return listAll[RotationOutcome](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {outcome}})
+func (c *Client) RotationDomains(ctx context.Context, id string, outcome Outcome) iter.Seq2[RotationOutcome, error] {
+	return listAll[RotationOutcome](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {string(outcome)}})
 }
 
 // PauseRotation keeps a bulk rotation from starting further domains.
 func (c *Client) PauseRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
-	return c.setRotationState(ctx, id, "paused", options)
+	return c.setRotationState(ctx, id, RotationPaused, options)
 }
 
 // ResumeRotation resumes a paused bulk rotation.
 func (c *Client) ResumeRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
-	return c.setRotationState(ctx, id, "running", options)
+	return c.setRotationState(ctx, id, RotationRunning, options)
 }
 
 // AbortRotation ends a bulk rotation early. Domains that have already switched keep their new keys.
 func (c *Client) AbortRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
-	return c.setRotationState(ctx, id, "aborted", options)
+	return c.setRotationState(ctx, id, RotationAborted, options)
 }
 
 // RollBackRotation switches the domains of a bulk rotation back to their previous keys.
 func (c *Client) RollBackRotation(ctx context.Context, id string, options ...Option) (BulkRotation, error) {
-	return c.setRotationState(ctx, id, "rolled_back", options)
+	return c.setRotationState(ctx, id, RotationRolledBack, options)
 }
 
-func (c *Client) setRotationState(ctx context.Context, id, state string, options []Option) (BulkRotation, error) {
+func (c *Client) setRotationState(ctx context.Context, id string, state RotationState, options []Option) (BulkRotation, error) {
 	return doWrite[BulkRotation](ctx, c, http.MethodPatch, v1Path("rotations", id), RotationChange{State: state}, options)
 }

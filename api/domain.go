@@ -92,16 +92,16 @@ func (d *Domain) IsSetupComplete() bool {
 	}
 	hasKey := !d.UsesTXTKeys
 	for _, r := range d.Records {
-		found := r.Status == "found"
+		found := r.Status == RecordFound
 		switch {
 		case r.SafeToRemove:
 			return false
-		case d.UsesTXTKeys && r.Purpose == "dkim": // one key suffices; the other selectors are for later keys
+		case d.UsesTXTKeys && r.Purpose == PurposeDKIM: // one key suffices; the other selectors are for later keys
 			hasKey = hasKey || found
-		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != "bounce":
+		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != PurposeBounce:
 			// With TXT keys, only the overall status of the bounce host matters, because the
 			// customer adds no CNAMEs.
-		case r.Purpose == "dmarc" && r.Status == "unknown": // authd stores this status only if the record is missing
+		case r.Purpose == PurposeDMARC && r.Status == RecordUnknown: // authd stores this status only if the record is missing
 		case !found:
 			return false
 		}
@@ -114,7 +114,7 @@ func (d *Domain) IsSetupComplete() bool {
 // domain's records should use this method instead of the Records field.
 func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
-		switch isKey := r.Purpose == "dkim"; {
+		switch isKey := r.Purpose == PurposeDKIM; {
 		case isKey && d.UsesTXTKeys && r.TXTValue == "", !isKey && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
 			continue // the selector has no key now, or the record is for the other kind of setup
 		case isKey && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
@@ -127,19 +127,21 @@ func (d *Domain) CustomerRecords() (list []Record) {
 
 // BounceStatus returns the status of the bounce host. authd checks that host as a whole, even if
 // the customer adds its MX and SPF records separately.
-func (d *Domain) BounceStatus() string {
+func (d *Domain) BounceStatus() RecordStatus {
 	for _, r := range d.Records {
-		if r.Purpose == "bounce" {
+		if r.Purpose == PurposeBounce {
 			return r.Status
 		}
 	}
-	return "unknown"
+	return RecordUnknown
 }
 
 // FailureSummary returns a sentence that describes what happened to the records of a degraded or
 // lost domain.
 func (d *Domain) FailureSummary() string {
-	isWrong := func(r Record) bool { return r.Status == "wrong" && (r.Purpose == "delegation" || r.Purpose == "dkim") }
+	isWrong := func(r Record) bool {
+		return r.Status == RecordWrong && (r.Purpose == PurposeDelegation || r.Purpose == PurposeDKIM)
+	}
 	if slices.ContainsFunc(d.Records, isWrong) {
 		return "DNS has something else where the records for this domain were."
 	}
@@ -152,23 +154,63 @@ func (d Domain) CompareNames(other Domain) int {
 	return cmp.Or(strings.Compare(d.RegisteredDomain, other.RegisteredDomain), strings.Compare(d.Domain, other.Domain))
 }
 
+// A RecordPurpose is the function of a [Record].
+type RecordPurpose string
+
+// The values of [RecordPurpose].
+const (
+	PurposeDelegation RecordPurpose = "delegation" // delegates the domain to authd
+	PurposeDKIM       RecordPurpose = "dkim"       // publishes a DKIM key
+	PurposeBounce     RecordPurpose = "bounce"     // the alias of the bounce host
+	PurposeTracking   RecordPurpose = "click"      // the alias of the click tracking host
+	PurposeWildcard   RecordPurpose = "wildcard"   // *._domainkey
+	PurposeMX         RecordPurpose = "mx"         // the MX record of an unaliased bounce host
+	PurposeSPF        RecordPurpose = "spf"        // the SPF record of an unaliased bounce host
+	PurposeDMARC      RecordPurpose = "dmarc"      // publishes the DMARC policy
+)
+
+// A RecordStatus is the result of looking up a [Record] in the customer's DNS.
+type RecordStatus string
+
+// The values of [RecordStatus].
+const (
+	RecordFound   RecordStatus = "found"   // the name resolves to the data that authd serves
+	RecordMissing RecordStatus = "missing" // the record does not exist
+	RecordWrong   RecordStatus = "wrong"   // something else is at the name
+	RecordUnknown RecordStatus = "unknown" // not checked yet, or DNS did not answer
+)
+
+// A RecordFix is the change that the customer must make to a [Record]. It is empty
+// if there is none.
+type RecordFix string
+
+// The values of [RecordFix].
+const (
+	FixAdd   RecordFix = "add"   // add the record
+	FixName  RecordFix = "name"  // correct its name
+	FixValue RecordFix = "value" // correct its value
+	FixType  RecordFix = "type"  // correct its type
+	FixWait  RecordFix = "wait"  // wait until all name servers have it
+	FixOther RecordFix = "other" // change other records, as the advice says
+)
+
 // A Record is a DNS record that the customer must add, together with its status in the customer's
 // DNS.
 type Record struct {
-	Name       string      `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
-	Zone       string      `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
-	Host       string      `json:"host" example:"mailer1-x7k2._domainkey" doc:"The name to enter in the settings of that zone."`
-	Type       string      `json:"type" example:"CNAME"`
-	Value      string      `json:"value"`
-	TTL        uint32      `json:"ttl"`
-	Purpose    string      `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"wildcard: *._domainkey, if the pool asks for it. mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
-	Status     string      `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: something else is there. unknown: not checked yet, or DNS did not answer."`
-	Since      *time.Time  `json:"since" doc:"Since when it has this status."`
-	Answer     string      `json:"answer,omitempty" doc:"What the customer's DNS says now. Only where something is wrong."`
-	Advice     string      `json:"advice,omitempty" doc:"What is wrong, and what the customer should do. If it ends with a name or a value, nothing follows that."`
-	Remedy     string      `json:"remedy,omitempty" doc:"The end of advice: what to do. Absent if advice does not first say what is wrong."`
-	AdviceData *AdviceData `json:"advice_data,omitempty" doc:"The advice as data, for sentences of your own."`
-	Fix        string      `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"What the customer has to change: the record's name, value or type. add: the record is not there. wait: it is there, but not all name servers have it yet. other: other records, as advice says."`
+	Name       string        `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
+	Zone       string        `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
+	Host       string        `json:"host" example:"mailer1-x7k2._domainkey" doc:"The name to enter in the settings of that zone."`
+	Type       string        `json:"type" example:"CNAME"`
+	Value      string        `json:"value"`
+	TTL        uint32        `json:"ttl"`
+	Purpose    RecordPurpose `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"wildcard: *._domainkey, if the pool asks for it. mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
+	Status     RecordStatus  `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: something else is there. unknown: not checked yet, or DNS did not answer."`
+	Since      *time.Time    `json:"since" doc:"Since when it has this status."`
+	Answer     string        `json:"answer,omitempty" doc:"What the customer's DNS says now. Only where something is wrong."`
+	Advice     string        `json:"advice,omitempty" doc:"What is wrong, and what the customer should do. If it ends with a name or a value, nothing follows that."`
+	Remedy     string        `json:"remedy,omitempty" doc:"The end of advice: what to do. Absent if advice does not first say what is wrong."`
+	AdviceData *AdviceData   `json:"advice_data,omitempty" doc:"The advice as data, for sentences of your own."`
+	Fix        RecordFix     `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"What the customer has to change: the record's name, value or type. add: the record is not there. wait: it is there, but not all name servers have it yet. other: other records, as advice says."`
 
 	TXTValue       string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds a new one at each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
 	QuotedTXTValue string `json:"text_quoted,omitempty" doc:"The same as quoted strings, for DNS panels that take at most 255 characters."`
@@ -186,15 +228,15 @@ type AdviceData struct {
 // HasUnconfirmedFailure reports whether the last DNS check failed for a record whose status is
 // still "found". authd changes the status only after a second check confirms the failure.
 func (r *Record) HasUnconfirmedFailure() bool {
-	return r.Status == "found" && r.Fix != "" && r.Fix != "wait"
+	return r.Status == RecordFound && r.Fix != "" && r.Fix != FixWait
 }
 
 // IsWildcard reports whether r is *._domainkey, which only some pools require.
-func (r *Record) IsWildcard() bool { return r.Purpose == "wildcard" }
+func (r *Record) IsWildcard() bool { return r.Purpose == PurposeWildcard }
 
 // OnlyForTXTKeys reports whether r is needed only by customers who publish keys as TXT records.
 // They cannot add CNAMEs, so MX and SPF records replace the CNAME of the bounce host.
-func (r *Record) OnlyForTXTKeys() bool { return r.Purpose == "mx" || r.Purpose == "spf" }
+func (r *Record) OnlyForTXTKeys() bool { return r.Purpose == PurposeMX || r.Purpose == PurposeSPF }
 
 // UnquotedValue returns the value of a TXT record as one string, without zone file quoting.
 func (r *Record) UnquotedValue() string {

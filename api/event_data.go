@@ -203,10 +203,10 @@ type PoolTenantEvent struct {
 
 // VendorEvent is the data of domain.vendor_changed.
 type VendorEvent struct {
-	Vendor       string   `json:"vendor" example:"ses-eu-west-1"`
-	State        string   `json:"state" enum:"ready,waiting,failed,removed" doc:"Same as in the domain's vendors. removed: the vendor does not have the domain any more."`
-	Reason       string   `json:"reason,omitempty" doc:"Why the domain is not ready, for people."`
-	ReadyVendors []string `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"The mail vendors through which the domain's mail can be sent now."`
+	Vendor       string      `json:"vendor" example:"ses-eu-west-1"`
+	State        VendorState `json:"state" enum:"ready,waiting,failed,removed" doc:"Same as in the domain's vendors. removed: the vendor does not have the domain any more."`
+	Reason       string      `json:"reason,omitempty" doc:"Why the domain is not ready, for people."`
+	ReadyVendors []string    `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"The mail vendors through which the domain's mail can be sent now."`
 	CommonEventData
 }
 
@@ -250,19 +250,19 @@ type DKIMFailureEvent struct {
 
 // RotationEvent is the data of rotation.* events.
 type RotationEvent struct {
-	ID           string `json:"id"`
-	State        string `json:"state" enum:"running,paused,done,aborted"`
-	Emergency    bool   `json:"emergency,omitempty"`
-	Drill        bool   `json:"drill,omitempty"`
-	Pool         string `json:"pool,omitempty" doc:"Its domains are those of this pool."`
-	Tenant       string `json:"tenant,omitempty" doc:"Its domains are those of this tenant."`
-	Total        uint32 `json:"total,omitempty" doc:"How many domains it is for."`
-	Started      uint32 `json:"begun,omitempty" doc:"Domains that the rotation has begun: those that have switched, wait or were skipped."`
-	Switched     uint32 `json:"switched,omitempty"`
-	Waiting      uint32 `json:"waiting,omitempty"`
-	Skipped      uint32 `json:"skipped,omitempty"`
-	Direction    string `json:"direction" enum:"forward,rollback"`
-	OldKeyAction string `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the keys that are replaced."`
-	Compromised  string `json:"compromised" enum:"key,store,token" doc:"What was stolen."`
+	ID           string            `json:"id"`
+	State        RotationState     `json:"state" enum:"running,paused,done,aborted"`
+	Emergency    bool              `json:"emergency,omitempty"`
+	Drill        bool              `json:"drill,omitempty"`
+	Pool         string            `json:"pool,omitempty" doc:"Its domains are those of this pool."`
+	Tenant       string            `json:"tenant,omitempty" doc:"Its domains are those of this tenant."`
+	Total        uint32            `json:"total,omitempty" doc:"How many domains it is for."`
+	Started      uint32            `json:"begun,omitempty" doc:"Domains that the rotation has begun: those that have switched, wait or were skipped."`
+	Switched     uint32            `json:"switched,omitempty"`
+	Waiting      uint32            `json:"waiting,omitempty"`
+	Skipped      uint32            `json:"skipped,omitempty"`
+	Direction    RotationDirection `json:"direction" enum:"forward,rollback"`
+	OldKeyAction OldKeyAction      `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the keys that are replaced."`
+	Compromised  string            `json:"compromised" enum:"key,store,token" doc:"What was stolen."`
 	CommonEventData
 }

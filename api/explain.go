@@ -15,7 +15,7 @@ type Explanation struct {
 	ID                   string            `json:"domain_id,omitempty" doc:"ID of that domain."`
 	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Whose domain that is."`
 	Steps                []ExplanationStep `json:"steps" nullable:"false" doc:"What was checked, in this order."`
-	State                string            `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
+	State                MailState         `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
 	VerificationDisabled bool              `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
 	Problem              *Diagnosis        `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
 
@@ -33,19 +33,22 @@ type ExplanationStep struct {
 
 // A Diagnosis describes a problem, who must fix it, and how.
 type Diagnosis struct {
-	Code        string     `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
-	Message     string     `json:"message" doc:"What is wrong, in one sentence."`
-	Responsible string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
-	Remedy      string     `json:"do" doc:"What to do, in one sentence."`
-	Until       *time.Time `json:"until,omitempty" doc:"When the problem will end, if known."`
+	Code        string           `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
+	Message     string           `json:"message" doc:"What is wrong, in one sentence."`
+	Responsible ResponsibleParty `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
+	Remedy      string           `json:"do" doc:"What to do, in one sentence."`
+	Until       *time.Time       `json:"until,omitempty" doc:"When the problem will end, if known."`
 }
 
-// Values of [Diagnosis.Responsible].
+// A ResponsibleParty identifies who must act to fix a problem.
+type ResponsibleParty string
+
+// The values of [ResponsibleParty].
 const (
-	ResponsibleCustomer  = "customer"
-	ResponsibleOperator  = "operator"
-	ResponsibleMailAdmin = "mail_admin"
-	ResponsibleNone      = "nobody"
+	ResponsibleCustomer  ResponsibleParty = "customer"   // the owner of the domain's DNS
+	ResponsibleOperator  ResponsibleParty = "operator"   // the operator of authd
+	ResponsibleMailAdmin ResponsibleParty = "mail_admin" // the operator of the mail server
+	ResponsibleNone      ResponsibleParty = "nobody"     // the problem resolves itself
 )
 
 // DiagnosisNotMigrated is the diagnosis code for a domain whose customer still uses the mail

@@ -5,15 +5,18 @@ import (
 	"time"
 )
 
-// Values of [Issue.Urgency].
+// An Urgency tells how soon an [Issue] needs attention.
+type Urgency string
+
+// The values of [Urgency].
 const (
 	// UrgencyNow means that mail that used to work fails, or will fail within a day. Only this
 	// level should page an operator.
-	UrgencyNow = "now"
+	UrgencyNow Urgency = "now"
 	// UrgencySoon means that mail works, but will fail on a known date or after one more failure.
-	UrgencySoon = "soon"
+	UrgencySoon Urgency = "soon"
 	// UrgencyLater means that the feature has never worked, so nothing depends on it yet.
-	UrgencyLater = "later"
+	UrgencyLater Urgency = "later"
 )
 
 // An Issue is an operational problem of the platform. "authd status", the console, /ready, the
@@ -21,7 +24,7 @@ const (
 type Issue struct {
 	Diagnosis
 	Subject string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
-	Urgency string     `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one more thing breaks. later: it never worked yet, so nobody depends on it."`
+	Urgency Urgency    `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one more thing breaks. later: it never worked yet, so nobody depends on it."`
 	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
 }
 

@@ -14,6 +14,18 @@ const (
 	KeyRemoved KeyStage = "removed" // no longer published; appears only in a [KeyEvent]
 )
 
+// A KeyStep is a transition in a DKIM key's life cycle.
+type KeyStep string
+
+// The values of [KeyStep].
+const (
+	StepPublish  KeyStep = "publish"  // create and publish a standby key
+	StepConfirm  KeyStep = "confirm"  // confirm that all nodes serve the standby key
+	StepActivate KeyStep = "activate" // start signing with the standby key
+	StepRevoke   KeyStep = "revoke"   // revoke the retired key
+	StepRemove   KeyStep = "remove"   // stop publishing the revoked key
+)
+
 // Key is one DKIM key of a domain.
 type Key struct {
 	ID        uint32     `json:"id"`
@@ -24,7 +36,7 @@ type Key struct {
 	CreatedAt time.Time  `json:"created_at"`
 	ReadyAt   *time.Time `json:"ready_at" doc:"When it may become active."`
 	DueAt     *time.Time `json:"due_at" doc:"When its next step is due. For an old key after an emergency: when it is revoked at the latest."`
-	NextStep  string     `json:"next" doc:"Its next step; empty if it is waiting for another key."`
+	NextStep  KeyStep    `json:"next" doc:"Its next step; empty if it is waiting for another key."`
 	PublicKey string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
 
 	// WaitingFor is set only in responses for a single domain or key.
@@ -53,14 +65,28 @@ type ImportedKey struct {
 	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
 }
 
+// An OldKeyAction determines what happens to the key that a rotation replaces.
+type OldKeyAction string
+
+// The values of [OldKeyAction].
+const (
+	// OldKeyRetire keeps the key published for mail in transit, as in a normal rotation.
+	OldKeyRetire OldKeyAction = "retire"
+	// OldKeyRevoke revokes the key as soon as the next key signs.
+	OldKeyRevoke OldKeyAction = "revoke"
+	// OldKeyRevokeWhenSwitched revokes the key when all mail servers have the next key, or after
+	// the pool's emergency_wait at the latest. It is the default in an emergency.
+	OldKeyRevokeWhenSwitched OldKeyAction = "revoke_when_switched"
+)
+
 // A RotateRequest is the body of POST /v1/domains/{domain}/rotate.
 type RotateRequest struct {
-	From         string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
-	Rollback     bool   `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
-	Emergency    bool   `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
-	OldKeyAction string `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
-	Compromised  string `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
-	Reason       string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
+	From         string       `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
+	Rollback     bool         `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
+	Emergency    bool         `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
+	OldKeyAction OldKeyAction `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
+	Compromised  string       `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
+	Reason       string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
 }
 
 // A RotateResponse is the result of a key rotation, together with the updated domain.
@@ -74,21 +100,21 @@ type RotateResponse struct {
 
 // An EmergencyResult describes what an emergency rotation has done and what it still waits for.
 type EmergencyResult struct {
-	Active           []string   `json:"active" nullable:"false" doc:"Selectors that sign now."`
-	Old              []string   `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
-	OldKeyAction     string     `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
-	WaitsFor         string     `json:"waits_for" doc:"What the switch still waits for. It then happens automatically. Empty: the switch is done."`
-	ReadyAt          *time.Time `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
-	ExpectedAt       *time.Time `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
-	Revoked          []string   `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
-	OlderSelectors   []string   `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
-	ExposureEndsAt   *time.Time `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
-	MailAtRisk       string     `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
-	RemainingTXTKeys []string   `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
-	SPFAligns        bool       `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
-	SignersOnOldKey  []Signer   `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
-	UnreachableNodes []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
-	RevokedForSlot   []string   `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
+	Active           []string     `json:"active" nullable:"false" doc:"Selectors that sign now."`
+	Old              []string     `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
+	OldKeyAction     OldKeyAction `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
+	WaitsFor         string       `json:"waits_for" doc:"What the switch still waits for. It then happens automatically. Empty: the switch is done."`
+	ReadyAt          *time.Time   `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
+	ExpectedAt       *time.Time   `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
+	Revoked          []string     `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
+	OlderSelectors   []string     `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
+	ExposureEndsAt   *time.Time   `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
+	MailAtRisk       string       `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
+	RemainingTXTKeys []string     `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
+	SPFAligns        bool         `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
+	SignersOnOldKey  []Signer     `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
+	UnreachableNodes []string     `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
+	RevokedForSlot   []string     `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
 }
 
 // A RevokeRequest is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.

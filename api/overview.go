@@ -69,8 +69,8 @@ func (c *Client) TenantPage(ctx context.Context, cursor string, limit int) (Tena
 }
 
 // RotationDomainPage returns one page of the per-domain outcomes of a bulk rotation.
-func (c *Client) RotationDomainPage(ctx context.Context, id, outcome, cursor string, limit int) (RotationOutcomeList, error) {
-	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
+func (c *Client) RotationDomainPage(ctx context.Context, id string, outcome Outcome, cursor string, limit int) (RotationOutcomeList, error) {
+	return getPage[RotationOutcomeList](ctx, c, v1Path("rotations", id, "domains"), url.Values{"outcome": {string(outcome)}}, cursor, limit)
 }
 
 func getPage[T any](ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int) (T, error) {

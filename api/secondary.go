@@ -8,22 +8,39 @@ import (
 	"time"
 )
 
+// A SecondaryState is a secondary's position in its life cycle.
+type SecondaryState string
+
+// The values of [SecondaryState].
+const (
+	// SecondaryNew means that the server has not answered for all platform zones yet, so it is not
+	// in their NS records.
+	SecondaryNew SecondaryState = "new"
+	// SecondaryServing means that the server is in service.
+	SecondaryServing SecondaryState = "serving"
+	// SecondaryLeaving means that the server was removed from the NS records, but resolvers may
+	// still query it.
+	SecondaryLeaving SecondaryState = "leaving"
+	// SecondaryOff means that the server is switched off, so nothing waits for it.
+	SecondaryOff SecondaryState = "off"
+)
+
 // A Secondary is a name server that runs other software and serves copies of the platform zones.
 type Secondary struct {
 	ETagged
 
-	Name                 string     `json:"name" example:"backup1"`
-	Addresses            []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	Names                []string   `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Its names, one per platform zone. Enter them at the registrar of each zone once the state is serving."`
-	ServesDelegated      bool       `json:"delegated,omitempty" doc:"It has copies of the delegated domains' zones too."`
-	SignsZones           bool       `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it."`
-	Notify               []string   `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent, if not to its addresses."`
-	NextAddresses        []string   `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"The addresses that it is moving to. They replace addresses once it answers all platform zones there."`
-	State                string     `json:"state" enum:"new,serving,leaving,off" doc:"new: it has not answered all platform zones yet, so it is not in their NS records. leaving: it was removed from them, but still counts until resolvers have forgotten it. off: nothing waits for it."`
-	UnreachableAddresses string     `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Its addresses that do not answer the leader, and why. New keys don't wait for these: usually, the nodes have no IPv6. Absent: all answer, or the secondary counts as silent."`
-	AddedAt              time.Time  `json:"added_at,omitzero" doc:"Of a secondary."`
-	ListedAt             *time.Time `json:"listed_at,omitempty" doc:"When it was added to the NS records."`
-	DelistedAt           *time.Time `json:"leaving_at,omitempty" doc:"When it was removed from the NS records."`
+	Name                 string         `json:"name" example:"backup1"`
+	Addresses            []string       `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+	Names                []string       `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Its names, one per platform zone. Enter them at the registrar of each zone once the state is serving."`
+	ServesDelegated      bool           `json:"delegated,omitempty" doc:"It has copies of the delegated domains' zones too."`
+	SignsZones           bool           `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it."`
+	Notify               []string       `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent, if not to its addresses."`
+	NextAddresses        []string       `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"The addresses that it is moving to. They replace addresses once it answers all platform zones there."`
+	State                SecondaryState `json:"state" enum:"new,serving,leaving,off" doc:"new: it has not answered all platform zones yet, so it is not in their NS records. leaving: it was removed from them, but still counts until resolvers have forgotten it. off: nothing waits for it."`
+	UnreachableAddresses string         `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Its addresses that do not answer the leader, and why. New keys don't wait for these: usually, the nodes have no IPv6. Absent: all answer, or the secondary counts as silent."`
+	AddedAt              time.Time      `json:"added_at,omitzero" doc:"Of a secondary."`
+	ListedAt             *time.Time     `json:"listed_at,omitempty" doc:"When it was added to the NS records."`
+	DelistedAt           *time.Time     `json:"leaving_at,omitempty" doc:"When it was removed from the NS records."`
 	// Zones is empty if the leader's information is not available.
 	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Its copies, as far as the leader knows. Empty: there is no leader, or it has not asked yet."`
 }

@@ -6,11 +6,13 @@ import (
 )
 
 func TestIsSetupComplete(t *testing.T) {
-	key := func(status string, pasted bool) Record {
-		return Record{Purpose: "dkim", Type: "CNAME", Status: status, HasTXTKey: pasted}
+	key := func(status RecordStatus, pasted bool) Record {
+		return Record{Purpose: PurposeDKIM, Type: "CNAME", Status: status, HasTXTKey: pasted}
 	}
-	record := func(purpose, status string) Record { return Record{Purpose: purpose, Status: status} }
-	old := key("found", true)
+	record := func(purpose RecordPurpose, status RecordStatus) Record {
+		return Record{Purpose: purpose, Status: status}
+	}
+	old := key(RecordFound, true)
 	old.SafeToRemove = true
 	for name, c := range map[string]struct {
 		records     []Record
@@ -18,17 +20,17 @@ func TestIsSetupComplete(t *testing.T) {
 		want        bool
 	}{
 		"no records yet":                                  {},
-		"all CNAMEs":                                      {records: []Record{key("found", false), key("found", false), record("bounce", "found")}, want: true},
-		"one key CNAME is missing":                        {records: []Record{key("found", false), key("missing", false), record("bounce", "found")}},
-		"tracking CNAME is missing":                       {records: []Record{key("found", false), record("click", "missing")}},
-		"DMARC policy not checked":                        {records: []Record{key("found", false), record("dmarc", "unknown")}, want: true},
-		"DMARC policy is missing":                         {records: []Record{key("found", false), record("dmarc", "missing")}},
-		"a pasted key, and mail hosts":                    {records: []Record{key("found", true), key("missing", false), record("bounce", "found"), record("click", "missing"), record("mx", "unknown")}, want: true},
-		"a pasted key without mail hosts":                 {records: []Record{key("found", true), record("bounce", "missing"), record("mx", "unknown")}},
-		"a key that was pasted before authd":              {records: []Record{key("found", true), key("missing", false), record("bounce", "found")}},
-		"a key that was pasted before authd, and a CNAME": {records: []Record{key("found", true), key("found", false), record("bounce", "found")}, want: true},
-		"a pasted key that is replaced":                   {records: []Record{key("found", true), key("missing", false)}, needsRecord: true},
-		"a pasted key that must be deleted":               {records: []Record{old, key("found", true)}},
+		"all CNAMEs":                                      {records: []Record{key(RecordFound, false), key(RecordFound, false), record(PurposeBounce, RecordFound)}, want: true},
+		"one key CNAME is missing":                        {records: []Record{key(RecordFound, false), key(RecordMissing, false), record(PurposeBounce, RecordFound)}},
+		"tracking CNAME is missing":                       {records: []Record{key(RecordFound, false), record(PurposeTracking, RecordMissing)}},
+		"DMARC policy not checked":                        {records: []Record{key(RecordFound, false), record(PurposeDMARC, RecordUnknown)}, want: true},
+		"DMARC policy is missing":                         {records: []Record{key(RecordFound, false), record(PurposeDMARC, RecordMissing)}},
+		"a pasted key, and mail hosts":                    {records: []Record{key(RecordFound, true), key(RecordMissing, false), record(PurposeBounce, RecordFound), record(PurposeTracking, RecordMissing), record(PurposeMX, RecordUnknown)}, want: true},
+		"a pasted key without mail hosts":                 {records: []Record{key(RecordFound, true), record(PurposeBounce, RecordMissing), record(PurposeMX, RecordUnknown)}},
+		"a key that was pasted before authd":              {records: []Record{key(RecordFound, true), key(RecordMissing, false), record(PurposeBounce, RecordFound)}},
+		"a key that was pasted before authd, and a CNAME": {records: []Record{key(RecordFound, true), key(RecordFound, false), record(PurposeBounce, RecordFound)}, want: true},
+		"a pasted key that is replaced":                   {records: []Record{key(RecordFound, true), key(RecordMissing, false)}, needsRecord: true},
+		"a pasted key that must be deleted":               {records: []Record{old, key(RecordFound, true)}},
 	} {
 		d := Domain{State: DomainVerified, Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
 		if c.needsRecord {

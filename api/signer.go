@@ -183,17 +183,21 @@ type DomainKeyUsage struct {
 	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
 }
 
-// Values of [VendorStatus.State].
+// A VendorState is the state of a domain at a mail vendor.
+type VendorState string
+
+// The values of [VendorState].
 const (
-	VendorReady   = "ready"
-	VendorWaiting = "waiting"
-	VendorFailed  = "failed"
+	VendorReady   VendorState = "ready"   // the vendor signs with a key that receivers accept
+	VendorWaiting VendorState = "waiting" // the domain will become ready without intervention
+	VendorFailed  VendorState = "failed"  // a problem must be fixed
+	VendorRemoved VendorState = "removed" // the vendor no longer has it; only in a [VendorEvent]
 )
 
 // A VendorStatus is the status of a domain at a mail vendor.
 type VendorStatus struct {
-	State  string `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: it will, without anybody's help. failed: somebody has to do something."`
-	Reason string `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Why the domain is not ready, for people."`
+	State  VendorState `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: it will, without anybody's help. failed: somebody has to do something."`
+	Reason string      `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Why the domain is not ready, for people."`
 }
 
 // A DomainVendor is the status of a domain at one named mail vendor, and the time since which it

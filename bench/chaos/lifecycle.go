@@ -62,20 +62,20 @@ var transitionKinds = []string{transitionPublished, transitionSlotRefilled, tran
 
 // transitionForStep returns the kind of transition that a scheduled key step causes, or "" if the
 // step is unknown.
-func transitionForStep(step string, usesSlots bool) string {
+func transitionForStep(step api.KeyStep, usesSlots bool) string {
 	switch step {
-	case "publish":
+	case api.StepPublish:
 		if usesSlots {
 			return transitionSlotRefilled
 		}
 		return transitionPublished
-	case "confirm":
+	case api.StepConfirm:
 		return transitionConfirmed
-	case "activate":
+	case api.StepActivate:
 		return transitionScheduledSwitch
-	case "revoke":
+	case api.StepRevoke:
 		return transitionScheduledRevoke
-	case "remove":
+	case api.StepRemove:
 		return transitionRemoved
 	}
 	return ""

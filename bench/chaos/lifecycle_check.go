@@ -29,7 +29,7 @@ type apiKey struct {
 	Public      string       `json:"public"`
 	ReadyAt     *time.Time   `json:"ready_at"`
 	DueAt       *time.Time   `json:"due_at"`
-	Next        string       `json:"next"`
+	Next        api.KeyStep  `json:"next"`
 	CreatedAt   time.Time    `json:"created_at"`
 	ActivatedAt *time.Time   `json:"activated_at"`
 }
@@ -198,7 +198,7 @@ func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, v *apiDomain) {
 		return
 	}
 	for _, k := range v.Keys {
-		if k.DueAt == nil || k.Next == "" || k.Next == "confirm" {
+		if k.DueAt == nil || k.Next == "" || k.Next == api.StepConfirm {
 			continue
 		}
 		id := fmt.Sprint(k.ID, k.Next, k.DueAt.Unix())

@@ -140,7 +140,7 @@ func rollbackAction() operatorAction {
 
 // emergencyRequest returns a buildRequest function for an emergency rotation with the given
 // parameters.
-func emergencyRequest(old, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
+func emergencyRequest(old api.OldKeyAction, compromised string) func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 	return func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 		k := findKeyInStage(v, api.KeyActive)
 		return "/v1/domains/" + wd.id + "/rotate", map[string]any{"from": k.Selector, "emergency": true, "old": old, "compromised": compromised, "reason": "chaos"}, k
@@ -148,7 +148,7 @@ func emergencyRequest(old, compromised string) func(wd *watchedDomain, v *apiDom
 }
 
 func storeCompromisedAction() operatorAction {
-	return operatorAction{"emergency, store", 1, true, emergencyRequest("retire", "store")}
+	return operatorAction{"emergency, store", 1, true, emergencyRequest(api.OldKeyRetire, "store")}
 }
 
 func operatorActions() []operatorAction {
@@ -162,9 +162,9 @@ func operatorActions() []operatorAction {
 		{"rotation of one by /v1/rotations", 2, false, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 			return "/v1/rotations", map[string]any{"scope": map[string]any{"domains": []string{wd.id}}, "reason": "chaos"}, findKeyInStage(v, api.KeyActive)
 		}},
-		{"emergency, retire", 1, true, emergencyRequest("retire", "key")},
-		{"emergency, revoke", 1, true, emergencyRequest("revoke", "key")},
-		{"emergency, revoke when switched", 1, true, emergencyRequest("revoke_when_switched", "key")},
+		{"emergency, retire", 1, true, emergencyRequest(api.OldKeyRetire, "key")},
+		{"emergency, revoke", 1, true, emergencyRequest(api.OldKeyRevoke, "key")},
+		{"emergency, revoke when switched", 1, true, emergencyRequest(api.OldKeyRevokeWhenSwitched, "key")},
 		storeCompromisedAction(),
 		{"revoke a retired key", 2, true, func(wd *watchedDomain, v *apiDomain) (string, map[string]any, apiKey) {
 			k := findKeyInStage(v, api.KeyRetired)
@@ -242,7 +242,7 @@ func (l *lifecycleTest) performAction(ctx context.Context, action operatorAction
 		// a slot.
 		wd.mu.Lock()
 		for _, k := range v.Keys {
-			if k.ID == key.ID && body["old"] != "retire" || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
+			if k.ID == key.ID && body["old"] != api.OldKeyRetire || wd.usesSlots && body["emergency"] != nil && k.Stage == api.KeyRetired {
 				wd.maybeRevoked[publicKeyTag(k.Public)] = true
 			}
 		}

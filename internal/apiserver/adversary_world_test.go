@@ -337,7 +337,7 @@ type customerDNS map[string][]api.Record
 // in place of the DKIM CNAMEs.
 func (c customerDNS) add(d api.Domain, paste bool) {
 	for _, r := range d.Records {
-		if paste && r.Purpose == "dkim" {
+		if paste && r.Purpose == api.PurposeDKIM {
 			r.Type, r.Value = "TXT", r.TXTValue
 		}
 		if r.Value != "" {

@@ -12,7 +12,7 @@ import (
 
 // An issueKind holds the fixed properties of an issue code.
 type issueKind struct {
-	urgency        string
+	urgency        api.Urgency
 	remedy         string // "NODE" is replaced with the issue's subject
 	runbookSection string // a heading in docs/runbook.md
 	blocks         trafficMask

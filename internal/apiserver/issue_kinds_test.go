@@ -21,8 +21,10 @@ import (
 
 // An issueCase triggers an issue. Its message is a regular expression for the issue's message.
 type issueCase struct {
-	code, urgency, message string
-	trigger                func(*testEnv)
+	code    string
+	urgency api.Urgency
+	message string
+	trigger func(*testEnv)
 }
 
 // derivedIssueCases returns the cases for issues that no node reports, because the API derives them

@@ -130,7 +130,7 @@ func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
 		seen[key] = true
 		return isDuplicate
 	})
-	urgencies := []string{api.UrgencyNow, api.UrgencySoon, api.UrgencyLater}
+	urgencies := []api.Urgency{api.UrgencyNow, api.UrgencySoon, api.UrgencyLater}
 	slices.SortStableFunc(list, func(a, b api.Issue) int {
 		return slices.Index(urgencies, a.Urgency) - slices.Index(urgencies, b.Urgency)
 	})

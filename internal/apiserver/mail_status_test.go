@@ -26,8 +26,9 @@ func TestMailStatusIsConsistentAcrossViews(t *testing.T) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
 	}
 	for name, c := range map[string]struct {
-		setUp                func(env *testEnv)
-		state, code, message string
+		setUp         func(env *testEnv)
+		state         api.MailState
+		code, message string
 	}{
 		"mail servers get the key":                          {func(env *testEnv) {}, api.MailReady, "", "Mail servers"},
 		"no mail server":                                    {func(env *testEnv) { env.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},

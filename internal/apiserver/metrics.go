@@ -142,7 +142,7 @@ func (sink metricSink) addIssues(issues []api.Issue) {
 	// Merge issues with equal labels, because a duplicate series would fail the whole scrape.
 	counts := map[[4]string]float64{}
 	for _, issue := range issues {
-		counts[[4]string{issue.Code, issue.Subject, issue.Urgency, issue.Remedy}]++
+		counts[[4]string{issue.Code, issue.Subject, string(issue.Urgency), issue.Remedy}]++
 	}
 	d := newDesc("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do")
 	for labels, n := range counts {

@@ -134,7 +134,7 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	env.Tokens["link"] = c.link
 	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their
 	// names.
-	isDKIM := func(r api.Record) bool { return r.Purpose == "dkim" }
+	isDKIM := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }
 	c.checkPlacement("creation response", slices.DeleteFunc(slices.Clone(added.Records), isDKIM), "")
 	return c
 }
@@ -145,14 +145,14 @@ func (c *setupCustomer) checkPlacement(view string, records []api.Record, zoneNa
 	c.Helper()
 	for _, r := range records {
 		apex, host := c.dns.locate(r.Name)
-		if r.Status == "found" && r.Purpose == "dkim" {
+		if r.Status == api.RecordFound && r.Purpose == api.PurposeDKIM {
 			// The customer does not need to add it again.
 			continue
 		}
 		if r.Zone != apex || r.Host != host {
 			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.Host, r.Zone, host, apex)
 		}
-		if r.Fix == "add" && r.AdviceData.Values["name"] != host {
+		if r.Fix == api.FixAdd && r.AdviceData.Values["name"] != host {
 			c.Errorf("%s: advice = %q, want it to name the host %s", view, r.Advice, host)
 		}
 	}
@@ -180,7 +180,7 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}
 		for _, r := range d.Records {
-			if format == "text" && r.Status != "found" && !strings.Contains(text, ": "+r.Host+"\n") {
+			if format == "text" && r.Status != api.RecordFound && !strings.Contains(text, ": "+r.Host+"\n") {
 				c.Errorf("text snippet does not name the host %s:\n%s", r.Host, text)
 			}
 		}

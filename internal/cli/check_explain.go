@@ -93,7 +93,7 @@ func verifyMessageSignature(message *dkimdiag.Message, explanation *api.Explanat
 // DNS. It omits advice that repeats the remedy in diagnosis.
 func (s *session) printMissingRecords(id string, diagnosis *api.Diagnosis) error {
 	d, err := s.api.Domain(s.Ctx, id)
-	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == "missing" || r.Status == "wrong" }) {
+	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == api.RecordMissing || r.Status == api.RecordWrong }) {
 		return err
 	}
 	for i := range d.Records {
@@ -145,7 +145,12 @@ func compromisedError(explanation *api.Explanation) error {
 
 // formatRemedy returns the remedy for a problem, prefixed with the party that must act.
 func formatRemedy(p *api.Diagnosis) string {
-	party := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Responsible]
+	party := map[api.ResponsibleParty]string{
+		api.ResponsibleCustomer:  "The customer",
+		api.ResponsibleOperator:  "You",
+		api.ResponsibleMailAdmin: "The operator of the mail server",
+		api.ResponsibleNone:      "Nobody has to do anything",
+	}[p.Responsible]
 	return party + ": " + p.Remedy
 }
 

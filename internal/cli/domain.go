@@ -115,7 +115,7 @@ func printReplyWarning(w io.Writer, d *api.Domain) {
 // that is already published, because the user no longer needs to copy it.
 func formatRecordValue(r *api.Record) string {
 	const maxLen = 60
-	if r.Type == "TXT" && r.Status == "found" && len(r.Value) > maxLen {
+	if r.Type == "TXT" && r.Status == api.RecordFound && len(r.Value) > maxLen {
 		return r.Value[:maxLen] + "…"
 	}
 	return r.Value
@@ -164,10 +164,10 @@ func printRecordAdvice(w io.Writer, d *api.Domain) {
 	prevLine, first := "", true
 	required := d.CustomerRecords()
 	for _, r := range d.Records {
-		if r.Fix == "add" && !slices.ContainsFunc(required, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
+		if r.Fix == api.FixAdd && !slices.ContainsFunc(required, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
 			continue // the customer adds an alternative record instead
 		}
-		status := r.Status
+		status := string(r.Status)
 		if r.HasUnconfirmedFailure() {
 			status = "changed"
 		}

@@ -108,10 +108,10 @@ func printEmergencyResult(w io.Writer, e *api.EmergencyResult) {
 		retireVerb, beVerb = "retire", "are"
 	}
 	action := retireVerb
-	if e.OldKeyAction == "revoke" {
+	if e.OldKeyAction == api.OldKeyRevoke {
 		action = beVerb + " revoked"
 	}
-	if e.OldKeyAction == "revoke_when_switched" {
+	if e.OldKeyAction == api.OldKeyRevokeWhenSwitched {
 		action = beVerb + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
 	}
 	switch {

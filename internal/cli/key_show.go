@@ -39,7 +39,7 @@ func printKeyDetail(w io.Writer, k *api.KeyDetail) {
 	writeRow(w, "domain:", k.Domain)
 	writeRow(w, "algorithm:", k.Algorithm)
 	writeRow(w, "stage:", k.Stage)
-	writeRow(w, "next:", strings.TrimSpace(k.NextStep+" "+formatTime(k.DueAt)))
+	writeRow(w, "next:", strings.TrimSpace(string(k.NextStep)+" "+formatTime(k.DueAt)))
 	if summary := k.DMARCSummary(); summary != "" {
 		writeRow(w, "receivers:", summary)
 	}

@@ -25,10 +25,10 @@ type rotateCmd struct {
 	From   string `with:"back," placeholder:"SELECTOR" help:"With one domain: the selector that you saw signing. If another one signs already, nothing happens."`
 	Reason string `with:"back," help:"Why, for the audit of each domain. An emergency needs it."`
 
-	Emergency   bool   `help:"A key was stolen. The next key signs as soon as it is ready."`
-	Compromised string `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, what was stolen. key: the active keys (the default). store: all keys, so new ones are made first."`
-	Old         string `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, what happens to the old key (default: revoke_when_switched)."`
-	Drill       bool   `help:"Practise an emergency. No key is revoked."`
+	Emergency   bool             `help:"A key was stolen. The next key signs as soon as it is ready."`
+	Compromised string           `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, what was stolen. key: the active keys (the default). store: all keys, so new ones are made first."`
+	Old         api.OldKeyAction `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, what happens to the old key (default: revoke_when_switched)."`
+	Drill       bool             `help:"Practise an emergency. No key is revoked."`
 
 	Canary []int         `placeholder:"PERCENT,…" help:"Stages in percent of the domains, up to 100, such as 1,10,100."`
 	Pause  time.Duration `with:"canary" help:"Time between two stages (default: until authd rotation resume)."`

@@ -46,7 +46,7 @@ func (s *session) followRotation(id string) error {
 		}
 		bar.total = r.Total
 		bar.update(r.Done)
-		if r.State != "running" {
+		if r.State != api.RotationRunning {
 			bar.finish()
 			return s.showRotation(&r)
 		}
@@ -79,7 +79,7 @@ func (c *rotationListCmd) Run(s *session) error {
 
 func rotationKind(r *api.BulkRotation) string {
 	switch {
-	case r.Direction == "rollback":
+	case r.Direction == api.DirectionRollback:
 		return "rollback"
 	case r.Drill:
 		return "drill"
@@ -92,10 +92,10 @@ func rotationKind(r *api.BulkRotation) string {
 }
 
 type rotationShowCmd struct {
-	ID      string `arg:"" help:"Rotation."`
-	Follow  bool   `short:"f" help:"Show progress until it ends or stops."`
-	Domains bool   `alone:"" help:"List the outcome of each domain."`
-	Outcome string `with:"domains" placeholder:"OUTCOME" help:"With --domains, only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
+	ID      string      `arg:"" help:"Rotation."`
+	Follow  bool        `short:"f" help:"Show progress until it ends or stops."`
+	Domains bool        `alone:"" help:"List the outcome of each domain."`
+	Outcome api.Outcome `with:"domains" placeholder:"OUTCOME" help:"With --domains, only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
 }
 
 func (rotationShowCmd) Help() string {
@@ -136,10 +136,10 @@ const maxUnswitchedShown = 10
 func (s *session) showRotation(r *api.BulkRotation) error {
 	var unswitched []api.RotationOutcome
 	for _, group := range []struct {
-		outcome string
+		outcome api.Outcome
 		count   int
-	}{{"waiting", r.Waiting}, {"skipped", r.Skipped}} {
-		if s.json || r.State != "done" || r.Direction == "rollback" || group.count == 0 {
+	}{{api.OutcomeWaiting, r.Waiting}, {api.OutcomeSkipped, r.Skipped}} {
+		if s.json || r.State != api.RotationDone || r.Direction == api.DirectionRollback || group.count == 0 {
 			continue
 		}
 		found := 0
@@ -173,7 +173,7 @@ func unswitchedReason(o *api.RotationOutcome) string {
 func printRotation(w io.Writer, r *api.BulkRotation) {
 	writeRow(w, "Rotation", r.ID)
 	writeRow(w, "State", r.State)
-	writeRow(w, "Kind", rotationKind(r)+", old keys: "+r.OldKeyAction)
+	writeRow(w, "Kind", rotationKind(r)+", old keys: "+string(r.OldKeyAction))
 	writeRow(w, "Scope", r.DescribeScope())
 	writeRow(w, "Reason", r.Reason)
 	writeRow(w, "Started", formatTime(&r.StartedAt))
@@ -195,7 +195,7 @@ func printRotation(w io.Writer, r *api.BulkRotation) {
 	}
 	writeRow(w, "Skipped", r.Skipped)
 	writeRow(w, "Dropped", r.Dropped)
-	if r.Direction == "rollback" {
+	if r.Direction == api.DirectionRollback {
 		writeRow(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotRolledBack))
 	}
 	writeRow(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Total))

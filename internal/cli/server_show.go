@@ -106,7 +106,7 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 			}
 			state := s.State
 			if z.Pending {
-				state = "new"
+				state = api.SecondaryNew
 			}
 			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.AnsweredAt))
 		}
@@ -170,14 +170,14 @@ func (c *serverShowCmd) Run(s *session) error {
 	return s.printTable(secondary, func(w io.Writer) {
 		printSecondaries(w, secondary)
 		switch secondary.State {
-		case "new":
+		case api.SecondaryNew:
 			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd server show %s --for all prints its configuration\n", secondary.Name)
-		case "serving":
+		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, secondary)
-		case "leaving":
+		case api.SecondaryLeaving:
 			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", secondary.DelistedAt.UTC().Format(time.RFC3339))
-		case "off":
+		case api.SecondaryOff:
 			fmt.Fprintln(w, "\nNothing waits for it")
 		}
 	})

@@ -70,7 +70,7 @@ func (c *statusCmd) Run(s *session) error {
 }
 
 // issuesWithUrgency returns the issues that have the given urgency.
-func (st *clusterStatus) issuesWithUrgency(urgency string) (list []api.Issue) {
+func (st *clusterStatus) issuesWithUrgency(urgency api.Urgency) (list []api.Issue) {
 	for _, issue := range st.Issues {
 		if issue.Urgency == urgency {
 			list = append(list, issue)

@@ -10,8 +10,8 @@ import (
 // The most urgent issues are printed first. Issues that are not urgent come last, and do not count
 // as problems.
 func TestStatusGroupsIssuesByUrgency(t *testing.T) {
-	newIssue := func(urgency, subject string) api.Issue {
-		return api.Issue{Diagnosis: api.Diagnosis{Message: "It is " + urgency + ".", Remedy: "Do it."}, Subject: subject, Urgency: urgency}
+	newIssue := func(urgency api.Urgency, subject string) api.Issue {
+		return api.Issue{Diagnosis: api.Diagnosis{Message: "It is " + string(urgency) + ".", Remedy: "Do it."}, Subject: subject, Urgency: urgency}
 	}
 	st := clusterStatus{Issues: []api.Issue{newIssue(api.UrgencyNow, "node-1"), newIssue(api.UrgencySoon, ""), newIssue(api.UrgencyLater, "")}}
 	var b strings.Builder

@@ -135,14 +135,14 @@ func (env *testEnv) canSendVia(connector, domain string, byDefault bool) bool {
 			state = h.state
 		}
 	}
-	return state == "" && byDefault || strings.HasPrefix(state, api.VendorReady)
+	return state == "" && byDefault || strings.HasPrefix(state, string(api.VendorReady))
 }
 
 func formatStatus(in api.DomainKeyUsage) string {
 	if in.Vendor == nil {
 		return ""
 	}
-	return in.Vendor.State + ": " + in.Vendor.Reason
+	return string(in.Vendor.State) + ": " + in.Vendor.Reason
 }
 
 func (env *testEnv) replacedChecksums(domain string, keys []string) (list []string) {
@@ -368,7 +368,7 @@ func (env *testEnv) checkKeysInUse(connector, domain string, selectors ...string
 
 // checkReportedState fails the test unless the domain's latest report has the given state, and a
 // reason that contains reason.
-func (env *testEnv) checkReportedState(connector, domain, state, reason string) {
+func (env *testEnv) checkReportedState(connector, domain string, state api.VendorState, reason string) {
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()

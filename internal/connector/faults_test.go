@@ -111,29 +111,29 @@ func TestSESReasonsNameActualCause(t *testing.T) {
 			env.mu.Lock()
 			defer env.mu.Unlock()
 			if status := env.reports["one"][domain].Vendor; status != nil {
-				return status.State + ": " + status.Reason
+				return string(status.State) + ": " + status.Reason
 			}
 			return ""
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = true })
 		advanceTime(2 * maxReadyInterval)
-		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, api.VendorFailed+": somebody switched DKIM off") {
+		if got := reportedStatus(nthDomain(0)); !strings.HasPrefix(got, string(api.VendorFailed)+": somebody switched DKIM off") {
 			t.Errorf("status with DKIM turned off = %q, want failed with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.identities[nthDomain(0)].dkimDisabled = false })
 		advanceTime(maxReadyInterval)
-		if got := reportedStatus(nthDomain(0)); got != api.VendorReady+": " {
+		if got := reportedStatus(nthDomain(0)); got != string(api.VendorReady)+": " {
 			t.Errorf("status after DKIM was turned on again = %q, want ready", got)
 		}
 		env.ses.withLock(func() { env.ses.rateLimited = true })
 		env.rotateKey(nthDomain(1), "k1", false, false)
 		advanceTime(time.Hour)
-		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, api.VendorWaiting+": the vendor wants fewer calls") {
+		if got := reportedStatus(nthDomain(1)); !strings.HasPrefix(got, string(api.VendorWaiting)+": the vendor wants fewer calls") {
 			t.Errorf("status while rate limited = %q, want waiting with that reason", got)
 		}
 		env.ses.withLock(func() { env.ses.rateLimited = false })
 		advanceTime(time.Hour)
-		if got := reportedStatus(nthDomain(1)); got != api.VendorReady+": " {
+		if got := reportedStatus(nthDomain(1)); got != string(api.VendorReady)+": " {
 			t.Errorf("status after the rate limit ended = %q, want ready", got)
 		}
 	})

@@ -114,7 +114,7 @@ func (d *domainEntry) restoreFromReports(name string, reports []api.VendorKeys) 
 		d.Managed = true
 		d.setCurrentKey(deliveredKey{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(report.Keys) == 1, Verified: d.WasReady})
 	}
-	d.State = map[string]domainState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[report.State]
+	d.State = map[api.VendorState]domainState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[report.State]
 }
 
 // resetForRecheck forces a fresh check of a domain for which authd has no report from this account.

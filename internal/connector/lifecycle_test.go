@@ -152,7 +152,7 @@ func TestLostAnnouncementIsRepeated(t *testing.T) {
 			env.mu.Lock()
 			states := env.stateHistory["one "+testDomain]
 			env.mu.Unlock()
-			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, api.VendorReady) || time.Since(last.at) < announcementPeriod) {
+			if last := states[len(states)-1]; env.send(testDomain) == "" && (strings.HasPrefix(last.state, string(api.VendorReady)) || time.Since(last.at) < announcementPeriod) {
 				t.Fatalf("SES stopped signing, and the last status was %q, reported %s ago; want a warning one announcement period earlier", last.state, time.Since(last.at))
 			}
 		}

@@ -167,7 +167,7 @@ func (env *postmarkEnv) publishedSelectors(domain string) (list []string) {
 	return list
 }
 
-func (env *postmarkEnv) checkReportedState(domain, state, reason string) {
+func (env *postmarkEnv) checkReportedState(domain string, state api.VendorState, reason string) {
 	env.Helper()
 	env.mu.Lock()
 	defer env.mu.Unlock()

@@ -58,7 +58,7 @@ func TestVendorNeverGetsAnImportedKey(t *testing.T) {
 			env.mu.Lock()
 			got := env.reports["one"][testDomain]
 			env.mu.Unlock()
-			if want := "authd rotate " + testDomain; !strings.HasPrefix(formatStatus(got), api.VendorFailed) || !strings.Contains(formatStatus(got), want) || len(got.Selectors) > 0 {
+			if want := "authd rotate " + testDomain; !strings.HasPrefix(formatStatus(got), string(api.VendorFailed)) || !strings.Contains(formatStatus(got), want) || len(got.Selectors) > 0 {
 				t.Errorf("limited %v: report = %q with keys %v, want failed, %q and no keys", limited, formatStatus(got), got.Selectors, want)
 			}
 

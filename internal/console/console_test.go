@@ -162,7 +162,7 @@ func TestDangerousActionsHaveSeparateSection(t *testing.T) {
 		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: api.DomainVerified, Keys: []api.Key{{Selector: "k1", Stage: api.KeyRetired, RetiredAt: &retired}}},
 		"GET /v1/domains/x/grants":   api.GrantList{Items: []api.Grant{{Kind: api.GrantRecord, Name: "a.send.initech.example", Type: "TXT", Values: []string{"planted"}}}},
 		"GET /v1/domains/x/timeline": api.Timeline{Domain: "send.initech.example", ID: "x", At: webuitest.Now()},
-		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: "running", Direction: "forward", Total: 10},
+		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: api.RotationRunning, Direction: api.DirectionForward, Total: 10},
 	}
 	for path, want := range map[string]string{
 		"/tenants/acme": "/tenants/acme/suspend",

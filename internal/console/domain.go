@@ -52,7 +52,7 @@ func newRecordRow(r api.Record) recordRow {
 	if r.Type != "TXT" {
 		r.Value, r.Answer = trimDot(r.Value), trimDot(r.Answer)
 	}
-	if r.Fix == "add" {
+	if r.Fix == api.FixAdd {
 		r.Advice = ""
 	}
 	return recordRow{r, recordBadge(&r)}
@@ -230,7 +230,7 @@ func (p *domainPage) summarize(now time.Time) string {
 		}
 	}
 	for _, k := range d.Keys {
-		if k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now) {
+		if k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now) {
 			return "Nothing to do. The next key signs from " + formatDayOrTime(now, *k.DueAt) + "."
 		}
 	}

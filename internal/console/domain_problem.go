@@ -31,14 +31,14 @@ func isPendingAndUnreachable(d *api.Domain) bool {
 // hasUnconfirmedKeyProblem reports whether the last DNS check found a problem with a DKIM or
 // delegation record that its status does not reflect yet.
 func hasUnconfirmedKeyProblem(r api.Record) bool {
-	return (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "found" || r.Status == "unknown") && r.Fix != "" && r.Fix != "wait"
+	return (r.Purpose == api.PurposeDKIM || r.Purpose == api.PurposeDelegation) && (r.Status == api.RecordFound || r.Status == api.RecordUnknown) && r.Fix != "" && r.Fix != api.FixWait
 }
 
 // hasStartedSetup reports whether the customer's DNS contains any of the required records, even a
 // misconfigured one.
 func hasStartedSetup(d *api.Domain) bool {
 	return slices.ContainsFunc(d.Records, func(r api.Record) bool {
-		return r.Status == "found" || r.Status == "wrong" || r.Fix != "" && r.Fix != "add"
+		return r.Status == api.RecordFound || r.Status == api.RecordWrong || r.Fix != "" && r.Fix != api.FixAdd
 	})
 }
 
@@ -67,10 +67,10 @@ func describeDomainProblem(d *api.Domain, now time.Time) string {
 	for _, r := range d.Records {
 		// Mail works, so report the first record that has a lesser problem.
 		switch {
-		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
-		case r.Fix != "" && r.Fix != "add", r.Status == "wrong":
+		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == api.FixWait, r.Fix == "" && (r.Status == api.RecordFound || r.Status == api.RecordUnknown):
+		case r.Fix != "" && r.Fix != api.FixAdd, r.Status == api.RecordWrong:
 			return r.Host + ": " + describeRecordProblem(&r)
-		case !hasTXTKey(d) || r.Purpose == "bounce":
+		case !hasTXTKey(d) || r.Purpose == api.PurposeBounce:
 			// With TXT keys, other records are for a later key or cannot be added.
 			return "The record of " + r.Name + " is missing."
 		}

@@ -9,10 +9,10 @@ import (
 
 func TestDescribeDomainProblem(t *testing.T) {
 	missing := func(host, rrType string) api.Record {
-		return api.Record{Name: host + ".initech.example", Host: host, Type: rrType, Status: "missing", Fix: "add"}
+		return api.Record{Name: host + ".initech.example", Host: host, Type: rrType, Status: api.RecordMissing, Fix: api.FixAdd}
 	}
 	unreachable := missing("links", "CNAME")
-	unreachable.Status = "unknown"
+	unreachable.Status = api.RecordUnknown
 	unreachable.Fix = ""
 	unreachable.AdviceData = &api.AdviceData{Code: "servers-silent"}
 	failing := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}

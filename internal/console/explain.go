@@ -19,9 +19,12 @@ type explainPage struct {
 	Warnings []string // about compromised keys
 }
 
-// responsibleNames maps the values of [api.Diagnosis.Responsible] to display text.
-var responsibleNames = map[string]string{
-	"customer": "The customer", "operator": "The operator of authd", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything",
+// responsibleNames maps each responsible party to display text.
+var responsibleNames = map[api.ResponsibleParty]string{
+	api.ResponsibleCustomer:  "The customer",
+	api.ResponsibleOperator:  "The operator of authd",
+	api.ResponsibleMailAdmin: "The operator of the mail server",
+	api.ResponsibleNone:      "Nobody has to do anything",
 }
 
 // StepBadge returns the badge for the result of a step. A result that authd cannot determine is
@@ -34,7 +37,7 @@ func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 		return badge{"good", "OK"}
 	case p.State == api.MailUnknown:
 		return badge{"warn", "Not known"}
-	case p.Problem.Responsible == "nobody":
+	case p.Problem.Responsible == api.ResponsibleNone:
 		return badge{"wait", "Not yet"}
 	}
 	return badge{"bad", "Wrong"}
@@ -67,7 +70,7 @@ func (req *request) serveExplain() error {
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
-		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == "customer" && req.canSupport()
+		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == api.ResponsibleCustomer && req.canSupport()
 		p.OfferAddDomain = p.ID == "" && req.canEdit()
 		p.OfferAuditLink = p.ID == "" && req.canSupport()
 	}

@@ -76,7 +76,7 @@ func isTenantSuspended(d *api.Domain) bool {
 // wrong in the customer's DNS.
 func countMissingKeyRecords(d api.Domain) (n int) {
 	for _, r := range d.Records {
-		if (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "missing" || r.Status == "wrong") {
+		if (r.Purpose == api.PurposeDKIM || r.Purpose == api.PurposeDelegation) && (r.Status == api.RecordMissing || r.Status == api.RecordWrong) {
 			n++
 		}
 	}
@@ -95,26 +95,26 @@ func recordBadge(r *api.Record) badge {
 		return badge{"warn", "Changed"}
 	}
 	switch r.Fix {
-	case "name":
+	case api.FixName:
 		return badge{"bad", "Wrong name"}
-	case "value":
+	case api.FixValue:
 		return badge{"bad", "Wrong value"}
-	case "type":
+	case api.FixType:
 		return badge{"bad", "Wrong type"}
 	}
 	switch r.Status {
-	case "found":
+	case api.RecordFound:
 		return badge{"good", "Found"}
-	case "missing":
+	case api.RecordMissing:
 		return badge{"bad", "Missing"}
-	case "wrong":
+	case api.RecordWrong:
 		return badge{"bad", "Something else"}
 	}
 	return badge{"wait", "Not known"}
 }
 
 // vendorBadge returns the badge for a domain's state at a mail vendor.
-func vendorBadge(state string) badge {
+func vendorBadge(state api.VendorState) badge {
 	switch state {
 	case api.VendorReady:
 		return badge{"good", "Ready"}
@@ -142,17 +142,17 @@ func keyBadge(stage api.KeyStage) badge {
 // rotationBadge returns the badge for the state of a bulk rotation.
 func rotationBadge(r api.BulkRotation) badge {
 	switch r.State {
-	case "running":
-		if r.Direction == "rollback" {
+	case api.RotationRunning:
+		if r.Direction == api.DirectionRollback {
 			return badge{"wait", "Rolling back"}
 		}
 		return badge{"wait", "Running"}
-	case "paused":
+	case api.RotationPaused:
 		if r.Canary.ResumesAt != nil {
 			return badge{"wait", "Resting"}
 		}
 		return badge{"warn", "Paused"}
-	case "aborted":
+	case api.RotationAborted:
 		return badge{"off", "Aborted"}
 	}
 	return badge{"good", "Done"}

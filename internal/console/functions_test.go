@@ -9,8 +9,8 @@ import (
 // A record's status changes only after a failure is confirmed, but staff should see the failure
 // immediately.
 func TestRecordBadgeShowsUnconfirmedFailure(t *testing.T) {
-	for fix, want := range map[string]string{"": "Found", "wait": "Found", "add": "Changed", "name": "Changed"} {
-		if got := recordBadge(&api.Record{Status: "found", Fix: fix}).Label; got != want {
+	for fix, want := range map[api.RecordFix]string{"": "Found", api.FixWait: "Found", api.FixAdd: "Changed", api.FixName: "Changed"} {
+		if got := recordBadge(&api.Record{Status: api.RecordFound, Fix: fix}).Label; got != want {
 			t.Errorf("badge of a found record with fix %q = %s, want %s", fix, got, want)
 		}
 	}

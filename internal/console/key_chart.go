@@ -97,7 +97,7 @@ func newKeyChart(t api.Timeline, canSign bool, now time.Time) keyChart {
 		var at time.Time
 		row.NextStep, at = describeNextStep(k, t, now)
 		switch {
-		case canSign || k.Stage != api.KeyActive && k.NextStep != "activate":
+		case canSign || k.Stage != api.KeyActive && k.NextStep != api.StepActivate:
 		case k.Stage == api.KeyActive:
 			row.NextStep = "Signs when the domain can"
 			at = time.Time{}
@@ -194,7 +194,7 @@ func keySpans(k api.Key, t api.Timeline) []keySpan {
 // if that is unknown.
 func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 	for _, k := range t.Keys {
-		if k.Algorithm == algorithm && k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil {
+		if k.Algorithm == algorithm && k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil {
 			if k.DueAt.Before(t.At) {
 				return t.At
 			}
@@ -207,9 +207,9 @@ func nextKeySwitch(algorithm string, t api.Timeline) time.Time {
 // describeNextStep returns a description of the next step of k, and its time if known.
 func describeNextStep(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
 	switch {
-	case k.Stage == api.KeyStandby && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now):
+	case k.Stage == api.KeyStandby && k.NextStep == api.StepActivate && k.DueAt != nil && k.DueAt.After(now):
 		return "Signs from " + formatDayOrTime(now, *k.DueAt), *k.DueAt
-	case k.Stage == api.KeyStandby && k.NextStep == "confirm":
+	case k.Stage == api.KeyStandby && k.NextStep == api.StepConfirm:
 		return "Waits until all nodes have it", time.Time{}
 	case k.Stage == api.KeyStandby:
 		return "Waits", time.Time{}

@@ -48,7 +48,7 @@ func newNodeRow(n api.Member, c api.Cluster) nodeRow {
 }
 
 // urgencyBadges maps the urgency of an issue to its badge.
-var urgencyBadges = map[string]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
+var urgencyBadges = map[api.Urgency]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
 
 // issuePagePrefixes maps issue codes to the path of the page with details, to which the issue's
 // subject is appended.

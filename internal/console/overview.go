@@ -106,7 +106,7 @@ func (req *request) serveOverview() error {
 		if r.StartedByTenant != "" && req.ownTenant() == "" {
 			continue // staff need not see rotations that a tenant started
 		}
-		if r.State == "running" || r.State == "paused" {
+		if r.State == api.RotationRunning || r.State == api.RotationPaused {
 			p.NumRunning++
 		}
 		if len(p.Rotations) < 5 {
@@ -229,13 +229,13 @@ type secondaryRow struct {
 func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
-	case "new":
+	case api.SecondaryNew:
 		row.Badge = badge{"wait", "New"}
 		row.Message = "It has not answered all platform zones yet."
-	case "leaving":
+	case api.SecondaryLeaving:
 		row.Badge = badge{"wait", "Leaving"}
 		row.Message = "It must run until resolvers have forgotten it."
-	case "off":
+	case api.SecondaryOff:
 		row.Badge = badge{"off", "Off"}
 		row.Message = "Nothing waits for it."
 	default:

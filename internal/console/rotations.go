@@ -43,7 +43,7 @@ func newRotationRow(r api.BulkRotation, now time.Time) rotationRow {
 		row.Name = ifElse(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
 	}
 	done := r.Switched
-	if r.Direction == "rollback" {
+	if r.Direction == api.DirectionRollback {
 		done = r.RolledBack
 	}
 	row.Progress = fmt.Sprintf("%s of %s", i18n.FormatNumber(done), i18n.FormatNumber(r.Total))
@@ -122,22 +122,27 @@ func (req *request) serveRotation() error {
 	names := req.loadTokenNames()
 	p := rotationPage{
 		rotationRow: newRotationRow(r, req.now), Scope: pageLink{scopePath(r), capitalize(r.DescribeScope())}, StartedBy: names.actorName(r.Actor), CanEdit: req.canEdit(), InProgress: r.EndedAt == nil,
-		OldKeysText: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.OldKeyAction],
+		OldKeysText: map[api.OldKeyAction]string{
+			api.OldKeyRetire:             "Stay for mail under way",
+			api.OldKeyRevoke:             "Are revoked at once",
+			api.OldKeyRevokeWhenSwitched: "Are revoked when all mail servers have the next one",
+		}[r.OldKeyAction],
 	}
 	p.Title, p.Text = rotationSummary(r, req.now)
 	p.Stages = stageRows(r)
 	for _, c := range []struct {
-		n             int
-		name, outcome string
+		n       int
+		name    string
+		outcome api.Outcome
 	}{
-		{r.Switched, "Have a new key", "switched"},
-		{max(0, r.Total-r.Switched-r.Waiting-r.Skipped-r.Dropped), "Come next", "outstanding"},
-		{r.Waiting, "Wait for their next key", "waiting"}, // the list shows which of them wait for a customer
-		{r.Skipped, "Left out", "skipped"},
-		{r.RolledBack, "Went back", "rolled_back"},
+		{r.Switched, "Have a new key", api.OutcomeSwitched},
+		{max(0, r.Total-r.Switched-r.Waiting-r.Skipped-r.Dropped), "Come next", api.OutcomeOutstanding},
+		{r.Waiting, "Wait for their next key", api.OutcomeWaiting}, // the list shows which of them wait for a customer
+		{r.Skipped, "Left out", api.OutcomeSkipped},
+		{r.RolledBack, "Went back", api.OutcomeRolledBack},
 	} {
-		if c.n > 0 || c.outcome == "switched" {
-			p.Counts = append(p.Counts, filterLink{Path: urlWithQuery(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
+		if c.n > 0 || c.outcome == api.OutcomeSwitched {
+			p.Counts = append(p.Counts, filterLink{Path: urlWithQuery(p.Path+"/domains", url.Values{"outcome": {string(c.outcome)}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
 		}
 	}
 	for _, s := range r.SignersOnOldKey {
@@ -150,7 +155,7 @@ func (req *request) serveRotation() error {
 	if p.CanEdit && p.InProgress {
 		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/abort", "Abort this rotation…"})
 	}
-	if p.CanEdit && r.Direction == "forward" {
+	if p.CanEdit && r.Direction == api.DirectionForward {
 		p.DangerLinks = append(p.DangerLinks, pageLink{p.Path + "/back", "Let the old keys sign again…"})
 	}
 	return req.render("/rotations", "rotation", p)
@@ -160,13 +165,13 @@ func (req *request) serveRotation() error {
 // whether mail is at risk.
 func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), ifElse(r.Total == 1, "has", "have"))
-	if r.Direction == "rollback" {
+	if r.Direction == api.DirectionRollback {
 		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBack), i18n.FormatCount(r.Total, "domain"))
 	}
 	switch {
-	case r.State == "paused" && r.Canary.ResumesAt != nil:
+	case r.State == api.RotationPaused && r.Canary.ResumesAt != nil:
 		text = "It pauses between two stages, and continues " + formatOnDay(now, *r.Canary.ResumesAt) + "."
-	case r.State == "paused":
+	case r.State == api.RotationPaused:
 		text = "Somebody paused it. No further domains are started until it is resumed."
 	case r.EndedAt != nil:
 		text = "It ended " + formatOnDay(now, *r.EndedAt) + "."
@@ -181,7 +186,7 @@ func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
 
 func stageRows(r api.BulkRotation) (out []stageRow) {
 	percentages := r.Canary.Stages
-	if len(percentages) == 0 || r.Direction == "rollback" {
+	if len(percentages) == 0 || r.Direction == api.DirectionRollback {
 		// Skipped domains never get a new key, so they do not count as progress.
 		return []stageRow{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationBadge(r)}}
 	}
@@ -199,7 +204,7 @@ func stageRows(r api.BulkRotation) (out []stageRow) {
 			s.Name = "Then all"
 		}
 		switch current := r.Canary.Stage - 1; {
-		case i < current || r.State == "done" || i == current && r.Canary.PausedSince != nil:
+		case i < current || r.State == api.RotationDone || i == current && r.Canary.PausedSince != nil:
 			s.Badge, s.Value = badge{"good", "Done"}, s.Max
 		case i == current:
 			s.Badge = rotationBadge(r)
@@ -226,8 +231,13 @@ type outcomeRow struct {
 	Text string
 }
 
-var outcomeLabels = map[string]string{
-	"outstanding": "Comes next", "waiting": "Waits", "switched": "Has a new key", "skipped": "Left out", "rolled_back": "Went back", "replaced_since": "Was rotated again since",
+var outcomeLabels = map[api.Outcome]string{
+	api.OutcomeOutstanding:   "Comes next",
+	api.OutcomeWaiting:       "Waits",
+	api.OutcomeSwitched:      "Has a new key",
+	api.OutcomeSkipped:       "Left out",
+	api.OutcomeRolledBack:    "Went back",
+	api.OutcomeReplacedSince: "Was rotated again since",
 }
 
 func (req *request) serveRotationDomains() error {
@@ -236,7 +246,7 @@ func (req *request) serveRotationDomains() error {
 		return err
 	}
 	query := req.r.URL.Query()
-	list, err := req.RotationDomainPage(req.ctx, r.ID, query.Get("outcome"), query.Get("cursor"), listPageSize)
+	list, err := req.RotationDomainPage(req.ctx, r.ID, api.Outcome(query.Get("outcome")), query.Get("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}

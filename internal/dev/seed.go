@@ -154,7 +154,7 @@ func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error 
 			return err
 		}
 		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
-		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.NextStep != "confirm" })
+		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby && k.NextStep != api.StepConfirm })
 		if hasActive && hasNext {
 			return nil
 		}

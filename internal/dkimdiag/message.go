@@ -197,7 +197,7 @@ func (m *Message) verify(s signature, record string) error {
 func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Diagnosis {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Diagnosis{
-			Code: CodeSignatureInvalid, Responsible: "mail_admin", Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
+			Code: CodeSignatureInvalid, Responsible: api.ResponsibleMailAdmin, Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
 			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], ErrorText(err)),
 		}
 	}
@@ -216,7 +216,7 @@ func (m *Message) diagnoseFailure(s signature, record string, err error) *api.Di
 		}
 	}
 	return &api.Diagnosis{
-		Code: CodeMessageChanged, Responsible: "mail_admin",
+		Code: CodeMessageChanged, Responsible: api.ResponsibleMailAdmin,
 		Message: fmt.Sprintf("The message was changed after it was signed with the key %s: %s.", s.tags["s"], strings.Join(changes, ", and ")),
 		Remedy:  "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
 	}

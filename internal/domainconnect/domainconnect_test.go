@@ -30,7 +30,7 @@ var acme = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.
 func delegatedDomain(domain string) api.Domain {
 	d := api.Domain{Domain: domain, Mode: api.ModeDelegated, ID: testID}
 	for _, server := range []string{"ns1", "ns2"} {
-		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation"})
+		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation})
 	}
 	return d
 }
@@ -41,17 +41,17 @@ func cnameDomain(domain string) api.Domain {
 	for name, target := range map[string]string{
 		"acme1" + suffix + "._domainkey": "k1." + testID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testID + ".dkim", "acme-bounce" + suffix: testID + ".bounce", "links" + suffix: testID + ".click",
 	} {
-		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: "dkim"})
+		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDKIM})
 	}
 	slices.SortFunc(d.Records, func(a, b api.Record) int { return strings.Compare(a.Name, b.Name) })
-	d.Records = append(d.Records, api.Record{Name: "acme-bounce." + domain, Type: "MX", Value: "10 mx1.p-dns.test.", Purpose: "mx"})
+	d.Records = append(d.Records, api.Record{Name: "acme-bounce." + domain, Type: "MX", Value: "10 mx1.p-dns.test.", Purpose: api.PurposeMX})
 	return d
 }
 
 // formatRecords formats records for comparison, leaving out the MX records that templates omit.
 func formatRecords(records []api.Record) (all []string) {
 	for _, r := range records {
-		if r.Purpose != "mx" {
+		if r.Purpose != api.PurposeMX {
 			all = append(all, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Value))
 		}
 	}

@@ -108,7 +108,7 @@ func commonLabelSuffix(records []api.Record) (suffix string) {
 		label, _, _ := strings.Cut(r.Name, ".")
 		labelSuffix := label[strings.LastIndex(label, "-")+1:]
 		switch {
-		case r.Type != "CNAME" || r.Purpose == "dmarc" || r.IsWildcard():
+		case r.Type != "CNAME" || r.Purpose == api.PurposeDMARC || r.IsWildcard():
 		case labelSuffix == label || suffix != "" && labelSuffix != suffix:
 			return ""
 		default:

@@ -18,7 +18,7 @@ var (
 
 func withWildcard(d api.Domain) api.Domain {
 	d.Records = append(d.Records, api.Record{
-		Name: "*._domainkey." + d.Domain, Type: "CNAME", Value: "k3." + testID + ".dkim.p-dns.test.", TTL: 3600, Purpose: "wildcard",
+		Name: "*._domainkey." + d.Domain, Type: "CNAME", Value: "k3." + testID + ".dkim.p-dns.test.", TTL: 3600, Purpose: api.PurposeWildcard,
 	})
 	return d
 }

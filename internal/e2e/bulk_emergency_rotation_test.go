@@ -15,6 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/api"
 	backup "authd/cluster"
 	"authd/cluster/state"
 	"authd/keys"
@@ -79,9 +80,9 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		s.markRotationStart(start)
 	}
 	var rotation struct {
-		ID       string `json:"id"`
-		State    string `json:"state"`
-		Switched int    `json:"switched"`
+		ID       string            `json:"id"`
+		State    api.RotationState `json:"state"`
+		Switched int               `json:"switched"`
 	}
 	c.mustRequest(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "old": "revoke", "reason": "leaked",
@@ -105,7 +106,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	}
 	c.eventually(bulkSettleTimeout, "the rotation to finish", func() error {
 		c.mustRequest(1, "GET", "/v1/rotations/"+rotation.ID, nil, &rotation)
-		if rotation.State != "done" || rotation.Switched != domains {
+		if rotation.State != api.RotationDone || rotation.Switched != domains {
 			return fmt.Errorf("rotation is %s with %d domains switched, want done with %d", rotation.State, rotation.Switched, domains)
 		}
 		return nil

@@ -31,7 +31,10 @@ type sesStep struct {
 
 // A mailStatus is the expected mail state of a domain, with the code of its problem, if any, and a
 // substring of the message.
-type mailStatus struct{ state, code, message string }
+type mailStatus struct {
+	state         api.MailState
+	code, message string
+}
 
 const firstSESDomain, secondSESDomain = "first.example", "second.example"
 
@@ -171,7 +174,7 @@ func (a *sesEnv) checkViewsAgree(step *sesStep, domain string) {
 
 // compare returns an error unless the given status matches want. If problem is not nil, its message
 // replaces message.
-func (want mailStatus) compare(state string, problem *api.Diagnosis, message string) error {
+func (want mailStatus) compare(state api.MailState, problem *api.Diagnosis, message string) error {
 	code := ""
 	if problem != nil {
 		code, message = problem.Code, problem.Message

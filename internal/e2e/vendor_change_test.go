@@ -284,7 +284,7 @@ func (v *vendorLab) onboardCustomers() {
 	}
 	v.eventually(time.Hour, "all customers can send", func() error {
 		for _, domain := range v.domains {
-			if d := v.fetchMailStatus(domain); d.Mail.State != "ready" {
+			if d := v.fetchMailStatus(domain); d.Mail.State != api.MailReady {
 				return fmt.Errorf("status of %s = %+v, want ready", domain, d)
 			}
 		}
@@ -421,7 +421,7 @@ func (v *vendorLab) countRequiredDNSEdits() (n int) {
 type domainMailStatus struct {
 	Pool string
 	Mail struct {
-		State   string
+		State   api.MailState
 		Problem any
 	}
 }

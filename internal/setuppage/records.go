@@ -20,7 +20,7 @@ type recordRow struct {
 	Value             string
 	QuotedValue       string // a long TXT value split into quoted strings, or ""
 	UnicodeName       string // Name decoded from Punycode, or "" if that is the same
-	Purpose           string
+	Purpose           api.RecordPurpose
 	Class, StatusCode string // CSS class and message code of the status
 	Observed          string // description of the current DNS answer
 	Problem, Remedy   string // advice for a misconfigured record
@@ -76,7 +76,7 @@ func (v *setupView) addRecordRows() {
 }
 
 // isWildcard reports whether the row is *._domainkey.
-func (r recordRow) isWildcard() bool { return r.Purpose == "wildcard" }
+func (r recordRow) isWildcard() bool { return r.Purpose == api.PurposeWildcard }
 
 // isAdded reports whether the record is in DNS or is still propagating.
 func (r recordRow) isAdded() bool { return r.Class == "good" || r.StatusCode == statusPropagating }
@@ -142,27 +142,27 @@ func (v *setupView) setStatus(row *recordRow, r *api.Record) {
 	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.At != nil
 	set := func(class, code, observed string) { row.Class, row.StatusCode, row.Observed = class, code, observed }
 	switch {
-	case r.SafeToRemove && r.Fix != "type":
+	case r.SafeToRemove && r.Fix != api.FixType:
 		set("off", "is-old", "")
-	case status == "found" && !r.SafeToRemove:
+	case status == api.RecordFound && !r.SafeToRemove:
 		set("good", "is-found", "")
-	case r.Fix == "wait":
+	case r.Fix == api.FixWait:
 		set("wait", statusPropagating, v.lang.Text("dns-some"))
-	case r.Fix == "name":
+	case r.Fix == api.FixName:
 		set("bad", "is-name", "")
-	case r.Fix == "value":
+	case r.Fix == api.FixValue:
 		set("bad", "is-value", observed)
-	case r.Fix == "type":
+	case r.Fix == api.FixType:
 		set("bad", "is-type", observed)
-	case r.Fix == "other" && r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone:
+	case r.Fix == api.FixOther && r.AdviceData != nil && r.AdviceData.Code == adviceAddInOtherZone:
 		set("bad", statusMissing, observed)
-	case r.Fix == "other":
+	case r.Fix == api.FixOther:
 		set("bad", statusConflict, observed)
-	case status == "unknown" && !checked:
+	case status == api.RecordUnknown && !checked:
 		set("wait", "is-new", "")
-	case status == "unknown":
+	case status == api.RecordUnknown:
 		set("warn", "is-silent", v.lang.Text("dns-silent"))
-	case status == "wrong" && r.Fix == "":
+	case status == api.RecordWrong && r.Fix == "":
 		set("bad", "is-wrong", observed)
 	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		set("wait", statusPropagating, observed)
@@ -253,7 +253,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 // isNameInUse reports whether the last DNS check found other records at r's name that may still be
 // needed.
 func isNameInUse(r *api.Record) bool {
-	return r.Fix == "other" && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.Code, "taken")
+	return r.Fix == api.FixOther && r.AdviceData != nil && strings.HasPrefix(r.AdviceData.Code, "taken")
 }
 
 // WouldBreakMail reports whether the delegation would hide an MX record.

@@ -40,8 +40,8 @@ func delegatedSetup() *api.Setup {
 	ns := func(server string) api.Record {
 		value := domainID + "." + server + ".p-dns.example."
 		return api.Record{
-			Name: "send.initech.example", Host: "send", Type: "NS", Value: value, TTL: 3600, Purpose: "delegation", Status: "missing",
-			Fix: "add",
+			Name: "send.initech.example", Host: "send", Type: "NS", Value: value, TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing,
+			Fix: api.FixAdd,
 		}
 	}
 	return &api.Setup{
@@ -71,24 +71,24 @@ func cnameSetup() *api.Setup {
 	s.NeedsTrailingDot = true
 	s.Preflight = nil
 	s.Domain.Records, s.CanSend = nil, true
-	add := func(host, rrType, value, purpose, status string) {
+	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: rrType, Value: value, Purpose: purpose, Status: status}
-		if status == "missing" {
-			r.Fix = "add"
+		if status == api.RecordMissing {
+			r.Fix = api.FixAdd
 		}
-		if purpose == "dkim" && status == "found" {
+		if purpose == api.PurposeDKIM && status == api.RecordFound {
 			r.TXTValue = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 			r.QuotedTXTValue = `"` + r.TXTValue[:255] + `" "` + r.TXTValue[255:] + `"`
 		}
 		s.Domain.Records = append(s.Domain.Records, r)
 	}
-	add("acme1._domainkey", "CNAME", "k1."+domainID+".dkim.p-dns.example.", "dkim", "found")
-	add("acme2._domainkey", "CNAME", "k2."+domainID+".dkim.p-dns.example.", "dkim", "found")
-	add("acme3._domainkey", "CNAME", "k3."+domainID+".dkim.p-dns.example.", "dkim", "found")
-	add("acme-bounce", "CNAME", domainID+".bounce.p-dns.example.", "bounce", "missing")
-	add("links", "CNAME", domainID+".click.p-dns.example.", "click", "missing")
-	add("acme-bounce", "MX", "10 mx1.p-dns.example.", "mx", "unknown")
-	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.example ~all"`, "spf", "unknown")
+	add("acme1._domainkey", "CNAME", "k1."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
+	add("acme2._domainkey", "CNAME", "k2."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
+	add("acme3._domainkey", "CNAME", "k3."+domainID+".dkim.p-dns.example.", api.PurposeDKIM, api.RecordFound)
+	add("acme-bounce", "CNAME", domainID+".bounce.p-dns.example.", api.PurposeBounce, api.RecordMissing)
+	add("links", "CNAME", domainID+".click.p-dns.example.", api.PurposeTracking, api.RecordMissing)
+	add("acme-bounce", "MX", "10 mx1.p-dns.example.", api.PurposeMX, api.RecordUnknown)
+	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.example ~all"`, api.PurposeSPF, api.RecordUnknown)
 	return s
 }
 
@@ -100,11 +100,11 @@ func wildcardSetup() *api.Setup {
 	s.OneClickURL = "https://dns.example/apply"
 	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
 		Name: "*._domainkey.send.initech.example", Host: "*._domainkey.send", Type: "CNAME",
-		Value: s.Domain.Records[2].Value, Purpose: "wildcard",
+		Value: s.Domain.Records[2].Value, Purpose: api.PurposeWildcard,
 	})
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		r.Status, r.Fix = "missing", "add"
+		r.Status, r.Fix = api.RecordMissing, api.FixAdd
 	}
 	return s
 }
@@ -113,8 +113,8 @@ func wildcardSetup() *api.Setup {
 // code.
 func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
-	r.Status = "wrong"
-	r.Fix = "other"
+	r.Status = api.RecordWrong
+	r.Fix = api.FixOther
 	r.Answer = `TXT "v=DKIM1; p="`
 	setAdvice(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
 	return s
@@ -124,7 +124,7 @@ func withConflictingWildcard(s *api.Setup, code string) *api.Setup {
 func withFound(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
 		r := &s.Domain.Records[i]
-		r.Status = "found"
+		r.Status = api.RecordFound
 		r.Fix = ""
 		r.Advice = ""
 		r.AdviceData = nil
@@ -147,12 +147,12 @@ func addNote(d *api.Domain, m i18n.Message) {
 }
 
 // withMisconfigured marks record i as misconfigured.
-func withMisconfigured(s *api.Setup, i int, fix, response string, advice i18n.Message) *api.Setup {
+func withMisconfigured(s *api.Setup, i int, fix api.RecordFix, response string, advice i18n.Message) *api.Setup {
 	r := &s.Domain.Records[i]
 	r.Fix, r.Answer = fix, response
 	setAdvice(r, advice)
 	if response != "" {
-		r.Status = "wrong"
+		r.Status = api.RecordWrong
 	}
 	return s
 }
@@ -174,8 +174,8 @@ func pageStates() map[string]struct {
 	mailConflict := func(s *api.Setup) {
 		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		for i := range s.Domain.Records {
-			withMisconfigured(s, i, "other", "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
-			s.Domain.Records[i].Status = "missing"
+			withMisconfigured(s, i, api.FixOther, "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
+			s.Domain.Records[i].Status = api.RecordMissing
 		}
 		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
@@ -198,27 +198,27 @@ func pageStates() map[string]struct {
 			s.Domain.Records = s.Domain.Records[3:]
 			s.Modes = []api.DomainMode{api.ModeCNAME}
 		}), ""},
-		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", api.DomainPending }), "?paste"},
+		"pasting": {withChange(cnameSetup(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = api.RecordMissing, api.DomainPending }), "?paste"},
 		"pasting-the-first": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
 			s.CanSend = false
 			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
-				s.Domain.Records[i].Status = "missing"
+				s.Domain.Records[i].Status = api.RecordMissing
 			}
 		}), "?paste"},
 		"pasted":                   {withChange(withFound(cnameSetup(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
-		"name-came-twice":          {withMisconfigured(withFound(delegatedSetup(), 0), 1, "name", "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {withMisconfigured(withFound(delegatedSetup(), 0), 1, "name", "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
-		"old-values":               {withMisconfigured(withMisconfigured(cnameSetup(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {withMisconfigured(withFound(delegatedSetup(), 0), 1, "wait", "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
+		"name-came-twice":          {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixName, "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegatedSetup().Domain.Records[1].Value)), ""},
+		"old-values":               {withMisconfigured(withMisconfigured(cnameSetup(), 3, api.FixValue, "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, api.FixType, `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {withMisconfigured(withFound(delegatedSetup(), 0), 1, api.FixWait, "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
 		"mail-would-stop":          {withChange(delegatedSetup(), mailConflict), ""},
 		"mail-seen-first":          {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
 		"no-other-way":             {withChange(withChange(delegatedSetup(), mailConflict), func(s *api.Setup) { s.Modes = []api.DomainMode{api.ModeDelegated} }), ""},
 		"nobody-answers": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
-				r.Status, r.Fix = "unknown", ""
+				r.Status, r.Fix = api.RecordUnknown, ""
 				setAdvice(r, i18n.NewMessage("servers-silent"))
 			}
 		}), ""},
@@ -227,7 +227,7 @@ func pageStates() map[string]struct {
 			s.Provider = ""
 			s.Preflight = nil
 			for i := range s.Domain.Records {
-				s.Domain.Records[i].Status = "unknown"
+				s.Domain.Records[i].Status = api.RecordUnknown
 				s.Domain.Records[i].Fix = ""
 				s.Domain.Records[i].Advice = ""
 			}
@@ -247,12 +247,12 @@ func pageStates() map[string]struct {
 		"one-went-missing": {withChange(withFound(cnameSetup(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
 		"a-site-would-stop": {withChange(delegatedSetup(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
-				withMisconfigured(s, i, "other", "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
+				withMisconfigured(s, i, api.FixOther, "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
 			}
 		}), ""},
 		"names-came-twice": {func() *api.Setup {
 			advice := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
-			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, "name", "", advice), 1, "name", "", advice)
+			return withMisconfigured(withMisconfigured(delegatedSetup(), 0, api.FixName, "", advice), 1, api.FixName, "", advice)
 		}(), ""},
 		"key-in-quotes": {withChange(cnameSetup(), func(s *api.Setup) {
 			s.Domain.State = api.DomainPending
@@ -261,20 +261,20 @@ func pageStates() map[string]struct {
 			key := s.Domain.Records[0].TXTValue
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
-				r.Status, r.Fix = "missing", "add"
+				r.Status, r.Fix = api.RecordMissing, api.FixAdd
 				if i > 1 {
 					r.TXTValue, r.QuotedTXTValue = "", ""
 				}
 			}
-			withMisconfigured(s, 0, "value", `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+			withMisconfigured(s, 0, api.FixValue, `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
 		"all-names-came-twice": {withAllNamesWrong(withChange(cnameSetup(), oneClick), "name-doubled"), ""},
 		"all-names-without-underscore-and-one-old-value": {
-			withMisconfigured(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
+			withMisconfigured(withAllNamesWrong(cnameSetup(), "name-without-underscore"), 4, api.FixValue, "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
 		"all-values-got-the-zone": {func() *api.Setup {
 			s := delegatedSetup()
 			for i, r := range s.Domain.Records {
-				withMisconfigured(s, i, "value", "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
+				withMisconfigured(s, i, api.FixValue, "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
@@ -291,10 +291,10 @@ func pageStates() map[string]struct {
 			s.Domain.Records = s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
-				r.Status, r.Fix = "missing", "add"
-				if r.Purpose == "dkim" {
+				r.Status, r.Fix = api.RecordMissing, api.FixAdd
+				if r.Purpose == api.PurposeDKIM {
 					selector, _, _ := strings.Cut(r.Host, ".")
-					withMisconfigured(s, i, "other", "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					withMisconfigured(s, i, api.FixOther, "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone = "_domainkey.send.initech.example"
 					r.Host = selector
 				}
@@ -307,8 +307,8 @@ func pageStates() map[string]struct {
 			s.Domain.UsesTXTKeys = true
 			s.Domain.Records[0].HasTXTKey = true
 			s.Domain.NeedsRecord = &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
-			s.Domain.Records[1].Status = "missing"
-			s.Domain.Records[1].Fix = "add"
+			s.Domain.Records[1].Status = api.RecordMissing
+			s.Domain.Records[1].Fix = api.FixAdd
 			s.Domain.Records[2].TXTValue = ""
 		}), ""},
 		"key-to-delete": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
@@ -316,21 +316,21 @@ func pageStates() map[string]struct {
 			s.Domain.UsesTXTKeys = true
 			r.HasTXTKey = true
 			r.SafeToRemove = true
-			r.Fix = "other"
+			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-old"))
 		}), ""},
 		"pasted-before-authd": {withChange(withFound(cnameSetup(), 0, 3, 4), func(s *api.Setup) {
 			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
-				s.Domain.Records[i].Status = "missing"
-				s.Domain.Records[i].Fix = "add"
+				s.Domain.Records[i].Status = api.RecordMissing
+				s.Domain.Records[i].Fix = api.FixAdd
 			}
 		}), ""},
 		"pasted-before-authd-and-old": {withChange(withFound(cnameSetup(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
 			r.HasTXTKey = true
 			r.SafeToRemove = true
-			r.Fix = "type"
+			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
 		}), ""},
 		"done-with-a-hint": {withChange(withFound(delegatedSetup(), 0, 1), func(s *api.Setup) {
@@ -370,8 +370,8 @@ func withAllNamesWrong(s *api.Setup, code string) *api.Setup {
 	s.Domain.State, s.CanSend = api.DomainPending, false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		withMisconfigured(s, i, "name", "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
-		r.Status = "missing"
+		withMisconfigured(s, i, api.FixName, "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		r.Status = api.RecordMissing
 	}
 	return s
 }
@@ -625,7 +625,7 @@ func TestGETRequestsChangeNothing(t *testing.T) {
 // This test puts markup and javascript: URLs in every field that users or their DNS control.
 func TestHostileInputIsEscaped(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := withMisconfigured(delegatedSetup(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
+	s := withMisconfigured(delegatedSetup(), 0, api.FixValue, "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
 	s.Account = evil
 	s.Provider = evil
 	s.Zone = evil

@@ -82,7 +82,7 @@ func hasOnlyBrokenTXTKey(records []api.Record) bool {
 	broken, found := false, false
 	for _, r := range records {
 		broken = broken || r.AdviceData != nil && slices.Contains([]string{"key-changed", "key-cut", "key-twice"}, r.AdviceData.Code)
-		found = found || r.Purpose == "dkim" && r.Status == "found"
+		found = found || r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound
 	}
 	return broken && !found
 }
@@ -206,7 +206,7 @@ func (v *setupView) RecordsDisappeared() bool {
 // missing keys do not count, because one is enough.
 func (v *setupView) IsPartlySetUp() bool {
 	return v.Domain.State == api.DomainVerified && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r recordRow) bool {
-		return r.StatusCode == statusMissing && (v.Mode != modeTXTKeys || r.Purpose != "dkim")
+		return r.StatusCode == statusMissing && (v.Mode != modeTXTKeys || r.Purpose != api.PurposeDKIM)
 	})
 }
 
@@ -219,7 +219,7 @@ func (v *setupView) FoundNothing() bool {
 // IsGeneratingKey reports whether there is no record to show yet, because the key for the TXT
 // record is still being generated.
 func (v *setupView) IsGeneratingKey() bool {
-	return !slices.ContainsFunc(v.Records, func(r recordRow) bool { return v.Mode != modeTXTKeys || r.Purpose == "dkim" })
+	return !slices.ContainsFunc(v.Records, func(r recordRow) bool { return v.Mode != modeTXTKeys || r.Purpose == api.PurposeDKIM })
 }
 
 // AwaitsVerification reports whether all records were found but authd has not verified the domain
@@ -243,9 +243,9 @@ func (v *setupView) NumRequired() int {
 	needed, keys := 0, 0
 	for _, r := range v.Records {
 		switch {
-		case r.Purpose == "dkim" && r.Class == "good":
+		case r.Purpose == api.PurposeDKIM && r.Class == "good":
 			keys++
-		case r.Purpose != "dkim" && r.Class != "off":
+		case r.Purpose != api.PurposeDKIM && r.Class != "off":
 			needed++
 		}
 	}
@@ -272,7 +272,7 @@ func (v *setupView) addModeChoices() {
 // canUseTXTKeys reports whether a key is available as a TXT record, or none exists yet. Some mail
 // vendors cannot sign with such a key.
 func (v *setupView) canUseTXTKeys() bool {
-	isKey := func(r api.Record) bool { return r.Purpose == "dkim" }
+	isKey := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM }
 	hasTXTValue := func(r api.Record) bool { return r.TXTValue != "" }
 	return slices.ContainsFunc(v.Domain.Records, hasTXTValue) || !slices.ContainsFunc(v.Domain.Records, isKey)
 }
@@ -358,7 +358,7 @@ func (v *setupView) KeepsOtherRecords() bool {
 // TrackingHost returns the name of the link tracking host, or "" if its record has not been found.
 func (v *setupView) TrackingHost() string {
 	for _, r := range v.Domain.Records {
-		if r.Purpose == "click" && r.Status == "found" {
+		if r.Purpose == api.PurposeTracking && r.Status == api.RecordFound {
 			return unicodeName(r.Name)
 		}
 	}

@@ -71,16 +71,16 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 	d := s.Domain
 	d.UsesTXTKeys = d.UsesTXTKeys || useTXTKeys
 	for _, r := range d.CustomerRecords() {
-		rec := record{name: strings.TrimSuffix(r.Name, "."), rrType: r.Type, ttl: r.TTL, propagating: r.Fix == "wait"}
+		rec := record{name: strings.TrimSuffix(r.Name, "."), rrType: r.Type, ttl: r.TTL, propagating: r.Fix == api.FixWait}
 		status := r.Status
 		if r.OnlyForTXTKeys() {
 			status = s.Domain.BounceStatus()
 		}
-		rec.found = rec.propagating || status == "found" && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
+		rec.found = rec.propagating || status == api.RecordFound && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
 			rec.text = r.UnquotedValue()
-			if r.Purpose == "dkim" {
+			if r.Purpose == api.PurposeDKIM {
 				rec.text = r.TXTValue
 			}
 		case "MX":
@@ -100,7 +100,7 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 			rec.otherZone = otherZoneAdvice(&r)
 			if rec.otherZone != nil {
 				rec.otherZone.Values["type"], rec.otherZone.Values["value"] = rec.rrType, rec.value()
-			} else if slices.Contains([]string{"name", "value", "type", "other"}, r.Fix) && r.AdviceData != nil {
+			} else if slices.Contains([]api.RecordFix{api.FixName, api.FixValue, api.FixType, api.FixOther}, r.Fix) && r.AdviceData != nil {
 				rec.correction = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 			}
 			if rec.wildcard && rec.otherZone == nil {
@@ -118,7 +118,7 @@ func (s renderer) buildRecords(useTXTKeys bool) ([]record, error) {
 func (s renderer) wildcardConflict(r *api.Record, target string) *i18n.Message {
 	code := "wildcard-unchecked"
 	switch {
-	case r.Fix == "add", r.Fix == "name" && r.Answer == "":
+	case r.Fix == api.FixAdd, r.Fix == api.FixName && r.Answer == "":
 		return nil
 	case r.Fix != "" && r.AdviceData != nil:
 		return &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}

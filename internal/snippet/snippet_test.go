@@ -24,7 +24,7 @@ var longKey = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
 // delegatedSetup returns the setup page data of a delegated domain.
 func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
-		return api.Record{Name: "send.initech.example", Host: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation", Status: "missing"}
+		return api.Record{Name: "send.initech.example", Host: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing}
 	}
 	return api.Setup{
 		Appearance: api.Appearance{Name: "Acme", Help: "help@acme.example"}, Zone: "initech.example", Provider: "GoDaddy",
@@ -35,18 +35,18 @@ func delegatedSetup() api.Setup {
 
 func cnameSetup() api.Setup {
 	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, Provider: "Cloudflare"}
-	add := func(host, rrType, value, purpose, status, text string) {
+	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus, text string) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
 			Name: host + ".globex.example", Host: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status, TXTValue: text,
 		})
 	}
-	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "found", longKey)
-	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
-	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
-	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", "bounce", "missing", "")
-	add("acme-bounce", "MX", "10 mx1.p-dns.test.", "mx", "unknown", "")
-	add("acme-bounce", "MX", "20 mx2.p-dns.test.", "mx", "unknown", "")
-	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.test ~all"`, "spf", "unknown", "")
+	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordFound, longKey)
+	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing, "")
+	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing, "")
+	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", api.PurposeBounce, api.RecordMissing, "")
+	add("acme-bounce", "MX", "10 mx1.p-dns.test.", api.PurposeMX, api.RecordUnknown, "")
+	add("acme-bounce", "MX", "20 mx2.p-dns.test.", api.PurposeMX, api.RecordUnknown, "")
+	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.test ~all"`, api.PurposeSPF, api.RecordUnknown, "")
 	return s
 }
 
@@ -91,18 +91,18 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 		t.Errorf("instructions lack the warning about existing mail records:\n%s", out)
 	}
 	for i := range s.Domain.Records {
-		s.Domain.Records[i].Status = "found"
+		s.Domain.Records[i].Status = api.RecordFound
 	}
 	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
 		t.Errorf("instructions ask for records that already exist:\n%s", done)
 	}
-	s.Domain.Records[1].Fix = "name" // the last check missed the record, but the status is not updated yet
+	s.Domain.Records[1].Fix = api.FixName // the last check missed the record, but the status is not updated yet
 	if changed := renderText(t, s); !strings.Contains(changed, "Please add") || strings.Contains(changed, "Everything is set up") {
 		t.Errorf("instructions report completion although a record is missing:\n%s", changed)
 	}
 	s = delegatedSetup()
 	advice := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
-	s.Domain.Records[0].Fix = "value"
+	s.Domain.Records[0].Fix = api.FixValue
 	s.Domain.Records[0].AdviceData = &api.AdviceData{Code: advice.Code, Values: advice.Values}
 	if got := renderText(t, s); strings.Count(got, advice.Text) != 1 {
 		t.Errorf("instructions do not contain the advice for the incorrect record exactly once:\n%s", got)
@@ -169,7 +169,7 @@ func TestTerraformContainsRequiredRecords(t *testing.T) {
 			}
 			var want []string
 			for _, r := range s.Domain.Records {
-				switch copied := r.Purpose == "mx" || r.Purpose == "spf"; {
+				switch copied := r.Purpose == api.PurposeMX || r.Purpose == api.PurposeSPF; {
 				case copied && !paste, paste && r.Type == "CNAME" && r.TXTValue == "":
 				case r.Type == "CNAME" && paste:
 					want = append(want, r.Name+" TXT "+r.TXTValue)

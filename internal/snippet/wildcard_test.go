@@ -18,21 +18,21 @@ func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
 	s := cnameSetup()
 	r := api.Record{
 		Name: "*._domainkey.globex.example", Host: "*._domainkey", Type: "CNAME",
-		Value: wildcardTarget, TTL: 3600, Purpose: "wildcard", Status: "unknown",
+		Value: wildcardTarget, TTL: 3600, Purpose: api.PurposeWildcard, Status: api.RecordUnknown,
 	}
 	edit(&s, &r)
 	s.Domain.Records = append(s.Domain.Records, r)
 	return s
 }
 
-func markMissing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = "missing", "add" }
+func markMissing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = api.RecordMissing, api.FixAdd }
 
-func markTaken(s *api.Setup, r *api.Record) { markWrong("other", "wildcard-taken")(s, r) }
+func markTaken(s *api.Setup, r *api.Record) { markWrong(api.FixOther, "wildcard-taken")(s, r) }
 
-func markWrong(fix, code string) func(*api.Setup, *api.Record) {
+func markWrong(fix api.RecordFix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
 		m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
-		r.Status = "wrong"
+		r.Status = api.RecordWrong
 		r.Fix = fix
 		r.Advice = m.Text
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
@@ -78,11 +78,11 @@ func TestWildcardOnlyIfNameIsFree(t *testing.T) {
 		{"preflight found another record", withPreflightRecords(`TXT "v=DKIM1; p="`), "already a record"},
 		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
 		{"taken", markTaken, "delete it and add this one"},
-		{"taken while unverified", markWrong("other", "wildcard-in-use"), "Leave it as it is"},
-		{"old value", markWrong("value", "value-old"), "Change it to"},
+		{"taken while unverified", markWrong(api.FixOther, "wildcard-in-use"), "Leave it as it is"},
+		{"old value", markWrong(api.FixValue, "value-old"), "Change it to"},
 		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
 			markTaken(s, r)
-			r.Status = "found"
+			r.Status = api.RecordFound
 		}, "already a record"},
 	}
 	for _, tt := range tests {

@@ -88,7 +88,7 @@ func describeExposure(d *state.Domain, e keys.Exposure) string {
 
 // exposureRemedy returns the party that can end an exposure sooner, and how. The remedy is empty if
 // the exposure can only be waited out.
-func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsible, remedy string) {
+func exposureRemedy(d *state.Domain, ring keys.Ring, e keys.Exposure) (responsible api.ResponsibleParty, remedy string) {
 	k, name := e.Key, d.Name.Host()
 	if e.Kind == keys.ExposureCached {
 		return api.ResponsibleNone, ""

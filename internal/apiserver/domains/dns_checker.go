@@ -186,9 +186,9 @@ func addReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) 
 		if busy && r.Observed.Status == state.StatusUnknown {
 			continue // keep the previous status
 		}
-		record.Status = r.Status().String()
+		record.Status = api.RecordStatus(r.Status().String())
 		record.Answer = r.Answer
-		record.Fix = string(r.Fix)
+		record.Fix = api.RecordFix(r.Fix)
 		setAdvice(record, r.Advice)
 		if r.Observed.Status == state.StatusFound {
 			record.Answer = ""
@@ -268,13 +268,13 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
 	for i := range s.Records {
 		checked, record := &s.Records[i], &out.Records[i]
 		record.Answer = checked.Answer
-		record.Fix = string(checked.Fix)
+		record.Fix = api.RecordFix(checked.Fix)
 		setAdvice(record, checked.Advice)
 	}
 	if s.CheckedAt != 0 && len(s.Records) == 0 {
 		// No name server answered.
 		for i := range out.Records {
-			if r := &out.Records[i]; r.Status != state.StatusFound.String() && !r.OnlyForTXTKeys() {
+			if r := &out.Records[i]; r.Status != api.RecordFound && !r.OnlyForTXTKeys() {
 				setAdvice(r, i18n.NewMessage("servers-silent"))
 			}
 		}

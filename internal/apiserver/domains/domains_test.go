@@ -60,8 +60,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
 	}
 	want := []api.Record{
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: "delegation", Status: "unknown"},
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: "delegation", Status: "unknown"},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
+		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", Host: "send", Purpose: api.PurposeDelegation, Status: api.RecordUnknown},
 	}
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
@@ -86,7 +86,7 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	var names []string
 	for _, r := range d.Records {
-		if r.Type != "CNAME" || r.Status != "found" || !strings.Contains(r.Value, d.ID) {
+		if r.Type != "CNAME" || r.Status != api.RecordFound || !strings.Contains(r.Value, d.ID) {
 			t.Errorf("record = %+v, want a found CNAME whose target contains %s", r, d.ID)
 		}
 		names = append(names, r.Name)
@@ -283,7 +283,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
-	if !v.Complete || v.Domain.State != api.DomainVerified || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != "found" {
+	if !v.Complete || v.Domain.State != api.DomainVerified || !v.Domain.UsableForSigning || v.Domain.Records[0].Status != api.RecordFound {
 		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.

@@ -49,7 +49,7 @@ func (h *keyHandler) emergencyResult(ctx context.Context, st state.State, d *sta
 func viewEmergency(st state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyResult {
 	ring := d.Ring()
 	policy := st.Policy(d)
-	out := &api.EmergencyResult{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, Revoked: []string{}, OlderSelectors: []string{}, OldKeyAction: c.OldKeyAction.String()}
+	out := &api.EmergencyResult{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, Revoked: []string{}, OlderSelectors: []string{}, OldKeyAction: api.OldKeyAction(c.OldKeyAction.String())}
 	var ready, expected, exposed latestTime
 	var waits []string
 	mailRevoked := false
@@ -146,8 +146,8 @@ func describeSwitchWait(d *state.Domain, ring keys.Ring, a keys.Algorithm) (text
 // describeMailAtRisk describes which mail fails DKIM because of an emergency rotation.
 func describeMailAtRisk(e *api.EmergencyResult, ring keys.Ring) string {
 	old := strings.Join(e.Old, " and ")
-	revokes := e.OldKeyAction == keys.ActionRevoke.String()
-	revokesAfterSwitch := e.OldKeyAction == keys.ActionRevokeWhenSwitched.String()
+	revokes := e.OldKeyAction == api.OldKeyRevoke
+	revokesAfterSwitch := e.OldKeyAction == api.OldKeyRevokeWhenSwitched
 	var text string
 	switch {
 	case old == "":

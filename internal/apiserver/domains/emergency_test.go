@@ -30,7 +30,7 @@ func TestEmergencySwitchesToReadyStandby(t *testing.T) {
 			if byStage[api.KeyActive][0] != next || byStage[api.KeyRevoked][0] != old {
 				t.Fatalf("selectors by stage = %v, want %s active and %s revoked", byStage, next, old)
 			}
-			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != "revoke" {
+			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != api.OldKeyRevoke {
 				t.Errorf("emergency = %+v, want a completed switch from %s to %s with action revoke", e, old, next)
 			}
 			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
@@ -85,7 +85,7 @@ func TestEmergencyRevokesRetiredKeyToFreeSlot(t *testing.T) {
 	if byStage[api.KeyActive][0] != "k3" || byStage[api.KeyRetired][0] != "k2" || byStage[api.KeyRevoked][0] != "k1" {
 		t.Fatalf("selectors by stage = %v, want k3 active, k2 retired and k1 revoked", byStage)
 	}
-	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != "retire" {
+	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != api.OldKeyRetire {
 		t.Errorf("emergency = %+v, want action retire and k1 reported as revoked for its slot", e)
 	}
 }

@@ -39,7 +39,7 @@ func TestExplainDiagnoses(t *testing.T) {
 		query       string
 		setup       func(h *fixture)
 		code        string // empty if there is no problem
-		responsible string
+		responsible api.ResponsibleParty
 		message     string // a fragment of the problem's message or remedy
 	}{
 		"no problem":               {"orders@customer.example", func(h *fixture) { h.AddSigningDomain("send.customer.example", delegated) }, "", "", ""},

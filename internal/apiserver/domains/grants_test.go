@@ -23,7 +23,7 @@ func TestListGrants(t *testing.T) {
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
-	recordName := func(purpose string) string {
+	recordName := func(purpose api.RecordPurpose) string {
 		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
 	}
 	for _, tt := range []struct {
@@ -31,7 +31,7 @@ func TestListGrants(t *testing.T) {
 		want   []string
 	}{
 		{delegated, []string{"record send.customer.example", "spf send.customer.example", "spf bounce.send.customer.example", "spf click.send.customer.example"}},
-		{cname, []string{"spf " + recordName("bounce"), "spf " + recordName("click")}},
+		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
 	} {
 		path := "/v1/domains/" + tt.domain.ID + "/grants"
 		grants := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
@@ -82,7 +82,7 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			t.Errorf("remaining = %+v, want the pasted key %s", reply.Remaining, pasted.Records[0].Name)
 		}
 		h.AdvanceRotations()
-		if r := h.GetRotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == "done" {
+		if r := h.GetRotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == api.RotationDone {
 			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
 		}
 		h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")

@@ -85,7 +85,7 @@ func TestEmergencyListsSignersOnOldKey(t *testing.T) {
 	h.KeyReports = map[uint32]keyusage.KeyReport{1: {UnreachableNodes: []string{"node-2"}, Signers: []keyusage.SignerFetch{{Signer: testMailServer, FetchedAt: h.ClusterTime - 60}, {Signer: keyusage.Signer{Token: "gone"}, FetchedAt: h.ClusterTime - 10*86400}}}}
 	h.ConfirmStandbys(d.ID)
 	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
-	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != "revoke_when_switched" {
+	if !slices.Equal(e.SignersOnOldKey, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.UnreachableNodes, " ") != "node-2" || e.OldKeyAction != api.OldKeyRevokeWhenSwitched {
 		t.Errorf("emergency = %+v, want signer kumo on the old key, node-2 unreachable and action revoke_when_switched", e)
 	}
 	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_wait") {
@@ -140,7 +140,7 @@ func TestRetiredKeyListsRevocationBlockers(t *testing.T) {
 		if k.Selector != old {
 			continue
 		}
-		if k.NextStep != "revoke" || k.DueAt == nil || k.DueAt.Unix() != h.ClusterTime+600 {
+		if k.NextStep != api.StepRevoke || k.DueAt == nil || k.DueAt.Unix() != h.ClusterTime+600 {
 			t.Errorf("next step = %s at %v, want revoke ten minutes after the switch", k.NextStep, k.DueAt)
 		}
 		if len(k.WaitingFor) != 3 || k.WaitingFor[0].Node != "node-2" || k.WaitingFor[1].Signer == nil || k.WaitingFor[1].Signer.String() != "kumo at 192.0.2.7" || !strings.Contains(k.WaitingFor[2].Reason, "lost count") {

@@ -166,7 +166,7 @@ func validateRotateRequest(r api.RotateRequest) error {
 	switch {
 	case r.Compromised == "store" && !r.Emergency:
 		return request.Invalid("compromised", "a leaked store is an emergency; set emergency too")
-	case !r.Emergency && (r.OldKeyAction == "revoke" || r.OldKeyAction == "revoke_when_switched"):
+	case !r.Emergency && (r.OldKeyAction == api.OldKeyRevoke || r.OldKeyAction == api.OldKeyRevokeWhenSwitched):
 		return request.Invalid("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
 	case r.Rollback && r.Emergency:
 		return request.Invalid("back", "an emergency never goes back to an older key: leave back out")
@@ -190,9 +190,9 @@ func checkLeakedFromSelector(d *state.Domain, c *state.RotateKeys) error {
 // oldKeyAction returns what the request wants done with the replaced key.
 func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	switch {
-	case r.OldKeyAction == "revoke":
+	case r.OldKeyAction == api.OldKeyRevoke:
 		return keys.ActionRevoke
-	case r.OldKeyAction == "retire" || !r.Emergency:
+	case r.OldKeyAction == api.OldKeyRetire || !r.Emergency:
 		return keys.ActionRetire
 	}
 	return keys.ActionRevokeWhenSwitched
@@ -288,7 +288,7 @@ func viewKeys(st state.State, d *state.Domain, ring keys.Ring) []api.Key {
 		}
 		for _, p := range planned {
 			if p.KeyID == k.ID {
-				view.NextStep = p.Kind.String()
+				view.NextStep = api.KeyStep(p.Kind.String())
 				view.DueAt = request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
 			}
 		}

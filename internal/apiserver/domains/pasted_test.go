@@ -56,7 +56,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
 	required := v.Domain.CustomerRecords()
-	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != "found" {
+	if required[0].Type != "TXT" || required[0].UnquotedValue() != keystest.Pair(61).Payload() || required[0].Status != api.RecordFound {
 		t.Errorf("existing record = %+v, want the pasted TXT record with status found", required[0])
 	}
 	if r := required[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.SetupDone {

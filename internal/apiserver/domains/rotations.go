@@ -86,8 +86,11 @@ func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	verb := map[string]uint8{
-		"running": state.VerbResume, "paused": state.VerbPause, "aborted": state.VerbAbort, "rolled_back": state.VerbRollback,
+	verb := map[api.RotationState]uint8{
+		api.RotationRunning:    state.VerbResume,
+		api.RotationPaused:     state.VerbPause,
+		api.RotationAborted:    state.VerbAbort,
+		api.RotationRolledBack: state.VerbRollback,
 	}[in.Body.State]
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
 		return nil, err
@@ -282,7 +285,7 @@ func (h *bulkRotationHandler) listRotations(ctx context.Context, in *request.Pag
 func (h *bulkRotationHandler) listOutcomes(ctx context.Context, in *struct {
 	RotationPath
 	request.PageParams
-	Outcome string `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Only domains with this outcome."`
+	Outcome api.Outcome `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Only domains with this outcome."`
 }) (*struct{ Body api.RotationOutcomeList }, error) {
 	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)
@@ -346,7 +349,7 @@ func skipReason(st state.State, r *state.BulkRotation, d *state.Domain, ring key
 }
 
 func viewOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
-	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: r.Outcome(d)}
+	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: api.Outcome(r.Outcome(d))}
 	ring := d.Ring()
 	if out.Outcome == state.OutcomeSkipped {
 		out.SkipReason = skipReason(st, r, d, ring)
@@ -380,9 +383,9 @@ func viewOutcome(st state.State, r *state.BulkRotation, d *state.Domain) api.Rot
 
 func viewRotation(st state.State, r *state.BulkRotation) api.BulkRotation {
 	out := api.BulkRotation{
-		ID: r.ID.String(), State: r.State.String(), Direction: r.Direction(),
+		ID: r.ID.String(), State: api.RotationState(r.State.String()), Direction: api.RotationDirection(r.Direction()),
 		Scope:   api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
-		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, OldKeyAction: r.OldKeyAction.String(), Compromised: r.CompromiseKind(),
+		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, OldKeyAction: api.OldKeyAction(r.OldKeyAction.String()), Compromised: r.CompromiseKind(),
 		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
 		Total: int(max(r.Total, r.Started)), Done: int(r.Started - r.Waiting),
 		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NeedsRecord), RemainingTXTKeys: int(r.RemainingTXTKeys), Skipped: int(r.Skipped), Dropped: int(r.Dropped),

@@ -29,12 +29,12 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 	h.AddDomain("globex", "other.example", api.ModeCNAME)
 	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
-	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.OldKeyAction != "revoke" || r.Reason != "leaked" || r.ETA == nil {
+	if r.State != api.RotationRunning || r.Total != 6 || r.Done != 0 || r.OldKeyAction != api.OldKeyRevoke || r.Reason != "leaked" || r.ETA == nil {
 		t.Fatalf("new rotation = %+v, want it running with 0 of 6 done, action revoke, its reason and an ETA", r)
 	}
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
+	if r.State != api.RotationDone || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
 		t.Fatalf("rotation = %+v, want it done with 6 switched, 0 of 6 standbys refilled and no ETA", r)
 	}
 	for _, id := range domainIDs {
@@ -46,7 +46,7 @@ func TestBulkEmergencyTracksProgressAndStandbys(t *testing.T) {
 	}
 	firstPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
 	secondPage := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+firstPage.Next, ""))
-	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.Next != "" || secondPage.Items[1].Outcome != "switched" || secondPage.Items[0].Tenant != "acme" {
+	if len(firstPage.Items) != 4 || len(secondPage.Items) != 2 || secondPage.Next != "" || secondPage.Items[1].Outcome != api.OutcomeSwitched || secondPage.Items[0].Tenant != "acme" {
 		t.Errorf("outcome pages = %+v and %+v, want 4 and 2 switched domains of acme", firstPage, secondPage)
 	}
 	list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", ""))
@@ -63,7 +63,7 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
+	if r.Waiting != 2 || r.State != api.RotationRunning || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
 		t.Fatalf("rotation = %+v, want it running with 2 waiting domains and an ETA at least a day ahead", r)
 	}
 	outcomes := map[string]api.RotationOutcome{}
@@ -80,7 +80,7 @@ func TestBulkRotationReportsWaitingDomains(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
+	if r.State != api.RotationDone || r.Direction != api.DirectionRollback || r.RolledBack != 2 || r.Waiting != 0 {
 		t.Errorf("rotation after rollback = %+v, want it done with 2 rolled back and none waiting", r)
 	}
 }
@@ -158,7 +158,7 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != "retire" {
+	if r.State != api.RotationPaused || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != api.OldKeyRetire {
 		t.Fatalf("drill = %+v, want it paused for an hour in stage 1 with 1 switched and action retire", r)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
@@ -170,7 +170,7 @@ func TestBulkRotationCanaryPausesAndResumes(t *testing.T) {
 	h.ClusterTime += 3600
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != "done" || r.Switched != 10 {
+	if r.State != api.RotationDone || r.Switched != 10 {
 		t.Fatalf("drill after the pause = %+v, want it done with 10 switched", r)
 	}
 	a := h.Do("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)

@@ -7,7 +7,6 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/dnscheck"
 	"authd/internal/i18n"
 	"authd/keys"
 )
@@ -29,7 +28,7 @@ func bounceRecordsWithoutCNAME(st state.State, d *state.Domain) (records []api.R
 	add := func(purpose state.Purpose, recordType, value string) {
 		records = append(records, api.Record{
 			Name: name, Type: recordType, Value: value, TTL: state.CustomerTTL,
-			Purpose: string(purpose), Status: state.StatusUnknown.String(),
+			Purpose: api.RecordPurpose(purpose), Status: api.RecordUnknown,
 		})
 	}
 	for _, mx := range pool.MX {
@@ -47,10 +46,10 @@ func addRemovalAdvice(d *api.Domain) {
 		switch {
 		case !r.SafeToRemove || r.Advice != "":
 		case d.UsesTXTKeys:
-			r.Fix = string(dnscheck.FixOther)
+			r.Fix = api.FixOther
 			setAdvice(r, i18n.NewMessage("key-old"))
 		default:
-			r.Fix = string(dnscheck.FixType)
+			r.Fix = api.FixType
 			setAdvice(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}

@@ -45,7 +45,7 @@ func TestPastedKeyDomainReportsNeededRecords(t *testing.T) {
 		t.Errorf("after 70 days, needed record = %+v, usable = %t, want %q with a due time, and true", d.NeedsRecord, d.UsableForSigning, want)
 	}
 	last := d.Records[len(d.Records)-2:]
-	if last[0].Purpose != "mx" || last[0].Value != "10 mx1.p-dns.test." || last[1].Purpose != "spf" ||
+	if last[0].Purpose != api.PurposeMX || last[0].Value != "10 mx1.p-dns.test." || last[1].Purpose != api.PurposeSPF ||
 		last[1].Value != `"v=spf1 include:default.spf.p-dns.test ~all"` || last[1].Name != "k-bounce.customer.example" {
 		t.Errorf("bounce host records = %+v, want the pool's MX and an SPF include", last)
 	}
@@ -122,7 +122,7 @@ func TestBulkRotationReportsCustomerActions(t *testing.T) {
 	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`))
 	h.AdvanceRotations()
 	r = h.GetRotation(r.ID)
-	if r.State != "running" || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
+	if r.State != api.RotationRunning || r.NeedsRecord != 1 || r.RemainingTXTKeys != 1 || r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "as TXT records") {
 		t.Errorf("rotation = %+v, want it running with one needed record, one remaining TXT key and no end of exposure", r)
 	}
 	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {

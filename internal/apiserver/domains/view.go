@@ -62,7 +62,7 @@ func ViewDomainWithKeys(st state.State, d *state.Domain) api.Domain {
 		}
 		out.Records = append(out.Records, api.Record{
 			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
-			Purpose: string(r.Purpose), Status: observed.Status.String(), Since: request.UnixTimeOrNil(observed.Since),
+			Purpose: api.RecordPurpose(r.Purpose), Status: api.RecordStatus(observed.Status.String()), Since: request.UnixTimeOrNil(observed.Since),
 			TXTValue: text, QuotedTXTValue: dnscheck.QuoteTXT(text), HasTXTKey: observed.TXTKeyID != 0, SafeToRemove: d.VerifiedAt != 0 && d.SafeToRemove(r, ring), // in an unproven domain, the record may hold the key of unrelated mail
 		})
 	}
@@ -156,7 +156,7 @@ func newDomainResponse(st state.State, d *state.Domain) *domainResponse {
 // gone, and platforms send for as long as the status is ready.
 func viewVendors(st state.State, d *state.Domain) (list []api.DomainVendor) {
 	for v, status := range st.VendorStatuses(d) {
-		vendor := api.DomainVendor{Name: v.Name, VendorStatus: api.VendorStatus{State: status.State.String(), Reason: status.Reason}, Since: request.UnixTime(status.Since)}
+		vendor := api.DomainVendor{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Since: request.UnixTime(status.Since)}
 		if status.State == state.VendorReady && !usableForSigning(st, d, d.Ring()) {
 			vendor.State = api.VendorFailed
 			vendor.Reason = "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"

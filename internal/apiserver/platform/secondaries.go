@@ -243,16 +243,16 @@ func (h *serverHandler) deleteSecondary(ctx context.Context, in *deleteServerInp
 
 func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
-		Name: s.Name, Addresses: request.Strings(s.Addresses), Names: []string{}, State: "new", Zones: []api.SecondaryZone{},
+		Name: s.Name, Addresses: request.Strings(s.Addresses), Names: []string{}, State: api.SecondaryNew, Zones: []api.SecondaryZone{},
 		ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: request.Strings(s.Notify), NextAddresses: request.Strings(s.NextAddresses), AddedAt: request.UnixTime(s.AddedAt), ListedAt: request.UnixTimeOrNil(s.ListedAt), DelistedAt: request.UnixTimeOrNil(s.DeletingSince),
 	}
 	switch {
 	case s.MarkedDown:
-		out.State = "off"
+		out.State = api.SecondaryOff
 	case s.DeletingSince != 0:
-		out.State = "leaving"
+		out.State = api.SecondaryLeaving
 	case s.ListedAt != 0:
-		out.State = "serving"
+		out.State = api.SecondaryServing
 	}
 	for p := range st.PlatformConfig().AllZones() {
 		out.Names = append(out.Names, s.Name+"."+p.Apex.String())

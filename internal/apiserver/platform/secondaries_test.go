@@ -33,7 +33,7 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != "new" || !slices.Equal(secondary.Names, []string{"backup1.p-dns.test."}) || secondary.ListedAt != nil {
+	if secondary.State != api.SecondaryNew || !slices.Equal(secondary.Names, []string{"backup1.p-dns.test."}) || secondary.ListedAt != nil {
 		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no ListedAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
@@ -100,14 +100,14 @@ func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 
 func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 	env := newEnvWithSecondary(t)
-	state := func() string {
+	state := func() api.SecondaryState {
 		return servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "GET", "/v1/servers/backup1", "")).State
 	}
-	if state() != "serving" {
+	if state() != api.SecondaryServing {
 		t.Errorf("state = %s, want serving", state())
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
-	if state() != "leaving" {
+	if state() != api.SecondaryLeaving {
 		t.Errorf("state after DELETE = %s, want leaving", state())
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
@@ -241,7 +241,7 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
 	env.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
 	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
-	if secondary.State != "serving" || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.NextAddresses, []string{"203.0.113.63"}) {
+	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.NextAddresses, []string{"203.0.113.63"}) {
 		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
 	}
 	config := func(name string) api.SecondaryConfig {

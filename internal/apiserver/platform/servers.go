@@ -195,7 +195,7 @@ func newServerReply(st state.State, label string) (*serverReply, error) {
 }
 
 func viewServer(st state.State, s *platform.NameServer) api.Server {
-	out := api.Server{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Names: []string{}, State: "serving", Zones: []api.SecondaryZone{}}}
+	out := api.Server{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Names: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}}
 	for p := range st.PlatformConfig().AllZones() {
 		out.Names = append(out.Names, s.Label+"."+p.Apex.String())
 	}

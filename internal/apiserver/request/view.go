@@ -93,6 +93,6 @@ func ViewSettings(s state.Settings) api.Settings {
 }
 
 // Diagnosisf returns an [api.Diagnosis] with a formatted message.
-func Diagnosisf(code, responsible, remedy, format string, args ...any) *api.Diagnosis {
+func Diagnosisf(code string, responsible api.ResponsibleParty, remedy, format string, args ...any) *api.Diagnosis {
 	return &api.Diagnosis{Code: code, Message: fmt.Sprintf(format, args...), Responsible: responsible, Remedy: remedy}
 }

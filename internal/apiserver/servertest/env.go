@@ -402,7 +402,7 @@ func (e *Env) ListIssues() (list []string) {
 			e.Errorf("issue = %+v, want a message, a remedy and a responsible party", issue)
 		}
 		if issue.Urgency != api.UrgencyLater && issue.Code != "no_mail_server" {
-			list = append(list, strings.TrimSpace(issue.Urgency+" "+issue.Code+" "+issue.Subject))
+			list = append(list, strings.TrimSpace(string(issue.Urgency)+" "+issue.Code+" "+issue.Subject))
 		}
 	}
 	return list

@@ -161,10 +161,10 @@ func applyLatestStatus(lastCheck leader.DNSCheckStatus, records []api.Record) {
 		switch {
 		case lastCheck.CheckedAt == 0, r.Since != nil && r.Since.Unix() > lastCheck.CheckedAt:
 			// The stored status is newer.
-		case status == state.StatusUnknown && r.Status == state.StatusFound.String():
+		case status == state.StatusUnknown && r.Status == api.RecordFound:
 			// An inconclusive check does not override "found".
-		case status.String() != r.Status:
-			r.Status, r.Since = status.String(), nil
+		case api.RecordStatus(status.String()) != r.Status:
+			r.Status, r.Since = api.RecordStatus(status.String()), nil
 		}
 	}
 }

@@ -106,16 +106,16 @@ func TestSetupShowsLatestCheckResults(t *testing.T) {
 	check.Records[1].Advice = i18n.Message{Text: "Change it."}
 	for name, c := range map[string]struct {
 		check leader.DNSCheckStatus
-		want  [2]string
+		want  [2]api.RecordStatus
 	}{
-		"one right, one wrong":   {check, [2]string{"found", "wrong"}},
-		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]string{"unknown", "unknown"}},
-		"check of other records": {other, [2]string{"unknown", "unknown"}},
+		"one right, one wrong":   {check, [2]api.RecordStatus{api.RecordFound, api.RecordWrong}},
+		"unreachable servers":    {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
+		"check of other records": {other, [2]api.RecordStatus{api.RecordUnknown, api.RecordUnknown}},
 	} {
 		h.Mutex.Lock()
 		h.LastCheck = c.check
 		h.Mutex.Unlock()
-		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == "value") != (r[1].Status == "wrong") {
+		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == api.FixValue) != (r[1].Status == api.RecordWrong) {
 			t.Errorf("%s: records = %+v, want statuses %q, with a fix only for a wrong one", name, r, c.want)
 		} else if unreachable := c.check.UnreachableServers != nil; unreachable != strings.Contains(r[0].Advice, "ask your DNS provider") {
 			t.Errorf("%s: advice = %q, want a referral to the DNS provider = %t", name, r[0].Advice, unreachable)
@@ -175,7 +175,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		}
 		return servertest.Decode[api.Setup](h, a)
 	}
-	if s := check(); s.Domain.State != api.DomainPending || s.Domain.Records[0].Status != "missing" || s.Domain.DNSCheck == nil {
+	if s := check(); s.Domain.State != api.DomainPending || s.Domain.Records[0].Status != api.RecordMissing || s.Domain.DNSCheck == nil {
 		t.Errorf("domain without records = %+v, want it checked and pending with a missing record", s.Domain)
 	}
 	for _, r := range d.Records {
@@ -185,7 +185,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinCheckInterval))
-	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
+	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.Modes, []api.DomainMode{api.ModeDelegated}) || s.Preflight != nil {
 		t.Errorf("setup with all records = %+v, want it verified with one mode and no preflight", s)
 	}
 	h.Now = h.Now.Add(setup.MinCheckInterval)
@@ -229,7 +229,7 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 				for source, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
 					for _, r := range s.Domain.Records {
-						if r.Status == "found" {
+						if r.Status == api.RecordFound {
 							found++
 						}
 					}

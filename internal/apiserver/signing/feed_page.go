@@ -282,7 +282,7 @@ func (f *feedPage) vendorKeys(d *state.Domain) (list []api.VendorKeys) {
 		return nil
 	}
 	for v, status := range f.st.VendorStatuses(d) {
-		entry := api.VendorKeys{Name: v.Name, VendorStatus: api.VendorStatus{State: status.State.String(), Reason: status.Reason}, Keys: []api.SigningSelector{}}
+		entry := api.VendorKeys{Name: v.Name, VendorStatus: api.VendorStatus{State: api.VendorState(status.State.String()), Reason: status.Reason}, Keys: []api.SigningSelector{}}
 		for _, k := range d.Ring().Keys {
 			if slices.Contains(status.Keys, k.ID) {
 				entry.Keys = append(entry.Keys, signingSelector(d, k))

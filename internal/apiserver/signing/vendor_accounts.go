@@ -96,10 +96,10 @@ func NoConnectorDiagnosis(kind string) *api.Diagnosis {
 
 // countDomainsByMailState counts the domains of the account v by mail state, considering only the
 // conditions that depend on the vendor.
-func countDomainsByMailState(v *state.Vendor, now int64) map[string]int {
-	counts := map[string]int{api.MailReady: 0, api.MailWaiting: 0, api.MailFailed: 0, api.MailUnknown: 0}
+func countDomainsByMailState(v *state.Vendor, now int64) map[api.MailState]int {
+	counts := map[api.MailState]int{api.MailReady: 0, api.MailWaiting: 0, api.MailFailed: 0, api.MailUnknown: 0}
 	for s := state.VendorReady; s <= state.VendorFailed; s++ {
-		mailState := s.String()
+		mailState := api.MailState(s.String())
 		if diag := DiagnoseVendor(v, s, "", now, request.Identity{}); diag != nil {
 			mailState = api.MailFailed
 			if diag.Code == "connector_silent" {

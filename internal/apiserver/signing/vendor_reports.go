@@ -14,7 +14,11 @@ import (
 )
 
 // reportableVendorStates maps the states that a connector may report to their stored values.
-var reportableVendorStates = map[string]state.VendorState{api.VendorReady: state.VendorReady, api.VendorWaiting: state.VendorWaiting, api.VendorFailed: state.VendorFailed}
+var reportableVendorStates = map[api.VendorState]state.VendorState{
+	api.VendorReady:   state.VendorReady,
+	api.VendorWaiting: state.VendorWaiting,
+	api.VendorFailed:  state.VendorFailed,
+}
 
 // A vendorReport is the part of a key usage report that describes a vendor account.
 type vendorReport struct {

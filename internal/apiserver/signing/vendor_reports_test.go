@@ -144,7 +144,10 @@ func TestVendorStatusFailsWhileTenantSuspended(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.As("signer", "POST", sesReportPath, vendorReportJSON(d.Domain, "ready", "", d.Keys[0].Selector))
-	for _, tt := range []struct{ suspended, want string }{{"true", api.VendorFailed}, {"false", api.VendorReady}} {
+	for _, tt := range []struct {
+		suspended string
+		want      api.VendorState
+	}{{"true", api.VendorFailed}, {"false", api.VendorReady}} {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+tt.suspended+`}`)
 		if got := env.GetDomainAs("admin", d.Domain).Vendors; len(got) != 1 || got[0].State != tt.want {
 			t.Errorf("suspended = %s: Vendors = %+v, want state %s", tt.suspended, got, tt.want)
