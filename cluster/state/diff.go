@@ -30,10 +30,14 @@ func (st State) sharedContent() sharedContent {
 		for _, set := range p.Records {
 			s.records[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
+		spf, err := p.Apex.Child(platform.LabelSPF)
+		// Pass a fixed serial, so that the SOA does not differ.
 		for _, set := range p.Answers().RRsets(0) {
-			// Pass a fixed serial, so that the SOA does not differ.
-			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListed() || set.Owner.Parent().FirstLabel() == "spf" {
-				continue // an unlisted secondary gets no queries, and pools are compared separately
+			if err == nil && set.Owner.In(spf) {
+				continue // pools are compared separately
+			}
+			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListed() {
+				continue // an unlisted secondary gets no queries
 			}
 			if s.records[rrsetKey{set.Owner, set.Type}] == "" {
 				fmt.Fprint(&all, set)

@@ -93,3 +93,28 @@ func BenchmarkAffectedDomains(b *testing.B) {
 		})
 	}
 }
+
+// The parts of a long SPF record are in the platform zone, but concern only their pool's domains.
+func TestLongSPFChangeAffectsOnlyItsPool(t *testing.T) {
+	f := newFixture(t)
+	longSPF := func(network string) platform.PoolSpec {
+		spec := testPoolSpec()
+		spec.SPF = nil
+		for i := range 40 {
+			spec.SPF = append(spec.SPF, fmt.Sprintf("ip4:%s.%d", network, i+1))
+		}
+		return spec
+	}
+	f.mustApply(platform.PutPool{ID: "long", Spec: longSPF("192.0.2")})
+	inPool := newAddDomain(testID(1), "send.one.test", zone.ModeDelegated, "acme")
+	inPool.Pool = "long"
+	f.mustApply(inPool)
+	f.mustApply(newAddDomain(testID(2), "send.two.test", zone.ModeDelegated, "zeta"))
+
+	before := f.st
+	f.mustApply(platform.PutPool{ID: "long", Spec: longSPF("198.51.100")})
+	want := map[ID]string{testID(1): "acme"}
+	if got := before.AffectedDomains(f.st); !reflect.DeepEqual(got, want) {
+		t.Errorf("AffectedDomains() = %v, want %v", got, want)
+	}
+}

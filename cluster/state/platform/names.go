@@ -13,7 +13,7 @@ const (
 	LabelBounce   = "bounce"
 	LabelTracking = "click"
 	LabelDMARC    = "dmarc"
-	labelSPF      = "spf"
+	LabelSPF      = "spf"
 )
 
 // IsServerLabel reports whether label is one of ns1 to ns99.
@@ -40,7 +40,7 @@ func isReservedName(n, apex zone.Name) bool {
 		top = top.Parent()
 	}
 	switch label := top.FirstLabel(); label {
-	case LabelDKIM, LabelBounce, LabelTracking, LabelDMARC, labelSPF:
+	case LabelDKIM, LabelBounce, LabelTracking, LabelDMARC, LabelSPF:
 		return true
 	default:
 		return IsServerLabel(label)

@@ -69,7 +69,7 @@ func (cfg *Config) SPFIncludeName(pool string) (zone.Name, bool) {
 	if !ok {
 		return "", false
 	}
-	n, err := base.Apex.Child(pool, labelSPF)
+	n, err := base.Apex.Child(pool, LabelSPF)
 	return n, err == nil
 }
 
@@ -125,7 +125,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 
 // render builds p.answers. The parts of a long SPF record are published in the platform zone base.
 func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
-	include, err := base.Child(p.ID, labelSPF)
+	include, err := base.Child(p.ID, LabelSPF)
 	if err != nil {
 		return apply.Invalid("pool", "%v", err)
 	}
