@@ -107,3 +107,19 @@ func TestChangeModeKeepsSnapshotReadable(t *testing.T) {
 	}
 	f.reload()
 }
+
+func TestChangeModeKeepsConsistencyCheckRequest(t *testing.T) {
+	f := newVerifyingFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	a := f.st.NewApplier()
+	results := a.Apply(f.index+1, []Entry{
+		{At: f.now, Command: CheckConsistency{}},
+		{At: f.now, Command: ChangeMode{testID(1), zone.ModeCNAME}},
+	})
+	if !results[1].Changed {
+		t.Fatalf("ChangeMode: %s, want a change", results[1].describe())
+	}
+	if !a.ConsistencyCheckRequested() {
+		t.Error("ConsistencyCheckRequested() = false, want true")
+	}
+}

@@ -277,7 +277,6 @@ func (r *randomRun) publish() {
 	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
 		r.t.Fatal("applying entries with a shared Applier and one at a time produced different states")
 	}
-	delta.checkRequested = false
 	if fmt.Sprint(delta) != fmt.Sprint(r.delta) {
 		r.t.Fatalf("delta with a shared Applier = %v, want %v", delta, r.delta)
 	}

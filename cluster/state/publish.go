@@ -49,6 +49,7 @@ func (d *Delta) addSerial(number uint32) {
 // Merge adds the changes in other to d. It may take over the memory of other, which must not be
 // used afterward.
 func (d *Delta) Merge(other Delta) {
+	d.checkRequested = d.checkRequested || other.checkRequested
 	if d.domains == nil {
 		d.domains, other.domains = other.domains, nil
 	}
