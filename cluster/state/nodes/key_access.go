@@ -29,11 +29,11 @@ func findKeyAccessHead(list []KeyAccessHead, node string) (int, bool) {
 	return slices.BinarySearchFunc(list, node, func(h KeyAccessHead, node string) int { return cmp.Compare(h.Node, node) })
 }
 
-// validKeyAccessHeads reports whether the heads in a snapshot are sorted by node and within the
-// limit.
+// validKeyAccessHeads reports whether the heads in a snapshot are sorted by node, distinct and
+// within the limit.
 func validKeyAccessHeads(list []KeyAccessHead) bool {
 	return len(list) <= maxKeyAccessHeads && slices.IsSortedFunc(list, func(a, b KeyAccessHead) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), 1) // intended to reject duplicates too
+		return cmp.Or(cmp.Compare(a.Node, b.Node), -1) // a duplicate counts as out of order
 	})
 }
 

@@ -54,3 +54,15 @@ func TestRestoreKeepsLiveKeyAccessHeads(t *testing.T) {
 		t.Errorf("KeyAccessHeads() after restore = %v, want one head with seq 2", got)
 	}
 }
+
+func TestLoadHeaderRejectsDuplicateKeyAccessHeads(t *testing.T) {
+	f := newFixture(t)
+	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{5}})
+	f.MustApply(RecordKeyAccessHead{Node: "node-2", Seq: 5, Head: audit.Hash{5}})
+	f.checkSnapshot()
+	h := f.n.SnapshotHeader()
+	h.KeyAccessHeads[1].Node = "node-1"
+	if new(Nodes).LoadHeader(h) {
+		t.Error("LoadHeader with two heads of node-1 = true, want false")
+	}
+}
