@@ -42,8 +42,7 @@ type Invitation struct {
 const (
 	// maxInvitations limits the open invitations. A cluster has only a handful of nodes.
 	maxInvitations = 64
-	// maxPermanentNonvoters limits the list of nodes that are never promoted to voter. Further
-	// nodes are not recorded, and would be promoted.
+	// maxPermanentNonvoters limits the list of nodes that are never promoted to voter.
 	maxPermanentNonvoters = 256
 	// MaxInvitationTTL is the maximum lifetime of a join token, in seconds.
 	MaxInvitationTTL = 7 * 24 * 3600
@@ -143,7 +142,8 @@ func (n *Nodes) setInvitations(list []Invitation) {
 	n.invitations = list
 }
 
-// AdmitNode marks an invitation as used. It rejects a token that is wrong, used or expired.
+// AdmitNode marks an invitation as used. It rejects a token that is wrong, used or expired,
+// and a nonvoter if there are too many.
 func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Rejection) {
 	pos, found := n.findInvitation(c.ID)
 	if !found {
@@ -157,6 +157,8 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 		return false, apply.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", apply.Quote(c.ID))
 	case w.Time() >= inv.ExpiresAt:
 		return false, apply.Conflict("token", "the join token of %s has expired: ask for another", apply.Quote(c.ID))
+	case !inv.Voter && !n.IsPermanentNonvoter(c.ID) && len(n.nonvoters) >= maxPermanentNonvoters:
+		return false, apply.Conflict("id", "the cluster already has %d nonvoters, which is the limit: remove one first", maxPermanentNonvoters)
 	}
 	inv.AdmittedAt = max(w.Time(), 1)
 	list := slices.Clone(n.invitations)
@@ -198,8 +200,6 @@ func (n *Nodes) setPermanentNonvoter(id string, isNonvoter bool) (changed bool) 
 		return false
 	case found:
 		n.nonvoters = slices.Delete(slices.Clone(n.nonvoters), pos, pos+1)
-	case len(n.nonvoters) >= maxPermanentNonvoters:
-		return false
 	default:
 		n.nonvoters = slices.Insert(slices.Clone(n.nonvoters), pos, id)
 	}

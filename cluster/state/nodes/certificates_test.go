@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -145,4 +146,25 @@ func TestInvitationValidityAndReplacement(t *testing.T) {
 	if _, ok := f.n.InvitationFor("node-4"); !ok {
 		t.Error("a used invitation was dropped before CloseInvitation")
 	}
+}
+
+// A nonvoter that is admitted without being recorded would be promoted to voter.
+func TestAdmitNodeRejectsNonvoterOverLimit(t *testing.T) {
+	f := newFixture(t)
+	f.MustApply(SetCA{CA{[]byte("certificate"), []byte("sealed")}})
+	for i := range maxPermanentNonvoters {
+		f.n.setPermanentNonvoter(fmt.Sprintf("edge-%d", i), true)
+	}
+	invite := func(id string, voter bool) AdmitNode {
+		inv := newInvitation(id, 1, f.Now+60)
+		inv.Voter = voter
+		f.MustApply(InviteNode{inv})
+		return AdmitNode{id, inv.Hash}
+	}
+	f.MustApply(invite("node-4", true))
+	f.MustApply(invite("edge-0", false)) // already recorded
+	admit := invite("node-5", false)
+	f.MustReject(admit, apply.KindConflict, "id", "nonvoters")
+	f.MustApply(CloseInvitation{ID: "edge-1", Removed: true})
+	f.MustApply(admit)
 }
