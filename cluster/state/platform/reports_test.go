@@ -125,3 +125,19 @@ func TestParseReportHostsIgnoresURISuffixes(t *testing.T) {
 		t.Errorf("parseReportHosts() = %v, want %v", got, want)
 	}
 }
+
+func TestRemoveZoneKeepsDefaultDMARCPolicy(t *testing.T) {
+	f := newFixture(t)
+	apex := name("other.example")
+	f.MustApply(PutZone{Apex: apex, Contact: name("hostmaster.p-dns.test")})
+	settings := f.cfg.Settings()
+	settings.DMARCReportHost = name("reports.other.example")
+	settings = settings.WithDerivedPolicy(f.cfg.Settings())
+	f.MustApply(settings)
+	settings.DMARCReportHost = ""
+	f.MustApply(settings)
+	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "_dmarc.reports.other.example")
+
+	f.MustApply(putRecords{apex, []zone.RRset{{Owner: settings.DMARCPolicyName, Type: zone.TypeTXT}}})
+	f.MustApply(RemoveZone{Apex: apex})
+}

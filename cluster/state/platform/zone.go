@@ -199,8 +199,8 @@ func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
 // longest are a pool's SPF includes, 9.<63 bytes>.spf.<apex>.
 const maxZoneNameLen = 160
 
-// RemoveZone removes a platform zone. It rejects a zone that domains, pools or the report host
-// still use.
+// RemoveZone removes a platform zone. It rejects a zone that domains, pools, the report host or
+// the default DMARC policy still use.
 func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
 	if !apply.IsCanonicalName(c.Apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(c.Apex)))
@@ -217,6 +217,11 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	}
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
 		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), cfg.pools.Len())
+	}
+	// The default policy outlives the report host, as an operator's record.
+	policy := cfg.settings.DMARCPolicyName
+	if slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == policy }) {
+		return false, apply.Conflict("zone", "%s holds the default DMARC policy, and customers' records may point at it: remove the record %s first", c.Apex.Host(), policy.Host())
 	}
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)
