@@ -265,11 +265,12 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	r.WriteGap, r.WriteRecovery = c.workload.writeGaps()
 
 	c.workload.pauseMu.Lock()
-	defer c.workload.pauseMu.Unlock()
 	v, err := c.workload.verify(c.ctx, domains)
 	if err != nil {
+		c.workload.pauseMu.Unlock() // abort waits for the clients, which wait for this lock
 		return abort(fmt.Errorf("verify after %s: %w", f.name, err))
 	}
+	defer c.workload.pauseMu.Unlock()
 	c.summarizeTrial(&r, t, v)
 	c.workload.startNextHistory()
 	if !r.passed() {
