@@ -41,7 +41,8 @@ type trialResult struct {
 
 // passed reports whether the trial found no defect.
 func (r *trialResult) passed() bool {
-	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer && r.HealthyFailures == 0 && r.AbortReason == ""
+	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer &&
+		r.HealthyFailures == 0 && r.ManualRestarts == 0 && r.AbortReason == ""
 }
 
 // isConclusive reports whether the trial completed and at least half of its operations succeeded.

@@ -21,7 +21,7 @@ type faultSummary struct {
 	ops                      int
 	lostWrites               int
 	wrongAnswers             int
-	aborted                  int
+	aborted                  int // trials that were aborted or needed a manual restart
 	queries                  int64
 	healthyQueries           int64 // queries to nodes without a fault; zero in the oldest rows
 	healthyFailures          int64
@@ -72,6 +72,8 @@ func (r *faultSummary) addResult(result trialResult) {
 		r.aborted++
 	case result.NotLinearizable || result.StatesDiffer || result.CheckTimedOut:
 		r.inconsistent++
+	case result.ManualRestarts > 0:
+		r.aborted++
 	case result.isConclusive():
 		r.linearizable++
 	}
