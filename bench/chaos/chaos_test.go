@@ -222,3 +222,27 @@ func TestFaultScheduleIsDeterministic(t *testing.T) {
 		t.Errorf("runs per fault = %v, want 4 of each of the first three faults", count)
 	}
 }
+
+func TestTotalsReportLostWrites(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "totals.md")
+	for _, tt := range []struct {
+		lost int
+		want string
+	}{
+		{0, "**No confirmed write was lost in any run.**"},
+		{2, "**Confirmed writes were lost: 2 in all runs.**"},
+		{0, "**Confirmed writes were lost: 2 in all runs.**"},
+	} {
+		rows := summarizeByFault([]trialResult{{Fault: "leader-kill", LostWrites: tt.lost}}, "abc", 7)
+		if err := appendTotals(path, rows); err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(text), tt.want) {
+			t.Errorf("totals after a run that lost %d writes:\n%.400s\nwant them to contain %q", tt.lost, text, tt.want)
+		}
+	}
+}

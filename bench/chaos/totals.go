@@ -125,13 +125,26 @@ func formatSummaryTable(rows []faultSummary) string {
 	return b.String()
 }
 
-// totalsIntroduction is the beginning of the totals file. Its list of past failures is maintained
-// by hand.
+// totalsIntroduction is the beginning of the totals file.
 const totalsIntroduction = "# What `make chaos` has found\n\n" +
 	"`make chaos` breaks a real cluster of three nodes while clients read and write, and compares the answers\n" +
 	"with what the cluster had confirmed. Each node has a disk and a network of its own. The program writes this\n" +
-	"file, and adds to it with each run.\n\n" +
-	"**No confirmed write was lost in any run.** Some early runs failed in other ways:\n\n" +
+	"file, and adds to it with each run.\n\n"
+
+// formatLostWrites returns the sentence that says whether any of the runs lost a write.
+func formatLostWrites(rows []faultSummary) string {
+	lost := 0
+	for _, r := range rows {
+		lost += r.lostWrites
+	}
+	if lost > 0 {
+		return fmt.Sprintf("**Confirmed writes were lost: %d in all runs.**", lost)
+	}
+	return "**No confirmed write was lost in any run.**"
+}
+
+// totalsNotes precedes the table of totals. Its list of past failures is maintained by hand.
+const totalsNotes = "Some early runs failed in other ways:\n\n" +
 	"- Commit 3d600ed: 31 of 133 runs failed, because of two defects that are fixed. One was that log entries had no\n" +
 	"  checksums.\n" +
 	"- Commit 3e5ec6e: two answers were older than others before them, in a restore. That defect is fixed.\n" +
@@ -178,7 +191,7 @@ func appendTotals(path string, rows []faultSummary) error {
 		}
 	}
 	var b strings.Builder
-	b.WriteString(totalsIntroduction)
+	b.WriteString(totalsIntroduction + formatLostWrites(all) + " " + totalsNotes)
 	b.WriteString(formatSummaryTable(totals))
 	b.WriteString("\n" + additionsHeading + additionsTableHeader)
 	for _, r := range all {
