@@ -188,6 +188,13 @@ func (l *lifecycleTest) printProgress() {
 
 // passed reports whether no check failed, and there were enough rotations and checks.
 func (l *lifecycleTest) passed(o options) bool {
+	checks := 0
+	for _, c := range l.stats {
+		checks += c.checksBefore + c.checksAfter
+	}
+	if checks == 0 {
+		return false // even a short run must have verified some mail
+	}
 	for _, kind := range transitionKinds {
 		c := l.stats[kind]
 		if c == nil {

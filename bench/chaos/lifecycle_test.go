@@ -172,3 +172,15 @@ func TestLifecycleReportsAndTotalsShareFile(t *testing.T) {
 		}
 	}
 }
+
+func TestShortRunNeedsVerifiedMail(t *testing.T) {
+	o := options{rotations: 30}
+	l := &lifecycleTest{rotations: 30, stats: map[string]*transitionStats{}}
+	if l.passed(o) {
+		t.Error("passed() without any verification = true, want false")
+	}
+	l.stats[transitionKinds[0]] = &transitionStats{checksAfter: 1}
+	if !l.passed(o) {
+		t.Error("passed() with one verification = false, want true")
+	}
+}
