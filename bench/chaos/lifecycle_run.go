@@ -103,7 +103,9 @@ func (l *lifecycleTest) run(ctx context.Context, o options) error {
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-timeout.C:
+			l.mu.Lock()
 			err = fmt.Errorf("only %d rotations within %s", l.rotations, o.timeLimit)
+			l.mu.Unlock()
 		case <-tick.C:
 			l.printProgress()
 			continue
