@@ -305,8 +305,11 @@ func signMessage(domain, selector, key string) ([]byte, error) {
 		private = parsed.(crypto.Signer)
 	} else {
 		seed, err := base64.StdEncoding.DecodeString(key)
-		if err != nil || len(seed) != ed25519.SeedSize {
+		if err != nil {
 			return nil, fmt.Errorf("key is neither PEM nor an Ed25519 seed: %w", err)
+		}
+		if len(seed) != ed25519.SeedSize {
+			return nil, fmt.Errorf("seed of Ed25519 key has %d bytes, want %d", len(seed), ed25519.SeedSize)
 		}
 		private = ed25519.NewKeyFromSeed(seed)
 	}

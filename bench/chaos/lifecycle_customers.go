@@ -62,8 +62,11 @@ func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, v *apiDoma
 			Detail string    `json:"detail"`
 			Domain apiDomain `json:"domain"`
 		}
-		if err := json.Unmarshal(r.body, &reply); err != nil || reply.Domain.State != api.DomainVerified || findKeyInStage(&reply.Domain, api.KeyActive).ID == 0 {
-			return fmt.Errorf("%d: %s: %s (%w)", r.status, reply.Domain.State, reply.Detail, err)
+		if err := json.Unmarshal(r.body, &reply); err != nil {
+			return fmt.Errorf("decode reply with status %d: %w", r.status, err)
+		}
+		if reply.Domain.State != api.DomainVerified || findKeyInStage(&reply.Domain, api.KeyActive).ID == 0 {
+			return fmt.Errorf("status %d, domain is %q, want it verified with an active key: %s", r.status, reply.Domain.State, reply.Detail)
 		}
 		*v = reply.Domain
 		return nil

@@ -55,12 +55,18 @@ func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	cmd := v.hostCommand("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
 	cmd.Stdin = bytes.NewReader(text)
 	out, err := cmd.CombinedOutput()
-	if output := string(out); err != nil || !strings.Contains(output, "dkim=pass ") || strings.Contains(output, "dkim=fail") || !strings.Contains(output, " header.d="+domain+" ") {
-		errs = errors.Join(errs, fmt.Errorf("OpenDKIM: %w %s", err, output))
+	output := string(out)
+	if err != nil {
+		errs = errors.Join(errs, fmt.Errorf("run OpenDKIM: %w: %s", err, output))
+	} else if !strings.Contains(output, "dkim=pass ") || strings.Contains(output, "dkim=fail") || !strings.Contains(output, " header.d="+domain+" ") {
+		errs = errors.Join(errs, fmt.Errorf("OpenDKIM: %s", output))
 	}
 	result, err := v.scanWithRspamd(text)
-	if allowed := result.Symbols["R_DKIM_ALLOW"].Options; err != nil || !slices.ContainsFunc(allowed, func(option string) bool { return strings.HasPrefix(option, domain+":") }) {
-		errs = errors.Join(errs, fmt.Errorf("rspamd: %w %+v", err, result))
+	allowed := result.Symbols["R_DKIM_ALLOW"].Options
+	if err != nil {
+		errs = errors.Join(errs, fmt.Errorf("scan with rspamd: %w", err))
+	} else if !slices.ContainsFunc(allowed, func(option string) bool { return strings.HasPrefix(option, domain+":") }) {
+		errs = errors.Join(errs, fmt.Errorf("rspamd: %+v", result))
 	}
 	return errs
 }
