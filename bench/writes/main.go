@@ -37,6 +37,7 @@ type benchmark struct {
 	dataBinary  string // path of the bench/data program
 	numDomains  int
 	rates       map[string]float64 // changes per second, by row label
+	numChanges  atomic.Uint64      // changes started by measureChanges, in all rows
 }
 
 func main() {
@@ -103,10 +104,10 @@ func (b *benchmark) printRatios() {
 }
 
 // measureChanges calls change repeatedly from the given number of concurrent clients and prints a
-// result row. It passes change the client's index and a number that is unique within the row.
+// result row. It passes change the client's index and a number that is unique within the run, so
+// that no row writes the values that an earlier row has already set.
 func (b *benchmark) measureChanges(label string, clients int, change func(client int, n uint64) error) error {
 	var (
-		next      atomic.Uint64
 		mu        sync.Mutex
 		latencies []time.Duration
 		failures  []error
@@ -120,7 +121,7 @@ func (b *benchmark) measureChanges(label string, clients int, change func(client
 			var errs []error
 			for time.Since(startTime) < b.duration && len(errs) < 5 {
 				sentAt := time.Now()
-				if err := change(client, next.Add(1)); err != nil {
+				if err := change(client, b.numChanges.Add(1)); err != nil {
 					errs = append(errs, err)
 					continue
 				}
