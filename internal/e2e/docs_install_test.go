@@ -218,6 +218,7 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 	}
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
+	timeout := time.After(labStartTimeout)
 	for running := true; running; {
 		select {
 		case err := <-done:
@@ -226,7 +227,7 @@ func (env *freshHostEnv) runTranscriptLine(line transcriptLine) (string, time.Du
 			}
 			running = false
 		case <-time.After(20 * time.Millisecond):
-		case <-time.After(labStartTimeout):
+		case <-timeout:
 			env.Fatalf("%s did not finish in time:\n%s", line.command, out)
 		}
 		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for them")) {
