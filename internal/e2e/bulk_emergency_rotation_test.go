@@ -112,16 +112,18 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		return nil
 	})
 	c.waitForReplication(1, 2, 3)
+	numWrong := 0
 	for node := 1; node <= numLabNodes; node++ {
 		if mismatches := c.checkRotatedKeys(node, domainIDs); len(mismatches) > 0 {
+			numWrong += len(mismatches)
 			t.Errorf("node %d: %d of %d names are wrong, among them %s", node, len(mismatches), 2*domains, strings.Join(mismatches[:min(5, len(mismatches))], ", "))
 		}
 	}
 	applyDuration := c.timeBulkRotationApply(before, domains)
 	busyP99 = p99(busy)
-	t.Logf("%d domains, %d names at %d nodes every %s: all switched after %s; pure Apply %s (%.2f times); latency p99 idle %s, during %s (%.2f times); %d names swept, none wrong",
+	t.Logf("%d domains, %d names at %d nodes every %s: all switched after %s; pure Apply %s (%.2f times); latency p99 idle %s, during %s (%.2f times); %d names swept, %d wrong",
 		domains, numSampledNames, numLabNodes, sampleInterval, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), float64(switchDuration)/float64(applyDuration),
-		p99(idle), busyP99, float64(busyP99)/float64(p99(idle)), 2*domains*numLabNodes)
+		p99(idle), busyP99, float64(busyP99)/float64(p99(idle)), 2*domains*numLabNodes, numWrong)
 	if !checkTiming {
 		return
 	}
