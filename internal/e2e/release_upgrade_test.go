@@ -22,7 +22,9 @@ func TestUpgradeFromEachRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The list may be empty until v1.0.0-rc.2; see testdata/releases/README.md.
+	if len(commits) == 0 {
+		t.Skip("there is no release to upgrade from; see testdata/releases/README.md")
+	}
 	for _, file := range commits {
 		release := filepath.Base(filepath.Dir(file))
 		text, err := os.ReadFile(file)
