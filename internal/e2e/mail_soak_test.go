@@ -51,7 +51,15 @@ func TestMailSigningSoak(t *testing.T) {
 		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.from) })
 	}
 	v := l.startDKIMPyVerifier()
-	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }
+	var checkVerifier sync.Once
+	m.inbox.verify = func(text []byte, _ string) error {
+		checkVerifier.Do(func() {
+			if v.verify(slices.Concat(text, []byte("tampered\r\n"))) == nil {
+				t.Error("dkimpy verified a message with a modified body, want an error")
+			}
+		})
+		return v.verify(text)
+	}
 
 	streams := m.newMailStreams()
 	deadline := time.Now().Add(duration)
