@@ -66,6 +66,7 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 	c := startDevCluster(t)
 	request := c.newAdminRequester()
 	t.Run("API flood", func(t *testing.T) {
+		c := c.forSubtest(t)
 		deadline := time.Now().Add(floodDuration)
 		for range floodStalledConns { // requests whose headers never end
 			conn, err := net.Dial("tcp", loopbackAddr(c.apiPort))
@@ -105,7 +106,14 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 			t.Logf("answered %d queries during %d writes", answered, written.Load())
 		}
 	})
-	t.Run("DNS flood", func(t *testing.T) { c.checkAPIDuringDNSFlood(t, request) })
+	t.Run("DNS flood", func(t *testing.T) { c.forSubtest(t).checkAPIDuringDNSFlood(t, request) })
+}
+
+// forSubtest returns a copy of c that reports failures to t.
+func (c *devCluster) forSubtest(t *testing.T) *devCluster {
+	sub := *c
+	sub.T = t
+	return &sub
 }
 
 // checkAPIDuringDNSFlood floods node 1 with UDP queries, finally at full speed, and checks that the

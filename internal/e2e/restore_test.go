@@ -34,6 +34,13 @@ type singleNode struct {
 	env              []string // additional environment variables for CLI commands
 }
 
+// reportTo makes n report failures to the subtest t until t ends.
+func (n *singleNode) reportTo(t *testing.T) {
+	parent := n.T
+	n.T = t
+	t.Cleanup(func() { n.T = parent })
+}
+
 // startSingleNode sets up and starts a single-node cluster. If kekFile is not empty, the node uses
 // that key-encryption key instead of a new one. Each extraConfig function returns TOML sections,
 // which are merged into the node's configuration.
@@ -281,10 +288,12 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 
 	identity := filepath.Join(first.dir, "backup.key")
 	restore := func(node *singleNode) {
+		t := node.T
 		t.Helper()
 		node.mustRunCLI("backup", "restore", backup, "--identity", identity)
 	}
 	check := func(node *singleNode, atLeast [2]uint32, mustIncrease bool) {
+		t := node.T
 		t.Helper()
 		d := node.showDomain("send.acme.example")
 		if d.ID != saved.ID || len(d.Keys) == 0 || d.Keys[0].Selector != saved.Keys[0].Selector || d.Keys[0].PublicKey != saved.Keys[0].PublicKey || fmt.Sprint(d.Records) != fmt.Sprint(saved.Records) {
@@ -304,11 +313,13 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		}
 	}
 	t.Run("empty cluster", func(t *testing.T) {
+		restored.reportTo(t)
 		restored.waitReady()
 		restore(restored)
 		check(restored, serials, false)
 	})
 	t.Run("cluster ahead of the backup", func(t *testing.T) {
+		first.reportTo(t)
 		for i := range 5 {
 			first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
 			first.mustRunCLI("zone", "set", "p-dns.test", "--contact", fmt.Sprintf("c%d@p-dns.test", i))
@@ -325,6 +336,9 @@ func TestRestoreIntoEmptyAheadAndBehindClusters(t *testing.T) {
 		}
 	})
 	t.Run("cluster behind the backup", func(t *testing.T) {
+		first.reportTo(t)
+		foreign.reportTo(t)
+		restored.reportTo(t)
 		first.mustRunCLI("domain", "set", "send.acme.example", "--label", "a=b")
 		serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 		backup = saveEncryptedBackup(t, first, foreign)
@@ -382,8 +396,8 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 // state. The intact snapshot has a different key-encryption key, so it can be restored only with
 // --without-keys.
 func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte, files string) {
+	node.reportTo(t)
 	node.waitReady()
-	node.T = t
 	node.mustRunCLI("tenant", "set", "kept")
 	state := func() string {
 		path := filepath.Join(t.TempDir(), "now.snapshot")
