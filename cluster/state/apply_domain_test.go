@@ -166,6 +166,7 @@ func TestAddDomainValidation(t *testing.T) {
 	fast := testPoolSpec()
 	fast.Policy.Period = fast.Policy.MaxRetireInterval
 	f.mustApply(platform.PutPool{ID: "fast", Spec: fast})
+	f.mustApply(platform.PutZone{Apex: mustName("dns.platform.test"), Contact: mustName("hostmaster.p-dns.test")})
 
 	modified := func(mode zone.Mode, edit func(*AddDomain)) AddDomain {
 		c := newAddDomain(testID(9), "new.customer.test", mode, "acme")
@@ -193,7 +194,7 @@ func TestAddDomainValidation(t *testing.T) {
 		{"an unknown pool", modified(delegated, func(c *AddDomain) { c.Pool = "none" }), apply.KindInvalid, "pool", "none"},
 		{"a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("p-dns.test"); c.OverrideSuffixCheck = true }), apply.KindConflict, "domain", "p-dns.test"},
 		{"inside a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("x.p-dns.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "p-dns.test"},
-		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("p-dns.test").Parent(); c.RegisteredDomain = "" }), apply.KindInvalid, "domain", ""},
+		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("platform.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "dns.platform.test"},
 		{"a public suffix", modified(cname, func(c *AddDomain) { c.Name = mustName("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
 		{"the registrable domain", modified(delegated, func(c *AddDomain) { c.Name = mustName("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
 		{"unrelated paid domain", modified(delegated, func(c *AddDomain) { c.PaidDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},

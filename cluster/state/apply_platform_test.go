@@ -125,13 +125,13 @@ func TestTenants(t *testing.T) {
 	if r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)}); r.Changed {
 		t.Error("repeated suspension: Changed = true, want false")
 	}
-	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	f.mustReject(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 	f.advanceClock(day)
 	f.runDueTasks() // key rotation continues
 	if k, _ := f.domain(testID(1)).Ring().StandbyKey(keys.RSA2048); k.ConfirmedAt == 0 {
-		t.Error("standby key was not confirmed")
+		t.Error("standby key of a suspended tenant is unconfirmed, want it confirmed")
 	}
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	f.mustReject(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 }
 
 func TestAccessTokens(t *testing.T) {

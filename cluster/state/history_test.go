@@ -205,6 +205,8 @@ func TestHistoryHasEveryCommand(t *testing.T) {
 	if err != nil || len(logs) == 0 {
 		t.Fatalf("no logs in %s: %v", historyDir, err)
 	}
+	// Glob sorts lexically, which puts state-10.log before state-9.log.
+	slices.SortStableFunc(logs, func(a, b string) int { return len(a) - len(b) })
 	missing := maps.Clone(pinnedCommandNames)
 	for _, entries := range readLogFile(t, logs[len(logs)-1]) {
 		for _, e := range entries {

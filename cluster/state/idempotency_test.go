@@ -48,7 +48,9 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 	f.author.Idempotency = NewIdempotency("a1", "key", []byte("x"))
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.advanceClock(idempotencyTTL)
-	if _, ok := f.st.PreviousResult(f.author.Idempotency); ok && f.st.Time() >= f.now {
+	// Only a command advances the state's time.
+	later, _, _ := f.st.Apply(f.index+1, []Entry{{At: f.now, Command: CheckConsistency{}}})
+	if _, ok := later.PreviousResult(f.author.Idempotency); ok {
 		t.Error("PreviousResult found an expired result")
 	}
 	if r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)}); r.OriginalIndex != 0 || !r.Changed {

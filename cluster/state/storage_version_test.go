@@ -21,7 +21,7 @@ func TestParseStorageVersion(t *testing.T) {
 	if v, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil || v != (StorageVersion{7, "v3.0.0"}) {
 		t.Errorf("ParseStorageVersion with trailing text from a later release = %+v, %v; want version 7 of v3.0.0", v, err)
 	}
-	for _, text := range []string{"", "level", "level 0", "level x", "7", "level 70000"} {
+	for _, text := range []string{"", "storage version ", "storage version 0", "storage version x", "7", "storage version 70000"} {
 		if v, err := ParseStorageVersion(text); err == nil {
 			t.Errorf("ParseStorageVersion(%q) = %+v, want an error", text, v)
 		}
