@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"authd/cluster/state/accounts"
@@ -370,23 +371,23 @@ func (d *Domain) IsVerifiableAt(ring keys.Ring, at int64) bool {
 }
 
 // CosigningDomain returns the platform's domain that adds a second signature to all mail of the
-// pool p. If that domain cannot sign, it returns nil and a phrase that explains why. Both results
-// are zero if p has no cosigning domain.
-func (st State) CosigningDomain(p *platform.Pool) (d *Domain, reason string) {
+// pool p. If that domain cannot sign, it returns an error that names it and says why. Both
+// results are nil if p has no cosigning domain.
+func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 	if p.CosigningDomain == "" {
-		return nil, ""
+		return nil, nil
 	}
-	reason = "is not a domain of the tenant " + p.CosigningTenant
+	reason := "is not a domain of the tenant " + p.CosigningTenant
 	for _, candidate := range st.DomainsNamed(p.CosigningDomain) {
 		switch {
 		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
-			return candidate, ""
+			return candidate, nil
 		case st.tables().isSuspended(candidate):
 			reason = "is of a suspended tenant"
 		default:
 			reason = "is " + candidate.State.String()
 		}
 	}
-	return nil, reason
+	return nil, fmt.Errorf("%s %s", p.CosigningDomain.Host(), reason)
 }

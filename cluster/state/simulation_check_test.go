@@ -133,30 +133,30 @@ func (sim *simulation) checkSignature(reader *simNode, d *Domain) {
 		if nodeDomain, _ := sim.stateAt(n.applied).Domain(d.ID); isZoneRefused(nodeDomain) {
 			continue
 		}
-		if reason := sim.verificationFailure(n, name, active); reason != "" {
-			sim.t.Fatalf("%s signs with %s according to node %d, but %s", d.Name, name, reader.id, reason)
+		if err := sim.checkVerifiable(n, name, active); err != nil {
+			sim.t.Fatalf("%s signs with %s according to node %d, but %v", d.Name, name, reader.id, err)
 		}
 	}
 	sim.checkSecondaries(reader, d, name, active)
 }
 
-// verificationFailure describes why a receiver behind server n may fail to verify a signature with
-// k. It returns "" if verification always succeeds.
-func (sim *simulation) verificationFailure(n *simNode, name zone.Name, k keys.Key) string {
+// checkVerifiable returns an error if a receiver behind server n may fail to verify a signature
+// made with k.
+func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, k keys.Key) error {
 	r := n.cache[name]
 	if r == nil {
-		return fmt.Sprintf("the cache behind server %d has no entry for the name", n.id)
+		return fmt.Errorf("the cache behind server %d has no entry for the name", n.id)
 	}
 	sim.counts.cacheChecks++
 	if n.up && !strings.Contains(r.value, k.Payload) {
-		return fmt.Sprintf("server %d answers %.40q", n.id, r.value)
+		return fmt.Errorf("server %d answers %.40q", n.id, r.value)
 	}
 	for _, a := range r.stale {
 		if a.expiresAt > sim.now && !strings.Contains(a.value, k.Payload) {
-			return fmt.Sprintf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.now)
+			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.now)
 		}
 	}
-	return ""
+	return nil
 }
 
 // checkRing checks that each key has its own slot, and that no key is revoked too soon after its

@@ -315,14 +315,14 @@ func (sim *simulation) checkSecondaries(reader *simNode, d *Domain, name zone.Na
 		if !s.servesDomain(d) || s.queriedUntil <= sim.now || !s.up && s.cache[name] == nil {
 			continue // if it is down and nothing is cached, resolvers query another server
 		}
-		reason := sim.verificationFailure(&s.simNode, name, k)
+		err := sim.checkVerifiable(&s.simNode, name, k)
 		switch {
-		case reason == "":
+		case err == nil:
 		case slices.Contains(sim.confirmedWithout[domainKeyID{d.ID, k.ID}], s.name):
 			sim.counts.toleratedFailures++ // an emergency did not wait for this secondary
 		default:
 			config, _ := sim.latestState().PlatformConfig().Secondary(s.name)
-			sim.t.Fatalf("%s signs with %s according to node %d, but at %s, %s (%s)", d.Name, name, reader.id, s.name, reason, fmt.Sprintf("%+v", config))
+			sim.t.Fatalf("%s signs with %s according to node %d, but at %s, %v (%+v)", d.Name, name, reader.id, s.name, err, config)
 		}
 	}
 }

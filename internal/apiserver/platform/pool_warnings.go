@@ -83,9 +83,9 @@ func poolConfigWarnings(st state.State, p *platform.Pool) (list []string) {
 			list = append(list, fmt.Sprintf("click.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
-	switch cosigner, problem := st.CosigningDomain(p); {
-	case problem != "":
-		list = append(list, fmt.Sprintf("also_signs: %s %s, so it signs nothing: repair that domain, or clear also_signs and set it again", p.CosigningDomain.Host(), problem))
+	switch cosigner, err := st.CosigningDomain(p); {
+	case err != nil:
+		list = append(list, fmt.Sprintf("also_signs: %v, so it signs nothing: repair that domain, or clear also_signs and set it again", err))
 	case cosigner != nil && !cosigner.IsVerifiableAt(cosigner.Ring(), st.Time()):
 		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
