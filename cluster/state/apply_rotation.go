@@ -7,12 +7,15 @@ import (
 	"authd/keys"
 )
 
-// These are the values of [ControlRotation.Verb]. They are stored in the log and must not change.
+// A RotationVerb is what a [ControlRotation] does to a bulk rotation.
+type RotationVerb uint8
+
+// These values are stored in the log and must not change.
 const (
-	VerbPause    uint8 = 1
-	VerbResume   uint8 = 2 // also advances to the next stage without waiting
-	VerbAbort    uint8 = 3
-	VerbRollback uint8 = 4
+	VerbPause    RotationVerb = 1
+	VerbResume   RotationVerb = 2 // also advances to the next stage without waiting
+	VerbAbort    RotationVerb = 3
+	VerbRollback RotationVerb = 4
 )
 
 // startRotation creates a bulk rotation. [AdvanceRotation] commands then carry it out.
@@ -249,7 +252,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	return result
 }
 
-func eventTypeOfVerb(verb uint8) string {
+func eventTypeOfVerb(verb RotationVerb) string {
 	switch verb {
 	case VerbPause:
 		return "rotation.paused"

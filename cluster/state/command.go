@@ -306,8 +306,8 @@ func (AdvanceRotation) Code() apply.Code { return 53 }
 
 // ControlRotation is the command that pauses, resumes, aborts or rolls back a bulk rotation.
 type ControlRotation struct {
-	ID   ID    `cbor:"1,keyasint"`
-	Verb uint8 `cbor:"2,keyasint"` // VerbPause, VerbResume, VerbAbort or VerbRollback
+	ID   ID           `cbor:"1,keyasint"`
+	Verb RotationVerb `cbor:"2,keyasint"`
 }
 
 func (ControlRotation) Code() apply.Code { return 54 }

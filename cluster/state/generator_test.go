@@ -638,7 +638,7 @@ func (g *commandGenerator) bulkRotationCommand(st State) Command {
 		}
 	}
 	if g.oneIn("control", 2) {
-		return ControlRotation{id, uint8(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
+		return ControlRotation{id, RotationVerb(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
 	}
 	c := StartRotation{ID: testID(1<<40 + g.seq), RotationSpec: RotationSpec{
 		Emergency: g.oneIn("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(st.DomainCount()),

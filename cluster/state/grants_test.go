@@ -329,7 +329,7 @@ func TestOnlyAdminWeakensEmergency(t *testing.T) {
 	stolen := f.activePayload(testID(1))
 	app := f.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
 	f.mustApply(newStartRotation(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched}))
-	for _, verb := range []uint8{VerbPause, VerbAbort, VerbRollback} {
+	for _, verb := range []RotationVerb{VerbPause, VerbAbort, VerbRollback} {
 		f.withActor(app, func() { f.mustReject(ControlRotation{testID(99), verb}, apply.KindForbidden, "state", "admin") })
 	}
 	f.advanceRotation()

@@ -86,7 +86,7 @@ func (h *bulkRotationHandler) changeRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	verb := map[api.RotationState]uint8{
+	verb := map[api.RotationState]state.RotationVerb{
 		api.RotationRunning:    state.VerbResume,
 		api.RotationPaused:     state.VerbPause,
 		api.RotationAborted:    state.VerbAbort,
