@@ -248,7 +248,7 @@ func (b *benchmark) measureImport(addr, token string) error {
 // putRecord sets a TXT record that is as long as a DKIM key and ends with marker.
 func putRecord(c *httpClient, domains int, n uint64, marker string) error {
 	domain := fmt.Sprintf("send.customer%d.example", n*7919%uint64(domains))
-	value := fmt.Sprintf("%q %q", strings.Repeat("k", 255), strings.Repeat("k", 139)+"."+marker)
+	value := dkimSizedTXT(marker)
 	return c.call("PUT", "/v1/domains/"+domain+"/records/note/TXT", map[string]any{"ttl": 300, "values": []string{value}}, nil)
 }
 

@@ -147,7 +147,7 @@ func (w *writer) registerDomain(d *Domain, use keyIndexData) {
 // purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
 // tenant can take over a stale delegation or CNAME. A claim leaves no tombstone.
 func (w *writer) purgeDomain(d *Domain) {
-	if d.isUnproven() && len(d.boundNames()) == 0 {
+	if d.isEvictableClaim() {
 		w.deleteClaim(d)
 		return
 	}

@@ -417,7 +417,7 @@ func (w domainRules) storeChecked(old, d *Domain) *apply.Rejection {
 	w.updatePastedCounts(old, d, oldRing, ring)
 	w.updateRotationCounts(oldRing, ring)
 	w.updateRotationExposure(d, oldRing, ring)
-	needsReminder := w.updateRecordRequest(old, d, oldRing, ring)
+	needsReminder := w.updateRecordRequest(d, ring)
 	w.scheduleAndStore(old, d, ring)
 	w.emitDomainEvent(dnsCheckEventType(old, d, oldRing, ring), d)
 	w.emitKeyEvents(d, oldRing, ring)

@@ -185,11 +185,7 @@ func (d *Domain) scopeLimit() zone.Name {
 	if d.ScopeLimitLabels == 0 {
 		return ""
 	}
-	n := d.Name
-	for n.NumLabels() > int(d.ScopeLimitLabels) {
-		n = n.Parent()
-	}
-	return n
+	return ancestorWithLabels(d.Name, int(d.ScopeLimitLabels))
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another

@@ -417,7 +417,7 @@ func (w *writer) storeRendered(old, d *Domain, oldRing, ring keys.Ring) {
 	w.updateRotationCounts(oldRing, ring)
 	w.updateRotationExposure(d, oldRing, ring)
 	w.emitKeyEvents(d, oldRing, ring)
-	if w.updateRecordRequest(old, d, oldRing, ring) {
+	if w.updateRecordRequest(d, ring) {
 		w.emitNeedsRecord(d, ring)
 	}
 	w.scheduleAndStore(old, d, ring)

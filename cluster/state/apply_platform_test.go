@@ -89,11 +89,11 @@ func TestPoolChangeRepublishesNoDomains(t *testing.T) {
 	if len(delta.domains) != 0 || len(delta.pools) != 1 {
 		t.Errorf("delta has %d domains and %d pools, want 0 and 1", len(delta.domains), len(delta.pools))
 	}
-	index := buildIndex(before)
+	index := before.BuildIndex()
 	e := index.Edit()
 	next.Publish(e, before, delta)
 	e.Commit()
-	if diff := index.Diff(buildIndex(next)); diff != nil {
+	if diff := index.Diff(next.BuildIndex()); diff != nil {
 		t.Errorf("updated index differs from a rebuilt one: %v", diff)
 	}
 	d, _ := next.Domain(testID(1))

@@ -34,8 +34,8 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		if active, _ := d.Ring().ActiveKey(keys.RSA2048); active.ID != standby.ID {
 			t.Errorf("active key = %d, want the former standby key %d", active.ID, standby.ID)
 		}
-		f.checkSigningDomain("send.customer.test", tenantSender("acme"), ID{})
-		f.checkSigningDomain("send.customer.test", tenantSender("zeta"), id)
+		f.checkSigningDomain("send.customer.test", TenantSender("acme"), ID{})
+		f.checkSigningDomain("send.customer.test", TenantSender("zeta"), id)
 		for tenant, want := range map[string]int{"acme": 0, "zeta": 1} {
 			if account, _ := f.st.Accounts().Tenant(tenant); account.DomainCount != want {
 				t.Errorf("%s has %d domains, want %d", tenant, account.DomainCount, want)
@@ -56,14 +56,14 @@ func TestTransferDomainKeepsSigning(t *testing.T) {
 	c.Standby = nil
 	f.mustApply(c)
 	f.mustApply(TransferDomain{testID(1), "zeta"})
-	f.checkSigningDomain("customer.test", tenantSender("zeta"), testID(1))
+	f.checkSigningDomain("customer.test", TenantSender("zeta"), testID(1))
 	for range 50 {
 		f.advanceClock(hour)
 		for _, task := range f.st.Due(10, f.now) {
 			// The old key's revocation may still be rejected when it is first due.
 			f.apply(f.commandForTask(task))
 		}
-		f.checkSigningDomain("customer.test", tenantSender("zeta"), testID(1))
+		f.checkSigningDomain("customer.test", TenantSender("zeta"), testID(1))
 	}
 	if k, ok := f.domain(testID(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.ID == 1 {
 		t.Errorf("active key = %d, want a new key", k.ID)

@@ -99,7 +99,7 @@ func exerciseState(t *testing.T, st State) {
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
 		t.Fatal("snapshot changed after a round trip")
 	}
-	r := zone.NewResponder(buildIndex(st), "")
+	r := zone.NewResponder(st.BuildIndex(), "")
 	buffer := make([]byte, 0, 4096)
 	for d := range st.Domains(ID{}) {
 		_ = fmt.Sprint(d.CustomerRecords())

@@ -539,11 +539,7 @@ func (g *commandGenerator) setOneRRset(st State) Command {
 
 // varyReplaceMode sometimes changes a SetRecords command for one RRset so that it adds or removes
 // individual values, or replaces all types at the name.
-func (g *commandGenerator) varyReplaceMode(c Command) Command {
-	cmd, ok := c.(SetRecords)
-	if !ok {
-		return c
-	}
+func (g *commandGenerator) varyReplaceMode(cmd SetRecords) Command {
 	set := cmd.Sets[0]
 	switch rapid.IntRange(0, 3).Draw(g.t, "shape") {
 	case 0:

@@ -219,7 +219,7 @@ func compareDerivedState(t fataler, st, other State) {
 			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s", c.name, c.maintained, c.rebuilt)
 		}
 	}
-	if diff := buildIndex(st).Diff(buildIndex(other)); diff != nil {
+	if diff := st.BuildIndex().Diff(other.BuildIndex()); diff != nil {
 		t.Fatalf("DNS answers differ after a snapshot round trip: %s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 }
@@ -321,8 +321,6 @@ func dumpUsageCounts(t *tables) string {
 	}
 	return b.String()
 }
-
-func buildIndex(st State) *zone.Index { return st.BuildIndex() }
 
 // checkZoneOwners checks that each zone has one owner, and that nested zones belong to the same
 // tenant.

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 
 	"authd/cluster/state/apply"
@@ -47,19 +48,9 @@ func TestKeyIndexMatchesMapModel(t *testing.T) {
 		want = append(want, fmt.Sprintf("%x", pair[:keyHashSize+idPrefixSize]))
 	}
 	slices.Sort(want)
-	if got := tables.publicKeys.dump(); got != joinLines(want) {
-		t.Errorf("index contents:\n%s\nwant:\n%s", got, joinLines(want))
+	if got := tables.publicKeys.dump(); got != strings.Join(want, "\n") {
+		t.Errorf("index contents:\n%s\nwant:\n%s", got, strings.Join(want, "\n"))
 	}
-}
-
-func joinLines(list []string) (s string) {
-	for i, l := range list {
-		if i > 0 {
-			s += "\n"
-		}
-		s += l
-	}
-	return s
 }
 
 // Three keys for each of a million domains may take at most 68 MiB, or 24 bytes per key. The test

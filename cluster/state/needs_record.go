@@ -33,7 +33,7 @@ func (st State) NeedsRecordReminder(d *Domain, at int64) bool {
 }
 
 // updateRecordRequest sets or clears d.RecordRequestedAt, and reports whether it was newly set.
-func (w *writer) updateRecordRequest(old, d *Domain, oldRing, ring keys.Ring) (isNew bool) {
+func (w *writer) updateRecordRequest(d *Domain, ring keys.Ring) (isNew bool) {
 	isDue := d.IsRecordDue(ring, w.policy(d), w.time)
 	isNew = isDue && d.RecordRequestedAt == 0
 	if isNew {
@@ -48,7 +48,7 @@ func (w *writer) updateRecordRequest(old, d *Domain, oldRing, ring keys.Ring) (i
 // called after a DNS check that changed nothing else.
 func (w *writer) remindIfRecordDue(old *Domain) bool {
 	d, ring := *old, old.Ring()
-	if !w.updateRecordRequest(old, &d, ring, ring) {
+	if !w.updateRecordRequest(&d, ring) {
 		return false
 	}
 	w.scheduleAndStore(old, &d, ring)

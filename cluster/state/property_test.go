@@ -284,7 +284,7 @@ func (r *randomRun) publish() {
 	r.replicas[0].Publish(e, r.published, r.delta)
 	e.Commit()
 	r.published, r.delta = r.replicas[0], Delta{}
-	if diff := r.dnsIndex.Diff(buildIndex(r.replicas[0])); diff != nil {
+	if diff := r.dnsIndex.Diff(r.replicas[0].BuildIndex()); diff != nil {
 		r.t.Fatalf("incrementally published index differs from a rebuilt one:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 	checkTransferMatchesAnswers(r.t, r.published, r.dnsIndex)

@@ -302,7 +302,7 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if diff := buildIndex(next).Diff(buildIndex(reloaded)); diff != nil {
+		if diff := next.BuildIndex().Diff(reloaded.BuildIndex()); diff != nil {
 			t.Errorf("%d changes: DNS answers differ after a snapshot round trip: %v", changes, diff)
 		}
 		if next.Checksum() != reloaded.Checksum() || next.Checksum() != next.RecomputeChecksum(nil) {

@@ -43,8 +43,6 @@ func (f *fixture) checkUnsigned(from string, s Sender, want UnsignedReason) {
 	}
 }
 
-func tenantSender(tenant string) Sender { return TenantSender(tenant) }
-
 func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 	f := newVerifyingFixture(t)
 	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test")
@@ -56,7 +54,7 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 		if signs {
 			want = id
 		}
-		f.checkSigningDomain(from, tenantSender("acme"), want)
+		f.checkSigningDomain(from, TenantSender("acme"), want)
 	}
 	if scope := f.domain(id).SigningScope(); scope != mustName("physics.uni.test") {
 		t.Errorf("SigningScope() = %s, want physics.uni.test", scope)
@@ -91,7 +89,7 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.ScopeLabels = 4
 	f.mustApply(dnsCheck)
-	f.checkSigningDomain("c.customer.test", tenantSender("acme"), ID{})
+	f.checkSigningDomain("c.customer.test", TenantSender("acme"), ID{})
 	f.checkInvariants()
 }
 
@@ -100,29 +98,29 @@ func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("below.customer.test", tenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("customer.test", tenantSender("zeta"), UnsignedNoDomain)
+	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("below.customer.test", TenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("customer.test", TenantSender("zeta"), UnsignedNoDomain)
 	f.checkUnsigned("other.test", AnySender(), UnsignedNoDomain)
 
 	// Most customers send from the parent of the domain that they delegate.
 	delegated := newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme")
 	delegated.RegisteredDomain = mustName("other.test")
 	f.mustApply(delegated)
-	f.checkUnsigned("other.test", tenantSender("acme"), UnsignedAwaitingRecords)
-	f.checkUnsigned("test", tenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", TenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("test", TenantSender("acme"), UnsignedNoDomain)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkUnsigned("other.test", tenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("other.test", TenantSender("acme"), UnsignedNoDomain)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 
 	f.verifyDomain(testID(1))
-	f.checkSigningDomain("customer.test", tenantSender("acme"), testID(1))
+	f.checkSigningDomain("customer.test", TenantSender("acme"), testID(1))
 	dnsCheck := f.newDNSCheck(testID(1), StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
+	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
 	f.mustApply(DeleteDomain{ID: testID(1)})
-	f.checkUnsigned("customer.test", tenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("customer.test", TenantSender("acme"), UnsignedNoDomain)
 }
 
 // A lookup for a public suffix such as com must not scan all domains below it.
@@ -133,9 +131,9 @@ func TestPublicSuffixAwaitsNoDomain(t *testing.T) {
 		entries = append(entries, Entry{At: f.now, Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
 	}
 	f.mustApplyBatch(entries)
-	f.checkUnsigned("test", tenantSender("acme"), UnsignedNoDomain)
-	f.checkUnsigned("nobodys.test", tenantSender("acme"), UnsignedNoDomain)
-	f.checkUnsigned("customer7.test", tenantSender("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("test", TenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("nobodys.test", TenantSender("acme"), UnsignedNoDomain)
+	f.checkUnsigned("customer7.test", TenantSender("acme"), UnsignedAwaitingRecords)
 }
 
 // An attacker may claim thousands of names below a customer's domain. The customer's mail must
@@ -152,7 +150,7 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	}
 	f.mustApplyBatch(unproven)
 	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
-	for _, s := range []Sender{tenantSender("acme"), AnySender()} {
+	for _, s := range []Sender{TenantSender("acme"), AnySender()} {
 		f.checkUnsigned("customer.test", s, UnsignedAwaitingRecords)
 		f.checkUnsigned("other.test", s, UnsignedNoDomain)
 	}
@@ -164,15 +162,15 @@ func TestSenderRestrictedToTenantAndPools(t *testing.T) {
 	f := newVerifyingFixture(t)
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
-	f.checkSigningDomain("customer.test", tenantSender("zeta"), ID{})
+	f.checkSigningDomain("customer.test", TenantSender("zeta"), ID{})
 	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
-	f.checkSigningDomain("customer.test", tenantSender("zeta"), zeta)
-	f.checkSigningDomain("customer.test", tenantSender("acme"), acme)
-	f.checkSigningDomain("customer.test", tenantSender("nobody"), ID{})
+	f.checkSigningDomain("customer.test", TenantSender("zeta"), zeta)
+	f.checkSigningDomain("customer.test", TenantSender("acme"), acme)
+	f.checkSigningDomain("customer.test", TenantSender("nobody"), ID{})
 	f.checkSigningDomain("customer.test", Sender{}, ID{})
 	f.checkSigningDomain("customer.test", Sender{AnyTenant: true}, ID{})
 	f.checkSigningDomain("customer.test", Sender{AnyPool: true}, ID{})
-	f.checkSigningDomain("customer.test", tenantSender("zeta").ForTenant("acme"), ID{})
+	f.checkSigningDomain("customer.test", TenantSender("zeta").ForTenant("acme"), ID{})
 	bulk := "bulk"
 	f.mustApply(PatchDomain{ID: zeta, Pool: &bulk})
 	f.checkSigningDomain("customer.test", Sender{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
@@ -216,7 +214,7 @@ func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
 	f.checkSigningDomain("customer.test", AnySender(), acme)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSigningDomain("customer.test", AnySender(), ID{})
-	f.checkSigningDomain("customer.test", tenantSender("zeta"), zeta)
+	f.checkSigningDomain("customer.test", TenantSender("zeta"), zeta)
 	f.checkSigningDomain("z.customer.test", AnySender(), zeta)
 	apex := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AnySender(), apex) // a suspended subdomain does not block an exact match
@@ -230,8 +228,8 @@ func TestSuspensionDoesNotBlockNamedTenant(t *testing.T) {
 	second := f.addVerifiedDomain(2, "customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AnySender(), first)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkSigningDomain("customer.test", tenantSender("zeta"), second)
-	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{}) // the suspended tenant never gets the other's key
+	f.checkSigningDomain("customer.test", TenantSender("zeta"), second)
+	f.checkSigningDomain("customer.test", TenantSender("acme"), ID{}) // the suspended tenant never gets the other's key
 	f.checkSigningDomain("customer.test", AnySender(), ID{})
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.checkSigningDomain("customer.test", AnySender(), first)
@@ -294,12 +292,12 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	dnsCheck := f.newDNSCheck(old, StatusWrong)
 	dnsCheck.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
-	f.checkSigningDomain("customer.test", tenantSender("acme"), other)
+	f.checkSigningDomain("customer.test", TenantSender("acme"), other)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", tenantSender("acme"), other) // a degraded domain signs until it is lost
+	f.checkSigningDomain("customer.test", TenantSender("acme"), other) // a degraded domain signs until it is lost
 	f.advanceClock(lostTimeout)
 	f.mustApply(f.newDNSCheck(other, StatusMissing))
-	f.checkSigningDomain("customer.test", tenantSender("acme"), ID{})
+	f.checkSigningDomain("customer.test", TenantSender("acme"), ID{})
 }
 
 func TestDomainAndTombstoneLimits(t *testing.T) {

@@ -97,7 +97,7 @@ func TestSnapshotOfEmptyState(t *testing.T) {
 		if err != nil || reloaded.DomainCount() != 0 {
 			t.Errorf("ReadSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
 		}
-		if diff := buildIndex(st).Diff(buildIndex(reloaded)); diff != nil {
+		if diff := st.BuildIndex().Diff(reloaded.BuildIndex()); diff != nil {
 			t.Errorf("DNS answers differ after a round trip: %v", diff)
 		}
 	}

@@ -65,7 +65,7 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	if st.RecomputeChecksum(nil) != st.Checksum() || st.Checksum() == before.Checksum() {
 		t.Error("Checksum() is unchanged by the new version, or differs from RecomputeChecksum")
 	}
-	if diff := buildIndex(before).Diff(buildIndex(st)); len(diff) != 0 {
+	if diff := before.BuildIndex().Diff(st.BuildIndex()); len(diff) != 0 {
 		t.Errorf("DNS answers changed, although no rule depends on the new version: %v", diff)
 	}
 	replayed, _ := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})

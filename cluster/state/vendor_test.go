@@ -220,8 +220,10 @@ func TestVendorAccountProblems(t *testing.T) {
 	for name, a := range map[string]VendorAccount{
 		"message without a problem": {"ses", "", "fine"}, "space in the problem code": {"ses", "access key", ""}, "control characters": {"ses", "x", "a\x1b[0m"}, "a long name": {strings.Repeat("s", 33), "", ""},
 	} {
-		if r := f.mustReject(RecordVendorStatus{Name: "ses", Account: &a}, apply.KindInvalid, "account"); r == nil {
-			t.Errorf("%s: accepted, want a rejection", name)
-		}
+		t.Run(name, func(t *testing.T) {
+			f.t = t
+			f.mustReject(RecordVendorStatus{Name: "ses", Account: &a}, apply.KindInvalid, "account")
+		})
 	}
+	f.t = t
 }

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"encoding/binary"
 	"iter"
 	"slices"
 
@@ -23,7 +22,7 @@ type WaitingDomain struct {
 func (st State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
 	return func(yield func(WaitingDomain) bool) {
 		st.tables().indexes[byWaitingSince].Ascend(timeKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
-			return yield(WaitingDomain{Domain: idFromKey(key[8:]), Since: int64(binary.BigEndian.Uint64([]byte(key[:8])))})
+			return yield(WaitingDomain{Domain: idFromKey(key[8:]), Since: timeOfKey(key)})
 		})
 	}
 }
