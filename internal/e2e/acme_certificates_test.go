@@ -23,7 +23,6 @@ import (
 func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
-		return
 	}
 	l := enterLab(t)
 	if l == nil {

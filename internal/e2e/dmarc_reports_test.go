@@ -51,9 +51,7 @@ begin retry
 // finds them in DNS and mails them reports, as large receivers do. The test then checks the totals
 // that an operator sees.
 func TestDMARCReportsArriveByMail(t *testing.T) {
-	if !requireMailServers(t) {
-		return
-	}
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

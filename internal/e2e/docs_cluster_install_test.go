@@ -37,9 +37,10 @@ type installEnv struct {
 // authd prints, and as the customer, it publishes the required records.
 func TestClusterGuideCommands(t *testing.T) {
 	l := enterLab(t)
-	if l == nil || !requireInstallPrograms(t) {
+	if l == nil {
 		return
 	}
+	requireInstallPrograms(t)
 	env := newInstallEnv(l)
 	start := time.Now()
 	env.runInstallSteps()

@@ -16,13 +16,12 @@ const (
 // the packaged firewall rules, and saves backups on the second. Then it stops all three and
 // restores the backup on a fourth machine, following docs/runbook.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
-	if !requireMailServers(t) {
-		return
-	}
+	requireMailServers(t)
 	l := enterLab(t)
-	if l == nil || !requireInstallPrograms(t) {
+	if l == nil {
 		return
 	}
+	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
 	for _, line := range readRootTranscript(l, installDocPath)[:4] {
 		// Run the guide up to the first customer's records.

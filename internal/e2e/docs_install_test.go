@@ -35,13 +35,13 @@ type freshHostEnv struct {
 // compares the output. It publishes the printed records at the DNS provider. Then it sends a
 // customer's message through Postfix and verifies it with a key resolved from the root.
 func TestInstallGuideLeadsToSignedMail(t *testing.T) {
-	if !requireDKIMPy(t) || !requireMailServers(t) {
-		return
-	}
+	requireDKIMPy(t)
+	requireMailServers(t)
 	l := enterLab(t)
-	if l == nil || !requireInstallPrograms(t) {
+	if l == nil {
 		return
 	}
+	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
 	lines := readRootTranscript(l, installDocPath)
 	if len(lines) > maxInstallCommands {

@@ -62,17 +62,14 @@ exec sleep infinity
 
 // requireMailServers checks that the mail server packages are installed and that the test runs as
 // root. Otherwise it fails the test, or skips it in short mode.
-func requireMailServers(t *testing.T) bool {
+func requireMailServers(t *testing.T) {
 	t.Helper()
 	if _, err := os.Stat(mailPackagesDir); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
-		return false
 	}
 	if os.Getuid() != 0 {
 		zonetest.FailUnlessShort(t, "mail servers need several users: run as root")
-		return false
 	}
-	return true
 }
 
 // newMailHost creates a mail host with the given IP address and system users. The first user will

@@ -113,25 +113,20 @@ func (l *lab) verifyDKIM(desc string, message []byte) error {
 	return nil
 }
 
-// requireDKIMPy fails the test if python3-dkim is not installed, and skips it with -short. It
-// reports whether the test can continue.
-func requireDKIMPy(t *testing.T) bool {
+// requireDKIMPy fails the test if python3-dkim is not installed, and skips it with -short.
+func requireDKIMPy(t *testing.T) {
 	t.Helper()
 	zonetest.RequirePrograms(t, debianPython) // skips with -short, without starting Python
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
 		zonetest.FailUnlessShort(t, "python3-dkim is missing (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
-		return false
 	}
-	return true
 }
 
 // TestOldAndNewKeysVerifyAfterRotation signs one message before and one after a rotation, in both
 // modes. Two verifiers must accept both messages against every node, through a resolver that
 // follows the customers' own DNS.
 func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
-	if !requireDKIMPy(t) {
-		return
-	}
+	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -65,9 +65,8 @@ type mailLab struct {
 //
 //	AUTHD_LAB_MAIL=5000 go test ./internal/e2e -run MailIsAlwaysSigned -v -timeout 1h
 func TestMailIsAlwaysSigned(t *testing.T) {
-	if !requireDKIMPy(t) || !requireMailServers(t) {
-		return
-	}
+	requireDKIMPy(t)
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -24,9 +24,8 @@ import (
 // the milter stops them.
 func TestMilterRejectsForgedSenders(t *testing.T) {
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
-	if !requireDKIMPy(t) || !requireMailServers(t) {
-		return
-	}
+	requireDKIMPy(t)
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

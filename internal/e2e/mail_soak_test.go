@@ -27,9 +27,8 @@ import (
 //
 //	AUTHD_MAIL=1h go test ./internal/e2e -run MailSigningSoak -v -timeout 2h
 func TestMailSigningSoak(t *testing.T) {
-	if !requireDKIMPy(t) || !requireMailServers(t) {
-		return
-	}
+	requireDKIMPy(t)
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -27,7 +27,6 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	}
 	if _, err := zonetest.FindProgram("prometheus"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install prometheus", err)
-		return
 	}
 	c := l.startDev(l.buildAuthd("lab"))
 	p := c.startPrometheus()

@@ -27,9 +27,7 @@ url42 CNAME c.u42.p-dns.example.
 // customer changes no record, and mail must verify before and after the move, and after a key
 // rotation.
 func TestMigrationFromLegacyNameServer(t *testing.T) {
-	if !requireDKIMPy(t) {
-		return
-	}
+	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -56,9 +56,7 @@ fails grep -q for-root-only $pid/environ
 // TestMilterDropsPrivileges runs authd start as root on a machine without systemd and without the
 // package's users. The tests of docs/install.md and docs/grow.md check the packaged service.
 func TestMilterDropsPrivileges(t *testing.T) {
-	if !requireMailServers(t) {
-		return
-	}
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -24,9 +24,7 @@ import (
 //
 //	AUTHD_SIGNATURES=5000 go test ./internal/e2e -run MilterSigningCPUCost -v -timeout 1h
 func TestMilterSigningCPUCost(t *testing.T) {
-	if !requireMailServers(t) {
-		return
-	}
+	requireMailServers(t)
 	l := enterLab(t)
 	if l == nil {
 		return

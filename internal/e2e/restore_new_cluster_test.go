@@ -83,9 +83,10 @@ func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 // all customers' records and decrypt their keys.
 func TestRestoreOnNewMachine(t *testing.T) {
 	l := enterLab(t)
-	if l == nil || !requireInstallPrograms(t) {
+	if l == nil {
 		return
 	}
+	requireInstallPrograms(t)
 	i := newInstallEnv(l)
 	i.runInstallSteps()
 	safeDir := filepath.Join(i.dir, "safe")
@@ -145,14 +146,12 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 }
 
 // requireInstallPrograms fails the test if a program that docs/install.md uses is missing, and
-// skips it with -short. It reports whether the test can continue.
-func requireInstallPrograms(t *testing.T) bool {
+// skips it with -short.
+func requireInstallPrograms(t *testing.T) {
 	t.Helper()
 	for program, pkg := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3ServerPath: ""} {
 		if _, err := zonetest.FindProgram(program); err != nil {
 			zonetest.FailUnlessShort(t, "%v: apt-get install %s", err, pkg)
-			return false
 		}
 	}
-	return true
 }

@@ -27,9 +27,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
 		count, impostors, tags = n, 20, "lab" // lab keys are cheap, but cannot sign
 	}
-	if !requireDKIMPy(t) {
-		return
-	}
+	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -44,11 +44,9 @@ func findTrackingHost(d *domainResponse) string {
 func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := zonetest.FindProgram("caddy"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install caddy", err)
-		return
 	}
 	if _, err := os.Stat(pebblePath); err != nil {
 		zonetest.FailUnlessShort(t, "%v: make programs", err)
-		return
 	}
 	l := enterLab(t)
 	if l == nil {

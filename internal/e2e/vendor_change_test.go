@@ -92,9 +92,7 @@ func (v *vendorLab) accountForPool(pool string) vendorAccount {
 //
 //	AUTHD_VENDORS=300 go test ./internal/e2e -run VendorChangeNeedsNoDNSEdits -v -timeout 2h
 func TestVendorChangeNeedsNoDNSEdits(t *testing.T) {
-	if !requireMailServers(t) {
-		return
-	}
+	requireMailServers(t)
 	in := zonetest.EnterLabNow(t)
 	if in == nil {
 		return
