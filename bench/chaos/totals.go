@@ -248,9 +248,19 @@ func parseSummaryRow(line string) (r faultSummary, err error) {
 	seed, e := strconv.ParseUint(strings.TrimSpace(cells[1]), 10, 64)
 	r.seed = seed
 	err = errors.Join(err, e)
-	r.runs, r.linearizable, r.inconsistent, r.aborted = int(number(3)), int(number(4)), int(number(5)), int(number(6))
-	r.ops, r.lostWrites, r.wrongAnswers = int(number(7)), int(number(8)), int(number(9))
-	r.queries, r.healthyQueries, r.healthyFailures, r.faultyFailures = number(10), number(11), number(12), number(13)
-	r.maxWriteGap, r.recoveryP50, r.recoveryP99 = seconds(14), seconds(15), seconds(16)
+	r.runs = int(number(3))
+	r.linearizable = int(number(4))
+	r.inconsistent = int(number(5))
+	r.aborted = int(number(6))
+	r.ops = int(number(7))
+	r.lostWrites = int(number(8))
+	r.wrongAnswers = int(number(9))
+	r.queries = number(10)
+	r.healthyQueries = number(11)
+	r.healthyFailures = number(12)
+	r.faultyFailures = number(13)
+	r.maxWriteGap = seconds(14)
+	r.recoveryP50 = seconds(15)
+	r.recoveryP99 = seconds(16)
 	return r, err
 }

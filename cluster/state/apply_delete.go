@@ -36,7 +36,9 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 		// Another tenant may own the name by now, so a restored domain must be verified again.
 		d.VerifiedAt = 0
 	}
-	d.State, d.DeletingSince, d.DeletedBy = DomainDeleting, w.time, sanitizeText(w.entry.Actor, maxActorLen)
+	d.State = DomainDeleting
+	d.DeletingSince = w.time
+	d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
 	d.DeleteAt = max(w.time+deletionDelay, ring.AllRevocableAt(w.policy(old)))
 	bumpSerial(&d)
 	if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {

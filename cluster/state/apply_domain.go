@@ -123,7 +123,10 @@ func (w domainRules) verifyWithoutCheck(d *Domain, c AddDomain) *apply.Rejection
 			return r
 		}
 	}
-	d.State, d.VerifiedAt, d.DeleteAt, d.Observed = DomainVerified, w.time, 0, d.assumeAllFound(w.time)
+	d.Observed = d.assumeAllFound(w.time)
+	d.State = DomainVerified
+	d.VerifiedAt = w.time
+	d.DeleteAt = 0
 	if !c.AlreadyInUse {
 		d.ScopeLabels = scopeLabelsOf(d, ifElse(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
 		return nil

@@ -379,7 +379,8 @@ func (w keyRules) storeRing(old *Domain, oldRing, ring keys.Ring) Result {
 		// The DNS records are unchanged, as when a standby is confirmed, so skip rendering.
 		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, ring.AppendEncoded(make([]byte, 0, typicalRingSize)))
 		w.storeRendered(old, &d, oldRing, ring)
-	} else if result.Rejection = w.renderAndStore(old, &d, oldRing, ring); result.Rejection != nil {
+	} else if r := w.renderAndStore(old, &d, oldRing, ring); r != nil {
+		result.Rejection = r
 		return result
 	}
 	w.emitIfReady(old, &d, oldRing, ring)

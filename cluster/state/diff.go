@@ -53,7 +53,12 @@ func (st State) sharedContent() sharedContent {
 	s.global = all.String()
 	for p := range st.PlatformConfig().Pools() {
 		spec := p.PoolSpec
-		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, platform.NamePattern{}, nil, false // these affect only new domains
+		// These fields affect only new domains.
+		spec.Policy.Algorithms = nil
+		spec.Labels = nil
+		spec.Names = platform.NamePattern{}
+		spec.Tenants = nil
+		spec.KeepPending = false
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
 	}
 	return s
@@ -195,6 +200,8 @@ func (c *stateDiff) differs(d *Domain) bool {
 		c.prev.CanSign(d) != c.next.CanSign(cur) || c.before.pools[d.Pool] != c.after.pools[cur.Pool] {
 		return true
 	}
-	old, best := c.prev.BestSigningDomain(d.Name, AnySender()), c.next.BestSigningDomain(d.Name, AnySender()) // several tenants may have the same name
+	// Several tenants may have the same name.
+	old := c.prev.BestSigningDomain(d.Name, AnySender())
+	best := c.next.BestSigningDomain(d.Name, AnySender())
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

@@ -187,7 +187,8 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *ReportedDomain, 
 }
 
 func (s *KeyTotals) add(reportedItem ReportedKey, since int64) {
-	s.Passed, s.Failed = saturatingAdd(s.Passed, reportedItem.Passed), saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedElsewhere))
+	s.Passed = saturatingAdd(s.Passed, reportedItem.Passed)
+	s.Failed = saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedElsewhere))
 	if s.Since == 0 || since < s.Since {
 		s.Since = since
 	}

@@ -162,7 +162,9 @@ func tenantKey(number uint32) string {
 // updateGroupCounts updates the counters of groups and tenants for the change from old to d. For a
 // new domain old is nil, and for a deleted one d is nil.
 func (w *writer) updateGroupCounts(old, d *Domain) {
-	if wasUnproven, isUnproven := old != nil && old.isUnproven(), d != nil && d.isUnproven(); wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
+	wasUnproven := old != nil && old.isUnproven()
+	isUnproven := d != nil && d.isUnproven()
+	if wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
 		if wasUnproven {
 			w.accounts.AdjustUnprovenCount(old.Tenant, -1)
 		}

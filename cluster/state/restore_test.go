@@ -286,7 +286,8 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		restoredTables := next.tables()
 		d, _ := next.Domain(delegated)
 		before, _ := f.st.Domain(delegated)
-		if got, oldSerial := restoredTables.zoneSerial(d), currentTables.zoneSerial(before); int32(got-oldSerial) <= 0 {
+		oldSerial := currentTables.zoneSerial(before)
+		if got := restoredTables.zoneSerial(d); int32(got-oldSerial) <= 0 {
 			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase", changes, oldSerial, got)
 		}
 		got, _ := restoredTables.platformConfig.ZoneByApex(mustName("p-dns.test"))

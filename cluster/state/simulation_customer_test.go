@@ -237,7 +237,9 @@ func (sim *simulation) checkKeySwitches(before, after State, c Command) {
 		}
 		old, hadKey := oldDomain.Ring().ActiveKey(keys.RSA2048)
 		k, ok := newDomain.Ring().ActiveKey(keys.RSA2048)
-		hadKey, ok = hadKey && oldDomain.State != DomainPending, ok && newDomain.State != DomainPending // signers get no key for a pending domain
+		// Signers get no key for a pending domain.
+		hadKey = hadKey && oldDomain.State != DomainPending
+		ok = ok && newDomain.State != DomainPending
 		switch {
 		case !hadKey && !ok:
 			continue

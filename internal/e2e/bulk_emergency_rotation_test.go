@@ -362,9 +362,12 @@ func (s *revocationSampler) sample(conn net.Conn) {
 		s.mu.Lock()
 		if s.rotationStart.IsZero() {
 			s.idle = append(s.idle, now.Sub(sent[id]))
-		} else if s.busy = append(s.busy, now.Sub(sent[id])); s.unswitched[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
-			delete(s.unswitched, id)
-			s.lastSwitchAt = now
+		} else {
+			s.busy = append(s.busy, now.Sub(sent[id]))
+			if s.unswitched[id] && bytes.HasSuffix(b[:n], []byte("p=")) {
+				delete(s.unswitched, id)
+				s.lastSwitchAt = now
+			}
 		}
 		s.mu.Unlock()
 	}

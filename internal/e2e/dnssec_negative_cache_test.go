@@ -86,7 +86,8 @@ const signedCustomerRecords = "@ NS ns1\nns1 A 192.0.2.21\nwww A 192.0.2.80\n"
 // every zone.
 func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Knot, *zonetest.Unbound) {
 	env.Helper()
-	zones, delegations := map[string]string{}, nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})+"@ NS a.nic\na.nic A 192.0.2.11\nns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\n"
+	zones := map[string]string{}
+	delegations := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + "@ NS a.nic\na.nic A 192.0.2.11\nns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\n"
 	var signed []string
 	for _, name := range names {
 		zones[name+".test."] = signedCustomerRecords
