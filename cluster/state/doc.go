@@ -1,17 +1,67 @@
-// Package state is authd's replicated state machine. It holds the data that all nodes share, and
-// applies commands to it: platform zones, name servers, pools, tenants, domains with their keys,
-// access tokens and settings. It does no I/O and knows nothing of Raft; package cluster proposes
-// the commands and publishes the results.
+// Package state is authd's replicated state machine. It holds the data that all nodes share:
+// customers' domains with their DKIM keys, the tenants that own them, the platform's own zones,
+// and the cluster's settings. It does no I/O and knows nothing of Raft; package [authd/cluster]
+// orders the commands, applies them here, and publishes the results.
 //
-// A [State] is one immutable version of the data. [State.Apply] returns a new version that shares
-// most of its memory with the old one, so callers must not modify anything that they obtain from a
-// State. [State.Publish] copies the changes to the [zone.Index] that DNS queries read, which can
-// also be rebuilt from a State at any time. Read [State], [Domain] and [Entry] first.
+// # States and commands
+//
+// A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
+// data is a [Command], such as [AddDomain] or [RotateKeys], wrapped in an [Entry] that says who
+// proposed it and when. [State.Apply] returns the next version, a [Result] for each command, and a
+// [Delta] that lists the DNS answers that changed. [State.Publish] copies those to the [zone.Index]
+// that queries read:
+//
+//	next, results, delta := st.Apply(raftIndex, entries)
+//	editor := index.Edit()
+//	next.Publish(editor, st, delta)
+//	editor.Commit()
+//
+// A rejected command changes nothing, and its Result says why. An entry's [Condition] guards
+// against concurrent writes, and its [Idempotency] against repeated ones.
+//
+// Versions share most of their memory, so callers must not modify anything that they obtain from a
+// State. In return, reading needs no lock, and a dry run is an Apply whose result is discarded;
+// [State.AffectedDomains] reports what it would have changed.
+//
+// # Domains and keys
+//
+// A [Domain] is a name from which a customer sends mail. Look one up with [State.Domain] or
+// [State.DomainsNamed]. Its life has four parts:
+//
+//   - Setup. [AddDomain] creates it, and [Domain.CustomerRecords] lists the records that the
+//     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
+//     [DomainState].
+//   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [Sender]'s mail. A
+//     [Grant] is anything that lets its holder send as a domain, and a [CompromisedToken] selects
+//     the grants that must end when a token is stolen.
+//   - Rotation. Package [keys] defines the life cycle of a key. [State.DueTasksAfter] lists the
+//     steps that are due, and the leader proposes each as a [StepKey]. [RotateKeys] rotates the
+//     keys of one domain on request, and a [BulkRotation] those of all domains in a scope.
+//   - Deletion. [DeleteDomain] normally only schedules it, and [RestoreDomain] cancels that.
+//
+// # Other data
+//
+// Subpackages hold the data that does not depend on domains, and define the commands that change
+// it:
+//
+//   - [State.Accounts] returns the tenants, access tokens and webhooks.
+//   - [State.PlatformConfig] returns the platform zones, name servers, secondaries and pools.
+//   - [State.Nodes] returns the cluster's CA, invitations and secrets.
+//   - [State.AuditLog] returns the recent events, which commands emit.
+//
+// Package [authd/cluster/state/apply] has their shared helpers, and [authd/cluster/state/cow] the
+// copy-on-write containers.
+//
+// # Storage
+//
+// [EncodeBatch] and [DecodeBatch] define the format of the Raft log. [State.WriteSnapshot] and
+// [LoadSnapshot] save and load a state, and [Restore] replaces it with a backup. Nodes compare
+// [State.Checksum] to detect divergence.
 //
 // # Determinism
 //
 //  1. Apply depends only on the state and the command. It uses no clock, randomness, disk or
-//     network. A test in internal/archtest enforces that.
+//     network. A test enforces that.
 //  2. Times, new keys and random IDs are chosen before a command is proposed, and are part of it.
 //  3. A rejection is an ordinary result, and is identical on all nodes.
 //  4. Command codes are never changed or reused.
@@ -52,21 +102,4 @@
 //     authenticates its sender before decompressing it, and decides which receivers are large and
 //     how many failures are too many. A release can therefore change those rules without a new
 //     storage version.
-//
-// # Organization
-//
-//   - Subpackages hold the parts that do not depend on domains: accounts (tenants, tokens,
-//     webhooks), nodes (the CA, invitations, secrets), platform (zones, name servers, secondaries,
-//     pools) and audit (recent events). Package apply has their shared helpers, and package cow the
-//     copy-on-write containers.
-//   - Each [Command] is listed in the table in commands.go and applied by a method of the same
-//     name, most of them in apply_*.go. [EncodeBatch] defines the log format. [Condition] and
-//     [Idempotency] make concurrent and repeated writes safe.
-//   - A [Grant] is anything that lets its holder send as a domain. [CompromisedToken] selects the
-//     grants of a compromised token.
-//   - [Domain.CustomerRecords] lists the records that a customer must add, and [RecordDNSCheck]
-//     stores which of them were found.
-//   - [State.DueTasksAfter] is the queue of scheduled key steps.
-//   - [State.WriteSnapshot] and [LoadSnapshot] save and load a state, [Restore] replaces it with a
-//     backup, and nodes compare [State.Checksum] to detect divergence.
 package state
