@@ -111,21 +111,20 @@ func compareAnswers(network, server string, answers []expectedAnswer) (mismatche
 		if err != nil {
 			return append(mismatches, fmt.Sprintf("%s %s: %s %s: %v", network, server, a.owner, dns.TypeToString[a.qtype], err))
 		}
-		if mismatch := a.describeMismatch(r); mismatch != "" {
-			mismatches = append(mismatches, fmt.Sprintf("%s %s: %s", network, server, mismatch))
+		if err := a.checkResponse(r); err != nil {
+			mismatches = append(mismatches, fmt.Sprintf("%s %s: %v", network, server, err))
 		}
 	}
 	return mismatches
 }
 
-// describeMismatch describes how r differs from a complete, authoritative response with a's
-// records. It returns "" if r matches.
-func (a expectedAnswer) describeMismatch(r *dns.Msg) string {
+// checkResponse returns an error unless r is a complete, authoritative response with a's records.
+func (a expectedAnswer) checkResponse(r *dns.Msg) error {
 	if got := canonicalRRset(r.Answer); got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
-		return fmt.Sprintf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
+		return fmt.Errorf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
 			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated, got, a.records)
 	}
-	return ""
+	return nil
 }
 
 // requireAnswerWithDig checks an answer with dig, which serves as an independent client.

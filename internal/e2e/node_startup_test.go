@@ -133,7 +133,7 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 	f := newStartupFixture(t, ip)
 	f.writeConfig(f.dir, ip, "")
 	f.startNode(f.dir, "")
-	f.waitForHealth(f.dir, ip, firstUnexpectedIssue)
+	f.waitForHealth(f.dir, ip, checkNoIssues)
 	busy, err := net.Listen("tcp", ip+":28309")
 	if err != nil {
 		t.Fatal(err)
@@ -156,32 +156,32 @@ func TestReloadReportsInvalidConfig(t *testing.T) {
 		if out, err := check.CombinedOutput(); err == nil || !strings.Contains(string(out), c.wantMessage) {
 			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
 		}
-		f.waitForHealth(f.dir, ip, func(h api.Health) string {
+		f.waitForHealth(f.dir, ip, func(h api.Health) error {
 			if text := joinIssueMessages(h); !strings.Contains(text, "older configuration") || !strings.Contains(text, c.wantMessage) {
-				return fmt.Sprintf("after %s: issues = %q, want one about the older configuration that contains %q", c.shell, text, c.wantMessage)
+				return fmt.Errorf("after %s: issues = %q, want one about the older configuration that contains %q", c.shell, text, c.wantMessage)
 			}
-			return ""
+			return nil
 		})
 		f.runShell(f.dir, ip, "[ ! -e node/lost ] || mv node/lost node/kek")
 		f.writeConfig(f.dir, ip, "")
 	}
-	f.waitForHealth(f.dir, ip, firstUnexpectedIssue) // the file is restored, so no reload is needed
+	f.waitForHealth(f.dir, ip, checkNoIssues) // the file is restored, so no reload is needed
 	f.writeConfig(f.dir, ip, "[log]\nformat = \"json\"\n")
-	f.waitForHealth(f.dir, ip, func(h api.Health) string {
+	f.waitForHealth(f.dir, ip, func(h api.Health) error {
 		if text := joinIssueMessages(h); !strings.Contains(text, "has changed since it started: reload") {
-			return "want an issue about a changed file that was not reloaded, got: " + text
+			return fmt.Errorf("want an issue about a changed file that was not reloaded, got: %s", text)
 		}
-		return ""
+		return nil
 	})
 	f.runShell(f.dir, ip, `echo 'nonsense = 1' >>node/authd.toml`)
 	if err := syscall.Kill(f.pid, syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	f.waitForHealth(f.dir, ip, func(h api.Health) string { // the same process must reply; no successor has started
+	f.waitForHealth(f.dir, ip, func(h api.Health) error { // the same process must reply; no successor has started
 		if text := joinIssueMessages(h); !strings.Contains(text, "nonsense") {
-			return "want an issue about the unknown key after a reload, got: " + text
+			return fmt.Errorf("want an issue about the unknown key after a reload, got: %s", text)
 		}
-		return ""
+		return nil
 	})
 }
 
@@ -199,20 +199,20 @@ sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 	}
 	f.writeConfig(f.dir, ip, string(bootstrap))
 	stop := f.startNode(f.dir, "")
-	f.waitForHealth(f.dir, ip, firstUnexpectedIssue)
+	f.waitForHealth(f.dir, ip, checkNoIssues)
 	stop()
 	return f
 }
 
-// firstUnexpectedIssue describes the first issue in h, or returns "" if there is none. It ignores
-// issues about resolvers, which depend on the machine.
-func firstUnexpectedIssue(h api.Health) string {
+// checkNoIssues returns an error for the first issue in h. It ignores issues about resolvers,
+// which depend on the machine.
+func checkNoIssues(h api.Health) error {
 	for _, issue := range h.Issues {
 		if issue.Code != "resolvers" {
-			return issue.Code + ": " + issue.Message
+			return fmt.Errorf("unexpected issue %s: %s", issue.Code, issue.Message)
 		}
 	}
-	return ""
+	return nil
 }
 
 func joinIssueMessages(h api.Health) (messages string) {
@@ -309,57 +309,59 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 		defer socket.Close()
 	}
 	f.startNode(dir, mounts)
-	f.waitForHealth(dir, ip, func(h api.Health) string {
+	f.waitForHealth(dir, ip, func(h api.Health) error {
 		for _, issue := range h.Issues {
 			if issue.Code == fault.wantCode && strings.Contains(issue.Message, fault.wantMessage) {
-				return ""
+				return nil
 			}
 		}
 		if fault.wantCode == "" {
-			return firstUnexpectedIssue(h)
+			return checkNoIssues(h)
 		}
-		return fmt.Sprintf("want an issue %s that contains %q, got %v", fault.wantCode, fault.wantMessage, h.Issues)
+		return fmt.Errorf("want an issue %s that contains %q, got %v", fault.wantCode, fault.wantMessage, h.Issues)
 	})
 }
 
-// waitForHealth waits until the node answers DNS queries and problem returns "" for its health
-// report.
-func (f *startupFixture) waitForHealth(dir, ip string, problem func(api.Health) string) {
+// waitForHealth waits until the node answers DNS queries and check accepts its health report.
+func (f *startupFixture) waitForHealth(dir, ip string, check func(api.Health) error) {
 	f.Helper()
-	reason := ""
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
-		reason = f.dnsProblem(ip)
-		if reason != "" {
-			continue
+	poll := func() error {
+		if err := f.checkAnswersDNS(ip); err != nil {
+			return err
 		}
 		h, err := f.fetchHealth()
 		if err != nil {
-			reason = err.Error()
-		} else if reason = problem(h); reason == "" {
+			return err
+		}
+		return check(h)
+	}
+	var err error
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+		if err = poll(); err == nil {
 			return
 		}
 	}
 	text, _ := os.ReadFile(filepath.Join(dir, "log"))
-	f.Fatalf("timed out waiting for the node: %s\n%s", reason, text)
+	f.Fatalf("timed out waiting for the node: %v\n%s", err, text)
 }
 
-// dnsProblem describes why the node at ip does not answer a DNS query, or returns "" if it does.
-func (f *startupFixture) dnsProblem(ip string) string {
+// checkAnswersDNS returns an error if the node at ip does not answer a DNS query.
+func (f *startupFixture) checkAnswersDNS(ip string) error {
 	conn, err := net.Dial("udp", ip+":20053")
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(time.Second))
 	query := "\x12\x34\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x04test\x00\x00\x06\x00\x01"
 	reply := make([]byte, 512)
 	if _, err := conn.Write([]byte(query)); err != nil {
-		return err.Error()
+		return err
 	}
 	if n, err := conn.Read(reply); err != nil || n < 12 || string(reply[:2]) != "\x12\x34" {
-		return fmt.Sprintf("no DNS reply: %v", err)
+		return fmt.Errorf("no DNS reply: %v", err)
 	}
-	return ""
+	return nil
 }
 
 // fetchHealth requests /ready over the node's Unix socket.
