@@ -139,7 +139,7 @@ func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc
 	if err != nil {
 		return nil, false, err
 	}
-	cc = &clientConn{conn: conn, numQueries: numQueries, pending: make(map[uint16]pendingQuery), done: make(chan struct{})}
+	cc = &clientConn{conn: conn, numQueries: numQueries, numReserved: numQueries, pending: make(map[uint16]pendingQuery), done: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -175,11 +175,12 @@ type clientConn struct {
 	writeMu sync.Mutex // serializes writes to conn
 
 	// mu guards the fields below.
-	mu         sync.Mutex
-	numQueries int
-	lastID     uint16
-	lastReply  time.Time
-	pending    map[uint16]pendingQuery
+	mu          sync.Mutex
+	numQueries  int // queries counted against maxQueriesPerConn
+	numReserved int // queries that are reserved but not yet in pending
+	lastID      uint16
+	lastReply   time.Time
+	pending     map[uint16]pendingQuery
 }
 
 // A pendingQuery is a query that awaits its reply. The caller owns the batch's replies once all of
@@ -197,7 +198,7 @@ type queryBatch struct {
 }
 
 // reserve reserves capacity for n more queries and reports whether it succeeded. If the connection
-// is exhausted, it is closed as soon as no queries are pending.
+// is exhausted, it is closed as soon as no queries are reserved or pending.
 func (cc *clientConn) reserve(n int) bool {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
@@ -212,13 +213,14 @@ func (cc *clientConn) reserve(n int) bool {
 		return false
 	}
 	cc.numQueries += n
+	cc.numReserved += n
 	return true
 }
 
 // closeIfExhausted closes the connection if it has reached maxQueriesPerConn and no queries are
-// pending. The caller must hold cc.mu.
+// reserved or pending. The caller must hold cc.mu.
 func (cc *clientConn) closeIfExhausted() {
-	if cc.numQueries >= maxQueriesPerConn && len(cc.pending) == 0 {
+	if cc.numQueries >= maxQueriesPerConn && cc.numReserved == 0 && len(cc.pending) == 0 {
 		cc.conn.Close()
 	}
 }
@@ -258,17 +260,19 @@ func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]b
 	for _, id := range ids {
 		delete(cc.pending, id)
 	}
+	cc.closeIfExhausted()
 	if cc.lastReply.Before(start) && time.Since(start) > clientStallTimeout {
 		cc.conn.Close()
 	}
 	return nil, err
 }
 
-// registerQueries assigns IDs to questions and marks them as pending. It returns the
-// length-prefixed queries and their IDs.
+// registerQueries assigns IDs to questions, which the caller must have reserved, and marks them as
+// pending. It returns the length-prefixed queries and their IDs.
 func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out []byte, ids []uint16, err error) {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
+	cc.numReserved -= len(questions)
 	for i, q := range questions {
 		cc.lastID++ // the connection is replaced long before IDs wrap around
 		wire, err := q.packQuery(cc.lastID)

@@ -86,6 +86,28 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	}
 }
 
+// Other callers may exhaust a connection before the caller that dialed it has sent its queries.
+func TestClientKeepsExhaustedConnectionForReservedQueries(t *testing.T) {
+	client, ctx := newTestClient(t, NewIndex())
+	server := fakeServer(t, func(query []byte) []byte { return query })
+	questions := sampleQuestions(t)
+	cc, _, err := client.getConn(ctx, server, len(questions))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if cc.reserve(maxQueriesPerConn) {
+		t.Fatal("reserve(maxQueriesPerConn) = true, want false")
+	}
+	if _, err := cc.exchange(ctx, questions); err != nil {
+		t.Fatalf("exchange() = %v, want nil", err)
+	}
+	select {
+	case <-cc.done:
+	case <-ctx.Done():
+		t.Error("the exhausted connection is open after its last reply, want it closed")
+	}
+}
+
 // fakeServer starts a TCP server that replies to each query with the result of answer, or not at
 // all if that is nil. It returns the server's address.
 func fakeServer(t testing.TB, answer func(query []byte) []byte) string {
