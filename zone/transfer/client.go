@@ -47,7 +47,12 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 	if err != nil {
 		return 0, fmt.Errorf("asking %s for the serial of %s: %w", server, apex.Host(), err)
 	}
-	serial, ok := firstSerial(slices.Concat(m.Answer, m.Ns))
+	// A server that has only a parent zone replies with the parent's SOA record.
+	records := slices.DeleteFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
+		owner, _ := zone.ParseName(rr.Header().Name)
+		return owner != apex
+	})
+	serial, ok := firstSerial(records)
 	if !ok {
 		return 0, fmt.Errorf("asking %s for the serial of %s: it has no such zone", server, apex.Host())
 	}

@@ -168,6 +168,21 @@ func TestQuerySerialAuthenticatesReply(t *testing.T) {
 	}
 }
 
+// A secondary that lacks a zone but serves its parent replies with NODATA and the parent's SOA.
+func TestQuerySerialIgnoresParentSOA(t *testing.T) {
+	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
+	server := startFakeSecondary(t, secrets, func(w dns.ResponseWriter, query *dns.Msg) {
+		reply := new(dns.Msg).SetReply(query)
+		reply.Ns = []dns.RR{newRR(testSOA(41), testSOA(41).Data[0])}
+		reply.SetTsig("authd-far.", dns.HmacSHA256, fudgeSeconds, time.Now().Unix())
+		w.WriteMsg(reply)
+	})
+	child := mustName("child." + apex)
+	if serial, err := QuerySerial(t.Context(), server, k, child); err == nil || !strings.Contains(err.Error(), "no such zone") {
+		t.Errorf("QuerySerial(%s) = %d, %v, want an error with \"no such zone\"", child, serial, err)
+	}
+}
+
 // BenchmarkHIPRequest shows why requests are screened before the library unpacks them.
 func BenchmarkHIPRequest(b *testing.B) {
 	wire := hipRequest(b)
