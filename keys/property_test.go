@@ -282,6 +282,11 @@ func (sim *ringSimulation) checkInvariants(t *rapid.T) {
 	if err := r.validate(); err != nil {
 		t.Fatal(err)
 	}
+	for _, k := range r.Keys {
+		if err := r.RequireReconfirmation(k.CreatedAt, sim.now).validate(); err != nil {
+			t.Fatalf("RequireReconfirmation(%d).validate() = %v, want nil", k.CreatedAt, err)
+		}
+	}
 	encoded := r.AppendEncoded(nil)
 	again, err := DecodeRing(string(encoded), payloadLookup(r))
 	if err != nil {

@@ -70,7 +70,8 @@ func (r Ring) publishes(k *Key) bool {
 //
 // A key that was published after since and may have signed is revoked. Signers have it and would
 // use it before the new servers serve it, and an emergency rotation would overlook it among the
-// standbys.
+// standbys. For the same reason, an active key that was published at since is revoked if it is due
+// to be replaced: a [PendingSwitch] cannot refer to a standby.
 //
 // Standbys published after since get a new creation time. That invalidates any confirmation in
 // progress, which has not queried the new servers.
@@ -81,7 +82,7 @@ func (r Ring) RequireReconfirmation(since, at int64) Ring {
 		switch {
 		case k.CreatedAt < since || k.PublicOnly || k.Stage == Revoked || k.Stage == Retired && k.CreatedAt == since:
 			continue
-		case k.Stage != Standby && k.CreatedAt > since:
+		case k.Stage != Standby && k.CreatedAt > since, next.PendingSwitch[k.Algorithm].KeyID == k.ID:
 			next = next.withKeyRevoked(i, at)
 			continue
 		case k.Stage == Active:

@@ -59,3 +59,18 @@ func TestRestoreOverKeepsCurrentRingsWaitTimes(t *testing.T) {
 		t.Errorf("standby confirmed only in the backup: ConfirmedAt = %d, want 0", k.ConfirmedAt)
 	}
 }
+
+// A key that is due to be replaced must not become a standby, which would sign again later.
+func TestRequireReconfirmationRevokesKeyWithPendingSwitch(t *testing.T) {
+	ring, err := ringWithConfirmedStandby(t, UniqueSelectors).RotateEmergency(RSA2048, 0, ActionRetire, testTime, DefaultPolicy())
+	if err != nil {
+		t.Fatal(err)
+	}
+	ring = ring.RequireReconfirmation(testTime, testTime)
+	if k, _ := ring.KeyByID(1); k.Stage != Revoked {
+		t.Errorf("the compromised key is %s, want revoked", k.Stage)
+	}
+	if _, err := DecodeRing(string(ring.AppendEncoded(nil)), payloadLookup(ring)); err != nil {
+		t.Errorf("DecodeRing() = %v, want nil", err)
+	}
+}
