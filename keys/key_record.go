@@ -113,7 +113,7 @@ func parseTags(text string) (map[string]string, error) {
 		name, value, ok := strings.Cut(part, "=")
 		name = strings.TrimRight(name, " \t\r\n")
 		if !ok || name == "" {
-			return nil, fmt.Errorf("%q is not tag=value", truncateForError(part))
+			return nil, fmt.Errorf("part %d is not tag=value", i+1) // it may be a private key
 		}
 		if _, dup := tags[name]; dup {
 			return nil, fmt.Errorf("duplicate tag %s=", truncateForError(name)) // RFC 6376, section 3.2
