@@ -122,9 +122,9 @@ func initialPlacement(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot 
 // for the next placements in the domain's current ring, so a single command must add them in the
 // same order.
 //
-// RSA keys are queued under flow. If a key switch is pending and the domain's state is not
+// RSA keys are queued under flow. If an emergency rotation is pending and the domain's state is not
 // [state.DomainPending], they are instead queued with priority, under the flow of the registered
-// domain.
+// domain. Planned rotations and drills have no priority.
 func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
 	d, ok := kr.config.State().Domain(id)
 	if !ok {
@@ -139,12 +139,12 @@ func (kr *Keyring) GenerateNextKeys(ctx context.Context, flow fairqueue.Flow, id
 			return nil, fmt.Errorf("choosing a slot for a new %s key: %w", a, err)
 		}
 		placement.ID += uint32(i)
-		_, emergency := ring.PendingSwitch[a]
-		emergency = emergency && d.State != state.DomainPending
+		emergency := ring.PendingSwitch[a].IsEmergency() && d.State != state.DomainPending
+		keyFlow := flow
 		if emergency {
-			flow = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
+			keyFlow = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
 		}
-		p, err := kr.takePair(ctx, flow, a, emergency)
+		p, err := kr.takePair(ctx, keyFlow, a, emergency)
 		if err != nil {
 			return nil, err
 		}

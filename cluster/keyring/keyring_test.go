@@ -199,3 +199,27 @@ func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 		}
 	})
 }
+
+func TestPlannedRotationsAndDrillsWaitForTheGenerator(t *testing.T) {
+	for name, spec := range map[string]state.RotationSpec{"planned": {}, "drill": {Drill: true}, "emergency": {Emergency: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			source := make(chanSource, 1)
+			source <- keystest.Pair(1) // the domain gets no standby
+			n := newTestNode(t, starvedSource{source})
+			id := n.addDomain("a.customer.test.").ID
+			spec.Scope.All = true
+			spec.OldKeyAction = keys.ActionRetire
+			n.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+			n.apply(state.AdvanceRotation{ID: state.ID{1}})
+			if d, _ := n.st.Domain(id); len(d.Ring().PendingSwitch) == 0 {
+				t.Fatalf("%s: no switch is pending, want one", name)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := n.GenerateNextKeys(ctx, fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA2048})
+			if got := err == nil; got != spec.Emergency {
+				t.Errorf("%s: GenerateNextKeys() = %v; got a key: %t, want %t", name, err, got, spec.Emergency)
+			}
+		})
+	}
+}
