@@ -175,7 +175,9 @@ func (kr *Keyring) sealPair(id state.ID, placement keys.Placement, p *keys.Pair)
 			return keys.Material{}, err
 		}
 	}
-	sealed, err := kr.sealer.seal(keys.SealBinding{Owner: id.String(), Selector: placement.Selector, KeyID: placement.ID}, p.CompactPrivateKey())
+	compact := p.CompactPrivateKey()
+	defer clear(compact)
+	sealed, err := kr.sealer.seal(keys.SealBinding{Owner: id.String(), Selector: placement.Selector, KeyID: placement.ID}, compact)
 	if err != nil {
 		return keys.Material{}, fmt.Errorf("sealing key %q: %w", placement.Selector, err)
 	}
@@ -194,6 +196,7 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}
+	defer clear(compact)
 	p, err := keys.PairFromCompact(k.Payload, compact)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"io"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -222,4 +224,40 @@ func TestPlannedRotationsAndDrillsWaitForTheGenerator(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A recordingKEKs keeps the last plaintext that it sealed or opened, without copying it.
+type recordingKEKs struct {
+	keys.KEKStore
+	plain []byte
+}
+
+func (k *recordingKEKs) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, plain []byte) ([]byte, error) {
+	k.plain = plain
+	return k.KEKStore.SealWithVersion(random, version, b, plain)
+}
+
+func (k *recordingKEKs) Open(b keys.SealBinding, sealed []byte) (plain []byte, err error) {
+	k.plain, err = k.KEKStore.Open(b, sealed)
+	return k.plain, err
+}
+
+func TestPlaintextKeysAreCleared(t *testing.T) {
+	n := newTestNode(t, keystest.NewSource())
+	keks := &recordingKEKs{KEKStore: n.config.KEKs}
+	config := n.config
+	config.KEKs = keks
+	n.Keyring = New(config)
+	checkCleared := func(after string) {
+		t.Helper()
+		if len(keks.plain) == 0 || slices.Max(keks.plain) != 0 {
+			t.Errorf("plaintext after %s = %x, want zeros", after, keks.plain)
+		}
+	}
+	d := n.addDomain("a.customer.test.")
+	checkCleared("GenerateInitialKeys")
+	p, err := n.OpenKey(d, d.Ring().Keys[0])
+	must(t, err)
+	checkCleared("OpenKey")
+	must(t, p.SelfTest())
 }
