@@ -179,6 +179,7 @@ func BenchmarkBatch(b *testing.B) {
 					remaining = len(batch)
 				}
 				remaining--
+				r.UsePrefetched(remaining)
 				r.Reply(buffer, batch[remaining], false)
 			}
 		})

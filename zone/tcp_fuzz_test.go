@@ -7,6 +7,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/miekg/dns"
 )
 
 // FuzzTCPStream writes arbitrary bytes to a connection in two parts and then half-closes it. The
@@ -73,8 +75,8 @@ func expectedReplies(r *Responder, stream []byte) (replies [][]byte, endedEarly 
 	return replies, false
 }
 
-// compareReplies compares only the lengths and headers of the replies, because cookies contain a
-// timestamp. If mayBeIncomplete is set, the last replies may be missing.
+// compareReplies compares only the lengths, headers and questions of the replies, because cookies
+// contain a timestamp. If mayBeIncomplete is set, the last replies may be missing.
 func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete bool) {
 	t.Helper()
 	for i, w := range want {
@@ -86,7 +88,11 @@ func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete boo
 		}
 		length := int(binary.BigEndian.Uint16(got))
 		reply := got[lengthPrefixSize : lengthPrefixSize+length]
-		if length != len(w) || !bytes.Equal(reply[:headerSize], w[:headerSize]) {
+		end := headerSize
+		if _, nameEnd, err := dns.UnpackDomainName(w, headerSize); err == nil && binary.BigEndian.Uint16(w[4:]) > 0 {
+			end = nameEnd + 4 // QTYPE and QCLASS
+		}
+		if length != len(w) || !bytes.Equal(reply[:end], w[:end]) {
 			t.Fatalf("reply %d is\n%x, want\n%x", i, reply, w)
 		}
 		got = got[lengthPrefixSize+length:]

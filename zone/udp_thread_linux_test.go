@@ -11,7 +11,7 @@ import (
 )
 
 // onOwnThread runs f on a thread that exits afterwards, so that its scheduling attributes affect no
-// other test.
+// other test. Because f runs in a new goroutine, it must not call t.Fatal.
 func onOwnThread(f func()) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -25,12 +25,14 @@ func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 	onOwnThread(func() {
 		before, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
-			t.Fatal(err)
+			t.Error(err)
+			return
 		}
 		raiseThreadPriority()
 		after, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
-			t.Fatal(err)
+			t.Error(err)
+			return
 		}
 		if after.Policy != before.Policy || after.Nice != before.Nice {
 			t.Errorf("policy, nice = %d, %d; want them unchanged at %d, %d", after.Policy, after.Nice, before.Policy, before.Nice)
@@ -46,11 +48,13 @@ func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
 	onOwnThread(func() {
 		batch := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_BATCH}
 		if err := unix.SchedSetAttr(0, batch, 0); err != nil {
-			t.Fatal(err)
+			t.Error(err)
+			return
 		}
 		before, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
-			t.Fatal(err)
+			t.Error(err)
+			return
 		}
 		raiseThreadPriority()
 		if after, err := unix.SchedGetAttr(0, 0); err != nil || *after != *before {
