@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -38,8 +39,8 @@ func CheckDMARCPolicy(text string) error {
 			return fmt.Errorf("DMARC policy %s: tag %s is there twice", quoteInput(text), quoteInput(name))
 		}
 		seen[name] = true
-		if problem := dmarcTagProblem(name, value); problem != "" {
-			return fmt.Errorf("DMARC policy %s: %s=%s: %s", quoteInput(text), name, escapeInput(value), problem)
+		if err := checkDMARCTag(name, value); err != nil {
+			return fmt.Errorf("DMARC policy %s: %s=%s: %w", quoteInput(text), name, escapeInput(value), err)
 		}
 	}
 	if !seen["p"] {
@@ -71,78 +72,77 @@ func ParseTagList(text string) (tags [][2]string) {
 	return tags
 }
 
-// dmarcTagProblem describes the problem with the value of a DMARC tag, or returns "" if there is
-// none. It accepts unknown tags, because receivers ignore them.
-func dmarcTagProblem(name, value string) string {
+// checkDMARCTag returns an error if the value of a DMARC tag is invalid. It accepts unknown tags,
+// because receivers ignore them.
+func checkDMARCTag(name, value string) error {
 	if name != "rua" && name != "ruf" && strings.Contains(value, "=") {
-		return "a semicolon is missing before the next tag"
+		return errors.New("a semicolon is missing before the next tag")
 	}
 	switch name {
 	case "p", "sp", "np":
-		return choiceProblem(value, "none", "quarantine", "reject")
+		return checkChoice(value, "none", "quarantine", "reject")
 	case "adkim", "aspf":
-		return choiceProblem(value, "r", "s")
+		return checkChoice(value, "r", "s")
 	case "t":
-		return choiceProblem(value, "y", "n")
+		return checkChoice(value, "y", "n")
 	case "pct":
 		if n, err := strconv.Atoi(value); err != nil || n < 0 || n > 100 {
-			return "write a number from 0 to 100"
+			return errors.New("write a number from 0 to 100")
 		}
 	case "ri":
 		if _, err := strconv.ParseUint(value, 10, 32); err != nil {
-			return "write a number of seconds"
+			return errors.New("write a number of seconds")
 		}
 	case "fo":
 		for option := range strings.SplitSeq(value, ":") {
-			if problem := choiceProblem(strings.TrimSpace(option), "0", "1", "d", "s"); problem != "" {
-				return problem + ", several separated by colons"
+			if err := checkChoice(strings.TrimSpace(option), "0", "1", "d", "s"); err != nil {
+				return fmt.Errorf("%w, several separated by colons", err)
 			}
 		}
 	case "rua", "ruf":
 		for uri := range strings.SplitSeq(value, ",") {
-			if problem := reportURIProblem(strings.TrimSpace(uri)); problem != "" {
-				return problem
+			if err := checkReportURI(strings.TrimSpace(uri)); err != nil {
+				return err
 			}
 		}
 	case "psd":
-		return "only public suffixes say that: leave it out"
+		return errors.New("only public suffixes say that: leave it out")
 	}
-	return ""
+	return nil
 }
 
-// choiceProblem returns "" if value is one of allowed, ignoring case (RFC 5234, section 2.3).
-// Otherwise it returns a message that lists the allowed values.
-func choiceProblem(value string, allowed ...string) string {
+// checkChoice returns an error that lists the allowed values, unless value is one of them. It
+// ignores case (RFC 5234, section 2.3).
+func checkChoice(value string, allowed ...string) error {
 	for _, a := range allowed {
 		if strings.EqualFold(value, a) {
-			return ""
+			return nil
 		}
 	}
-	return "write " + strings.Join(allowed[:len(allowed)-1], ", ") + " or " + allowed[len(allowed)-1]
+	return errors.New("write " + strings.Join(allowed[:len(allowed)-1], ", ") + " or " + allowed[len(allowed)-1])
 }
 
-// reportURIProblem describes the problem with one URI in a rua or ruf tag, or returns "" if there
-// is none.
-func reportURIProblem(uri string) string {
+// checkReportURI returns an error if uri is not valid in a rua or ruf tag.
+func checkReportURI(uri string) error {
 	scheme, rest, ok := strings.Cut(uri, ":")
 	switch {
 	case strings.ContainsAny(uri, " \t"):
-		return "put commas between addresses, and no blanks into them"
+		return errors.New("put commas between addresses, and no blanks into them")
 	case ok && strings.EqualFold(scheme, "https") && strings.HasPrefix(rest, "//"):
-		return ""
+		return nil
 	case !ok && strings.Contains(uri, "@"):
-		return "write mailto: in front of the address: mailto:" + escapeInput(uri)
+		return errors.New("write mailto: in front of the address: mailto:" + escapeInput(uri))
 	case !strings.EqualFold(scheme, "mailto"):
-		return "write an address for reports, such as mailto:dmarc@customer.example"
+		return errors.New("write an address for reports, such as mailto:dmarc@customer.example")
 	}
 	address, _, _ := strings.Cut(rest, "?")
 	address, size, hasSize := strings.Cut(address, "!") // maximum report size (RFC 7489, section 6.2)
 	local, host, _ := strings.Cut(address, "@")
 	if _, err := ParseHost(host); local == "" || err != nil {
-		return "write a whole address after mailto:, such as mailto:dmarc@customer.example"
+		return errors.New("write a whole address after mailto:, such as mailto:dmarc@customer.example")
 	}
 	if digits := strings.TrimRight(strings.ToLower(size), "kmgt"); hasSize && (digits == "" || !allDigits(digits) || len(size)-len(digits) > 1) {
-		return "write the largest size after ! as a number with k, m, g or t, such as !10m"
+		return errors.New("write the largest size after ! as a number with k, m, g or t, such as !10m")
 	}
-	return ""
+	return nil
 }

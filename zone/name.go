@@ -100,8 +100,8 @@ func unescapeByte(text string) (c byte, n int, err error) {
 // The state machine calls ParseHost, so its rules must not change: nodes of two releases would
 // otherwise apply a command differently.
 func ParseHost(text string) (Name, error) {
-	if problem := nonNameProblem(text); problem != "" {
-		return "", fmt.Errorf("parsing host name %s: %s", quoteInput(text), problem)
+	if err := checkLooksLikeName(text); err != nil {
+		return "", fmt.Errorf("parsing host name %s: %w", quoteInput(text), err)
 	}
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {

@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"errors"
 	"fmt"
 	"net/mail"
 	"net/netip"
@@ -52,8 +53,8 @@ func hasTrailingDot(text string) bool {
 // mistake, such as a URL or a misplaced asterisk.
 func parseUserName(text string) (Name, error) {
 	// Allow all-numeric names such as 2.0.0.127, which DNS block lists use (RFC 5782, section 2.1).
-	if problem := nonNameProblem(text); problem != "" && !allDigits(strings.ReplaceAll(text, ".", "")) {
-		return "", fmt.Errorf("%s: %s", quoteInput(text), problem)
+	if err := checkLooksLikeName(text); err != nil && !allDigits(strings.ReplaceAll(text, ".", "")) {
+		return "", fmt.Errorf("%s: %w", quoteInput(text), err)
 	}
 	for i := 0; i < len(text); {
 		c, size, err := unescapeByte(text[i:])
@@ -72,31 +73,30 @@ func parseUserName(text string) (Name, error) {
 	return ParseName(text)
 }
 
-// nonNameProblem detects text that users commonly enter in place of a name, such as an IP address,
-// URL or mail address, and returns advice on how to correct it. It returns "" if text may be a
-// name.
-func nonNameProblem(text string) string {
+// checkLooksLikeName detects text that users commonly enter in place of a name, such as an IP
+// address, URL or mail address, and returns an error that says how to correct it.
+func checkLooksLikeName(text string) error {
 	text = strings.TrimSuffix(text, ".")
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
-		return "an address is not a name: give a host an A or AAAA record, and write the host's name"
+		return errors.New("an address is not a name: give a host an A or AAAA record, and write the host's name")
 	}
 	if i := strings.IndexFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }); i >= 0 {
-		return "an internationalised name is written in its A-label form: " + toALabels(text)
+		return errors.New("an internationalised name is written in its A-label form: " + toALabels(text))
 	}
 	if sep := strings.Index(text, "://"); sep >= 0 {
-		return "a URL is not a name: write " + suggestHost(text[sep+3:])
+		return errors.New("a URL is not a name: write " + suggestHost(text[sep+3:]))
 	}
 	if sep := strings.LastIndexByte(text, '@'); sep >= 0 && sep < len(text)-1 {
-		return "a mail address is not a name: write " + suggestHost(text[sep+1:])
+		return errors.New("a mail address is not a name: write " + suggestHost(text[sep+1:]))
 	}
 	if host, port, ok := cutLast(text, ':'); ok && host != "" && port != "" && allDigits(port) {
-		return "a port is not a part of a name: write " + suggestHost(host)
+		return errors.New("a port is not a part of a name: write " + suggestHost(host))
 	}
 	// 0/25.2.0.192.in-addr.arpa is a name (RFC 2317), but www.example.net/path is not.
 	if host, _, ok := strings.Cut(text, "/"); ok && !allDigits(host[strings.LastIndexByte(host, '.')+1:]) {
-		return "a path is not a part of a name: write " + suggestHost(host)
+		return errors.New("a path is not a part of a name: write " + suggestHost(host))
 	}
-	return ""
+	return nil
 }
 
 // suggestHost returns the host name to suggest in an error message, given a URL without its scheme.

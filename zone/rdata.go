@@ -171,8 +171,8 @@ func checkTargetName(t Type, n Name) error {
 		return nil // the root means "no service" or "the owner name"
 	}
 	text := n.unescapedString()
-	if problem := nonNameProblem(text); problem != "" {
-		return fmt.Errorf("%s: %s", quoteInput(text), problem)
+	if err := checkLooksLikeName(text); err != nil {
+		return fmt.Errorf("%s: %w", quoteInput(text), err)
 	}
 	for i := range len(text) {
 		// A wildcard also matches its literal name, and RFC 2317 names contain a slash.
@@ -245,8 +245,8 @@ func checkCAA(data []byte) error {
 	case "issue", "issuewild":
 		issuer, _, _ := strings.Cut(value, ";")
 		issuer = strings.TrimSpace(issuer)
-		if problem := nonNameProblem(issuer); issuer != "" && problem != "" {
-			return fmt.Errorf("issuer %s: %s", quoteInput(issuer), problem)
+		if err := checkLooksLikeName(issuer); issuer != "" && err != nil {
+			return fmt.Errorf("issuer %s: %w", quoteInput(issuer), err)
 		}
 		if i := strings.IndexFunc(issuer, func(r rune) bool { return !isHostChar(byte(r)) }); i >= 0 {
 			return fmt.Errorf(`issuer %s: write the domain of one authority, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))

@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
@@ -47,15 +48,15 @@ func checkSPFRecord(text string) error {
 	terms := strings.Fields(text)[1:]
 	lookups, seen := 0, make(map[string]bool)
 	for _, term := range terms {
-		needsLookup, problem := analyzeSPFTerm(term)
+		needsLookup, err := analyzeSPFTerm(term)
 		if name := strings.ToLower(spfModifierName(term)); name == "redirect" || name == "exp" {
 			if seen[name] {
-				problem = name + "= is there twice"
+				err = errors.New(name + "= is there twice")
 			}
 			seen[name] = true
 		}
-		if problem != "" {
-			return fmt.Errorf("SPF term %s: %s", quoteInput(term), problem)
+		if err != nil {
+			return fmt.Errorf("SPF term %s: %w", quoteInput(term), err)
 		}
 		if needsLookup {
 			lookups++
@@ -76,26 +77,26 @@ func spfModifierName(term string) string {
 	return name
 }
 
-// analyzeSPFTerm reports whether an SPF term requires a DNS lookup, and describes its problem if it
-// is invalid.
-func analyzeSPFTerm(term string) (needsLookup bool, problem string) {
+// analyzeSPFTerm reports whether an SPF term requires a DNS lookup, and returns an error if it is
+// invalid.
+func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 	if name := spfModifierName(term); name != "" {
 		value := term[len(name)+1:]
 		switch name = strings.ToLower(name); name {
 		case "redirect":
-			return true, spfDomainProblem(value)
+			return true, checkSPFDomain(value)
 		case "exp":
-			return false, spfDomainProblem(value)
+			return false, checkSPFDomain(value)
 		case "v":
-			return false, "the record has its version already: leave it out"
+			return false, errors.New("the record has its version already: leave it out")
 		case "ip4", "ip6", "include", "a", "mx", "exists", "ptr", "all":
-			return false, "a mechanism has a colon: write " + name + ":" + escapeInput(value)
+			return false, errors.New("a mechanism has a colon: write " + name + ":" + escapeInput(value))
 		}
-		return false, spfMacroProblem(value)
+		return false, checkSPFMacros(value)
 	}
 	bare := strings.TrimLeft(term, "+-~?")
 	if len(term)-len(bare) > 1 {
-		return false, "one of + - ~ ? at most"
+		return false, errors.New("one of + - ~ ? at most")
 	}
 	name, value := bare, ""
 	if i := strings.IndexAny(bare, ":/"); i >= 0 {
@@ -105,24 +106,24 @@ func analyzeSPFTerm(term string) (needsLookup bool, problem string) {
 	switch name = strings.ToLower(name); name {
 	case "all":
 		if value != "" {
-			return false, "all has no value"
+			return false, errors.New("all has no value")
 		}
-		return false, ""
+		return false, nil
 	case "ip4", "ip6":
-		return false, spfAddressProblem(name, argument)
+		return false, checkSPFAddress(name, argument)
 	case "include", "exists":
 		if !hasArgument {
-			return true, "write a domain after it: " + name + ":other.example"
+			return true, errors.New("write a domain after it: " + name + ":other.example")
 		}
-		return true, spfDomainProblem(argument)
+		return true, checkSPFDomain(argument)
 	case "a", "mx", "ptr":
-		domain, problem := cutSPFPrefixLengths(value, name)
-		if problem == "" && hasArgument {
-			problem = spfDomainProblem(strings.TrimPrefix(domain, ":"))
+		domain, err := cutSPFPrefixLengths(value, name)
+		if err == nil && hasArgument {
+			err = checkSPFDomain(strings.TrimPrefix(domain, ":"))
 		}
-		return true, problem
+		return true, err
 	}
-	return false, "receivers know no such term, and reject the whole record: " + suggestSPFTerm(bare)
+	return false, errors.New("receivers know no such term, and reject the whole record: " + suggestSPFTerm(bare))
 }
 
 // suggestSPFTerm returns advice for an unknown SPF term, which is often a bare address or name.
@@ -134,24 +135,24 @@ func suggestSPFTerm(term string) string {
 		}
 		return "write ip6:" + escapeInput(term)
 	}
-	if strings.Contains(term, ".") && nonNameProblem(term) == "" {
+	if strings.Contains(term, ".") && checkLooksLikeName(term) == nil {
 		return "write include:" + escapeInput(term) + " or a:" + escapeInput(term)
 	}
 	return "write ip4:, ip6:, include:, a, mx or all"
 }
 
-func spfAddressProblem(family, text string) string {
+func checkSPFAddress(family, text string) error {
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	a, err := netip.ParseAddr(address)
 	switch {
 	case err != nil || a.Zone() != "":
-		return "write an address after it, such as ip4:192.0.2.0/24"
+		return errors.New("write an address after it, such as ip4:192.0.2.0/24")
 	case a.Is4() != (family == "ip4"):
-		return "the address is of the other family: write " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text)
+		return errors.New("the address is of the other family: write " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text))
 	case hasPrefix && !isValidPrefixLength(prefix, a.BitLen()):
-		return fmt.Sprintf("write a prefix length from 0 to %d", a.BitLen())
+		return fmt.Errorf("write a prefix length from 0 to %d", a.BitLen())
 	}
-	return ""
+	return nil
 }
 
 // isValidPrefixLength reports whether text is a decimal number from 0 to limit, without a sign or
@@ -162,71 +163,70 @@ func isValidPrefixLength(text string, limit int) bool {
 }
 
 // cutSPFPrefixLengths removes the CIDR lengths from the value of an a or mx mechanism (RFC 7208,
-// section 5.3), and describes the problem if they are invalid.
-func cutSPFPrefixLengths(value, name string) (domain, problem string) {
+// section 5.3), and returns an error if they are invalid.
+func cutSPFPrefixLengths(value, name string) (domain string, err error) {
 	const advice = "write prefix lengths as /24, //64 or /24//64"
 	domain = value
 	if i := strings.LastIndex(domain, "//"); i >= 0 {
 		if name == "ptr" || !isValidPrefixLength(domain[i+2:], 128) {
-			return domain, advice
+			return domain, errors.New(advice)
 		}
 		domain = domain[:i]
 	}
 	// A slash inside a macro is a delimiter, not the start of a prefix length.
 	if i := strings.LastIndexByte(domain, '/'); i > strings.LastIndexByte(domain, '}') {
 		if name == "ptr" || !isValidPrefixLength(domain[i+1:], 32) {
-			return domain, advice
+			return domain, errors.New(advice)
 		}
 		domain = domain[:i]
 	}
-	return domain, ""
+	return domain, nil
 }
 
-// spfDomainProblem describes the problem with a domain in an SPF term (RFC 7208, section 7.1), or
-// returns "" if there is none.
-func spfDomainProblem(text string) string {
+// checkSPFDomain returns an error if text is not valid as the domain of an SPF term (RFC 7208,
+// section 7.1).
+func checkSPFDomain(text string) error {
 	if text == "" {
-		return "write a domain after it, without a blank between"
+		return errors.New("write a domain after it, without a blank between")
 	}
-	if problem := spfMacroProblem(text); problem != "" {
-		return problem
+	if err := checkSPFMacros(text); err != nil {
+		return err
 	}
 	if strings.HasSuffix(text, "}") {
-		return ""
+		return nil
 	}
-	if problem := nonNameProblem(text); problem != "" && !strings.Contains(text, "%") {
-		return problem
+	if err := checkLooksLikeName(text); err != nil && !strings.Contains(text, "%") {
+		return err
 	}
 	name := strings.TrimSuffix(text, ".")
 	tld := name[strings.LastIndexByte(name, '.')+1:]
 	if tld == name || tld == "" || allDigits(tld) || strings.Trim(strings.ToLower(tld), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || tld[0] == '-' || tld[len(tld)-1] == '-' {
-		return "write a whole domain after it, such as other.example"
+		return errors.New("write a whole domain after it, such as other.example")
 	}
-	return ""
+	return nil
 }
 
-// spfMacroProblem describes the problem with the SPF macros in text (RFC 7208, section 7.1), or
-// returns "" if there is none.
-func spfMacroProblem(text string) string {
-	const advice = "a %% begins a macro, such as %%{d}: write %%%% for the character"
+// checkSPFMacros returns an error if text has an invalid SPF macro (RFC 7208, section 7.1).
+func checkSPFMacros(text string) error {
+	const advice = "a % begins a macro, such as %{d}: write %% for the character"
 	for i := 0; i < len(text); i++ {
 		if text[i] != '%' {
 			continue
 		}
 		i++
 		if i == len(text) {
-			return strings.ReplaceAll(advice, "%%", "%")
+			return errors.New(advice)
 		}
 		if strings.IndexByte("%_-", text[i]) >= 0 {
 			continue
 		}
 		end := strings.IndexByte(text[i:], '}')
 		if text[i] != '{' || end < 2 || !isValidSPFMacro(text[i+1:i+end]) {
-			return strings.ReplaceAll(advice, "%%", "%")
+			return errors.New(advice)
 		}
 		i += end
 	}
-	return ""
+	return nil
 }
 
 // isValidSPFMacro reports whether text, found between the braces of a macro, is a macro letter
