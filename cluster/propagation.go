@@ -79,13 +79,12 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 			}
 		}
 		if check != nil {
-			switch problem, err := runPropagationCheck(ctx, check); {
-			case err == nil && problem == "":
+			err := runPropagationCheck(ctx, check)
+			if err == nil {
 				return ""
-			case err == nil:
-				reason = problem
-			case reason == "" || ctx.Err() == nil:
-				// A wrong answer is more informative than a timeout.
+			}
+			// A wrong answer is more informative than a timeout.
+			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == "" || ctx.Err() == nil {
 				reason = err.Error()
 			}
 		}
@@ -137,7 +136,7 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	return dialableAddress(address, m.Address), nil
 }
 
-func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) (reason string, err error) {
+func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
 	return check.Poll(ctx)

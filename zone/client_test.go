@@ -3,6 +3,7 @@ package zone
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"strings"
@@ -203,19 +204,20 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	e.SetSerial(1, 4711)
 	e.Commit()
 	client, ctx := newTestClient(t, matching)
-	if mismatch, err := client.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t)).Poll(ctx); mismatch != "" || err != nil {
-		t.Errorf("Poll with only the serial differing = %q, %v; want no mismatch", mismatch, err)
+	if err := client.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t)).Poll(ctx); err != nil {
+		t.Errorf("Poll with only the serial differing = %v, want nil", err)
 	}
 	empty, ctx := newTestClient(t, NewIndex())
 	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
-	mismatch, err := check.Poll(ctx)
-	if err != nil || !strings.Contains(mismatch, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
-		t.Errorf("Poll against an empty index = %q, %v; want a mismatch for short.p-dns.test", mismatch, err)
+	var mismatch *MismatchError
+	err := check.Poll(ctx)
+	if !errors.As(err, &mismatch) || !strings.Contains(err.Error(), "answers otherwise to TXT of short.p-dns.test.: 1 records") {
+		t.Errorf("Poll against an empty index = %v, want a mismatch for short.p-dns.test", err)
 	}
 	if len(check.pending) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
 		t.Errorf("%d questions are pending, want all but one", len(check.pending))
 	}
-	if mismatch, err := check.Poll(ctx); mismatch == "" || err != nil {
-		t.Errorf("second Poll = %q, %v; want a mismatch", mismatch, err)
+	if err := check.Poll(ctx); !errors.As(err, &mismatch) {
+		t.Errorf("second Poll = %v, want a mismatch", err)
 	}
 }

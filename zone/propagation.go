@@ -40,12 +40,23 @@ func (c *Client) NewPropagationCheck(server string, questions []Question) *Propa
 	return pc
 }
 
-// Poll sends the questions that have not passed yet. It returns a description of the first
-// mismatch, or "" once all questions have passed. An error means that the server could not be
-// queried.
-func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err error) {
+// A MismatchError reports that a server's answer differs from that of the local [Index].
+type MismatchError struct {
+	Server   string
+	Question Question
+	Answer   string // summary of the server's answer, such as "NXDOMAIN" or "2 records"
+}
+
+func (e *MismatchError) Error() string {
+	return fmt.Sprintf("%s answers otherwise to %s: %s", e.Server, e.Question, e.Answer)
+}
+
+// Poll sends the questions that have not passed yet. It returns nil once all have passed, and
+// otherwise a [*MismatchError] for the first that has not. Any other error means that the server
+// could not be queried.
+func (pc *PropagationCheck) Poll(ctx context.Context) error {
 	if len(pc.pending) == 0 {
-		return "", nil
+		return nil
 	}
 	questions := make([]Question, len(pc.pending))
 	for i, cq := range pc.pending {
@@ -53,38 +64,40 @@ func (pc *PropagationCheck) Poll(ctx context.Context) (mismatch string, err erro
 	}
 	replies, err := pc.client.Query(ctx, pc.server, questions)
 	if err != nil {
-		return "", err
+		return err
 	}
 	lr := pc.client.localResponders.Get().(*localResponder)
 	defer pc.client.localResponders.Put(lr)
+	var mismatch error
 	var stillPending []checkedQuestion
 	for i, cq := range pc.pending {
 		localReply, err := lr.answer(cq.question)
 		if err != nil {
-			return "", err
+			return err
 		}
 		if string(localReply) == string(replies[i]) {
 			continue
 		}
 		remote, summary, err := normalizeReply(replies[i])
 		if err != nil {
-			return "", fmt.Errorf("parse reply from %s: %w", pc.server, err)
+			return fmt.Errorf("parse reply from %s: %w", pc.server, err)
 		}
 		local, _, err := normalizeReply(localReply)
 		if err != nil {
-			return "", err
+			return err
 		}
-		cq.localAnswers, cq.remoteAnswers = rememberAnswer(cq.localAnswers, local), rememberAnswer(cq.remoteAnswers, remote)
+		cq.localAnswers = rememberAnswer(cq.localAnswers, local)
+		cq.remoteAnswers = rememberAnswer(cq.remoteAnswers, remote)
 		if slices.Contains(cq.remoteAnswers, local) || slices.Contains(cq.localAnswers, remote) {
 			continue
 		}
-		if mismatch == "" {
-			mismatch = fmt.Sprintf("%s answers otherwise to %s: %s", pc.server, cq.question, summary)
+		if mismatch == nil {
+			mismatch = &MismatchError{pc.server, cq.question, summary}
 		}
 		stillPending = append(stillPending, cq)
 	}
 	pc.pending = stillPending
-	return mismatch, nil
+	return mismatch
 }
 
 // maxRememberedAnswers limits the distinct answers that are kept per question. The oldest is
