@@ -36,32 +36,32 @@ var formatByPEMLabel = map[string]keyFormat{
 	"PGP PUBLIC KEY BLOCK": formatPGP, "PGP PRIVATE KEY BLOCK": formatPGP, "PGP MESSAGE": formatPGP,
 }
 
-// mismatchMessage returns the error text for input of format f where another format was expected.
+// mismatchError returns the error for input of format f where another format was expected.
 // The text names the format and the remedy.
-func (f keyFormat) mismatchMessage() string {
+func (f keyFormat) mismatchError() error {
 	switch f {
 	case formatPKCS1, formatPKCS8:
-		return "it is a private key: import it as one, or send only its public key"
+		return errors.New("it is a private key: import it as one, or send only its public key")
 	case formatPublicPKCS1, formatSPKI:
-		return "it is a public key: import the matching private key; if the key signs elsewhere, import it as a public key"
+		return errors.New("it is a public key: import the matching private key; if the key signs elsewhere, import it as a public key")
 	case formatEncrypted:
-		return "the key is encrypted: decrypt it first, as with openssl pkey -in FILE -out DECRYPTED"
+		return errors.New("the key is encrypted: decrypt it first, as with openssl pkey -in FILE -out DECRYPTED")
 	case formatCertificate:
-		return "it is a certificate, which DKIM does not use: import a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)"
+		return errors.New("it is a certificate, which DKIM does not use: import a key (openssl x509 -pubkey -noout -in FILE prints a certificate's public key)")
 	case formatCSR:
-		return "it is a certificate request: import the private key that it was created with"
+		return errors.New("it is a certificate request: import the private key that it was created with")
 	case formatEC:
-		return "it is an EC key, which DKIM does not support: generate an RSA or Ed25519 key"
+		return errors.New("it is an EC key, which DKIM does not support: generate an RSA or Ed25519 key")
 	case formatDSA:
-		return "it is a DSA key, which DKIM does not support: generate an RSA or Ed25519 key"
+		return errors.New("it is a DSA key, which DKIM does not support: generate an RSA or Ed25519 key")
 	case formatSSH:
-		return "it is an SSH key: generate a separate key for DKIM, as with openssl genpkey -algorithm ed25519"
+		return errors.New("it is an SSH key: generate a separate key for DKIM, as with openssl genpkey -algorithm ed25519")
 	case formatPGP:
-		return "it is an OpenPGP key or message: generate a key for DKIM, as with openssl genpkey -algorithm ed25519"
+		return errors.New("it is an OpenPGP key or message: generate a key for DKIM, as with openssl genpkey -algorithm ed25519")
 	case formatPKCS12:
-		return "it is a PKCS #12 file: extract the key first, as with openssl pkcs12 -nocerts -nodes -in FILE"
+		return errors.New("it is a PKCS #12 file: extract the key first, as with openssl pkcs12 -nocerts -nodes -in FILE")
 	}
-	return ""
+	return errors.New("its format is unknown")
 }
 
 // detectDERFormat identifies a DER structure by the tags of its first elements.

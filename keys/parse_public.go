@@ -80,7 +80,7 @@ func parsePublic(text string, depth int) (PublicKey, error) {
 	case strings.Contains(text, pemBegin):
 		return parsePublicPEM(text)
 	case strings.HasPrefix(text, bindPrivateHeader):
-		return PublicKey{}, errors.New(formatPKCS8.mismatchMessage())
+		return PublicKey{}, formatPKCS8.mismatchError()
 	case strings.Contains(text, "DNSKEY"):
 		return parseDNSKEY(text)
 	}
@@ -152,7 +152,7 @@ func isDecimal(text string) bool { return strings.Trim(text, "0123456789") == ""
 
 func parsePublicBase64(text string, depth int) (PublicKey, error) {
 	if format := detectTextFormat(text); format != formatUnknown {
-		return PublicKey{}, errors.New(format.mismatchMessage())
+		return PublicKey{}, format.mismatchError()
 	}
 	data, ok := decodeBase64Lenient(unescaper.Replace(text))
 	switch {
@@ -171,7 +171,7 @@ func parsePublicDER(der []byte) (PublicKey, error) {
 	case formatPublicPKCS1, formatSPKI, formatUnknown:
 		return parsePKIXOrPKCS1(der)
 	default:
-		return PublicKey{}, errors.New(format.mismatchMessage())
+		return PublicKey{}, format.mismatchError()
 	}
 }
 
@@ -183,11 +183,11 @@ func parsePublicPEM(text string) (PublicKey, error) {
 	public := blocksWithLabelSuffix(blocks, "PUBLIC KEY")
 	switch {
 	case len(blocksWithLabelSuffix(blocks, "PRIVATE KEY")) > 0:
-		return PublicKey{}, errors.New(formatPKCS8.mismatchMessage())
+		return PublicKey{}, formatPKCS8.mismatchError()
 	case len(public) > 1:
 		return PublicKey{}, fmt.Errorf("there are %d public keys: import them one by one", len(public))
 	case len(public) == 0 && formatByPEMLabel[blocks[0].label] != formatUnknown:
-		return PublicKey{}, errors.New(formatByPEMLabel[blocks[0].label].mismatchMessage())
+		return PublicKey{}, formatByPEMLabel[blocks[0].label].mismatchError()
 	case len(public) == 0:
 		return PublicKey{}, fmt.Errorf("the PEM block is %q, want PUBLIC KEY", truncateForError(blocks[0].label))
 	}
@@ -224,7 +224,7 @@ func parsePKIXOrPKCS1(der []byte) (PublicKey, error) {
 	case ed25519.PublicKey:
 		return parseEd25519PublicKey(key)
 	case *ecdsa.PublicKey:
-		return PublicKey{}, errors.New(formatEC.mismatchMessage())
+		return PublicKey{}, formatEC.mismatchError()
 	}
 	return PublicKey{}, errors.New("it is not a public key that DKIM supports: want RSA or Ed25519")
 }

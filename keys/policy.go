@@ -128,14 +128,14 @@ type PolicyDuration struct {
 
 // Durations returns all durations of p. The API and events use this list to read and write them by
 // name.
-func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(false) }
+func (p *Policy) Durations() []PolicyDuration { return p.durationsWithBounds(UniqueSelectors) }
 
 // durationsWithBounds returns the durations of p with their bounds for the given selector mode. The
 // period must be at least five days, and with fixed slots at least MaxRetireInterval plus one day.
-func (p *Policy) durationsWithBounds(fixedSlots bool) []PolicyDuration {
+func (p *Policy) durationsWithBounds(mode SelectorMode) []PolicyDuration {
 	shortest := minPeriod
 	reason := "with minted selectors"
-	if fixedSlots {
+	if mode == FixedSlots {
 		shortest = max(minPeriod, p.MaxRetireInterval+day)
 		reason = "in slots: retire_max and a day"
 	}
@@ -158,10 +158,9 @@ func (p Policy) EqualDurations(other Policy) bool {
 	return slices.EqualFunc(p.Durations(), other.Durations(), func(a, b PolicyDuration) bool { return *a.Value == *b.Value })
 }
 
-// Check returns a [*PolicyError] if p is invalid. The argument selects the bounds for [FixedSlots]
-// instead of [UniqueSelectors].
-func (p Policy) Check(fixedSlots bool) error {
-	for _, d := range p.durationsWithBounds(fixedSlots) {
+// Check returns a [*PolicyError] if p is invalid for rings with the given selector mode.
+func (p Policy) Check(mode SelectorMode) error {
+	for _, d := range p.durationsWithBounds(mode) {
 		if err := d.checkBounds(); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"testing"
@@ -16,14 +17,14 @@ func TestPolicyBoundsAreInclusive(t *testing.T) {
 	for name, tt := range map[string]struct {
 		set                func(*Policy, time.Duration)
 		minValue, maxValue time.Duration
-		slots              bool
+		mode               SelectorMode // UniqueSelectors if 0
 	}{
 		"retire_max":  {set: func(p *Policy, d time.Duration) { p.MaxRetireInterval = d }, minValue: 30 * day, maxValue: 60 * day},
 		"retire_min":  {set: func(p *Policy, d time.Duration) { p.MinRetireInterval = d }, minValue: 7 * day, maxValue: 30 * day},
 		"retire":      {set: func(p *Policy, d time.Duration) { p.RetireInterval = d }, minValue: 20 * day, maxValue: 60 * day},
 		"signer_hold": {set: func(p *Policy, d time.Duration) { p.SignerCacheTTL = d }, minValue: time.Minute, maxValue: 7 * day},
 		"period":      {set: func(p *Policy, d time.Duration) { p.Period = d }, minValue: 5 * day, maxValue: 730 * day},
-		"period in slots": {set: func(p *Policy, d time.Duration) { p.Period = d }, slots: true,
+		"period in slots": {set: func(p *Policy, d time.Duration) { p.Period = d }, mode: FixedSlots,
 			minValue: 61 * day, maxValue: 730 * day},
 		"publish_safety":            {set: func(p *Policy, d time.Duration) { p.PublishSafety = d }, minValue: 0, maxValue: 30 * day},
 		"publish safety and period": {set: func(p *Policy, d time.Duration) { p.Period, p.PublishSafety = 6*day, d }, minValue: 0, maxValue: 6 * day},
@@ -34,7 +35,7 @@ func TestPolicyBoundsAreInclusive(t *testing.T) {
 		for value, ok := range map[time.Duration]bool{tt.minValue: true, tt.maxValue: true, tt.minValue - time.Second: false, tt.maxValue + time.Second: false} {
 			p := wide
 			tt.set(&p, value)
-			if err := p.Check(tt.slots); (err == nil) != ok {
+			if err := p.Check(cmp.Or(tt.mode, UniqueSelectors)); (err == nil) != ok {
 				t.Errorf("Check with %s = %s: error %v, want valid = %t", name, value, err, ok)
 			}
 		}
@@ -78,9 +79,9 @@ func TestJitterSpreadsIDsEvenly(t *testing.T) {
 }
 
 func TestDefaultPolicyIsValidInBothModes(t *testing.T) {
-	for _, slots := range []bool{false, true} {
-		if err := DefaultPolicy().Check(slots); err != nil {
-			t.Error(err)
+	for _, mode := range []SelectorMode{UniqueSelectors, FixedSlots} {
+		if err := DefaultPolicy().Check(mode); err != nil {
+			t.Errorf("Check(%s) = %v, want nil", mode, err)
 		}
 	}
 }
@@ -101,7 +102,7 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 		p := DefaultPolicy()
 		change(&p)
 		var policyErr *PolicyError
-		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != field {
+		if err := p.Check(UniqueSelectors); !errors.As(err, &policyErr) || policyErr.Field != field {
 			t.Errorf("Check with invalid %s = %v, want a PolicyError for that field", field, err)
 		}
 	}
@@ -109,11 +110,11 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 		p := DefaultPolicy()
 		p.Algorithms = algorithms
 		var policyErr *PolicyError
-		if err := p.Check(false); !errors.As(err, &policyErr) || policyErr.Field != "algorithms" {
+		if err := p.Check(UniqueSelectors); !errors.As(err, &policyErr) || policyErr.Field != "algorithms" {
 			t.Errorf("Check with algorithms %v = %v, want a PolicyError for algorithms", algorithms, err)
 		}
 	}
-	if err := (Policy{}).Check(false); err == nil {
+	if err := (Policy{}).Check(UniqueSelectors); err == nil {
 		t.Error("Check accepted the zero Policy, want an error")
 	}
 }

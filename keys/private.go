@@ -78,7 +78,7 @@ func parsePrivateBlock(b pemBlock) (*Pair, error) {
 		format = formatEncrypted
 	}
 	if format != formatUnknown {
-		return nil, errors.New(format.mismatchMessage())
+		return nil, format.mismatchError()
 	}
 	der, err := b.decodeDER()
 	if err != nil {
@@ -104,7 +104,7 @@ func parsePrivateDER(der []byte) (*Pair, error) {
 	case formatUnknown:
 		return nil, errNoPrivateKey
 	default:
-		return nil, errors.New(format.mismatchMessage())
+		return nil, format.mismatchError()
 	}
 }
 
@@ -112,7 +112,7 @@ func parsePrivateDER(der []byte) (*Pair, error) {
 // record may follow the key, as in the output of rspamadm dkim_keygen.
 func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	if format := detectTextFormat(text); format != formatUnknown {
-		return nil, errors.New(format.mismatchMessage())
+		return nil, format.mismatchError()
 	}
 	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.HasPrefix(l, ";") }) // drop comments
 	key, hasRecord := strings.Join(lines, "\n"), false
@@ -138,7 +138,7 @@ func parsePrivateBase64(text string, depth int) (*Pair, error) {
 	case strings.Contains(string(data), pemBegin):
 		return parsePrivate(string(data), depth+1)
 	case detectTextFormat(string(data)) != formatUnknown:
-		return nil, errors.New(detectTextFormat(string(data)).mismatchMessage())
+		return nil, detectTextFormat(string(data)).mismatchError()
 	}
 	p, err := parsePrivateDER(data)
 	if errors.Is(err, errNoPrivateKey) {

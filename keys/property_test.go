@@ -390,7 +390,7 @@ func TestScheduleNeverFallsBehind(t *testing.T) {
 		}
 		sim.policy.Period = day * time.Duration(rapid.IntRange(shortest, 200).Draw(t, "period in days"))
 		sim.policy.RetireInterval = day * time.Duration(rapid.IntRange(7, 21).Draw(t, "retire in days"))
-		if err := sim.policy.Check(sim.ring.Mode == FixedSlots); err != nil {
+		if err := sim.policy.Check(sim.ring.Mode); err != nil {
 			t.Fatal(err)
 		}
 		jitter := int16(rapid.IntRange(0, 1000).Draw(t, "jitter"))

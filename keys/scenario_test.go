@@ -124,7 +124,10 @@ func (s *scenario) runCommand(words []string) error {
 	case "policy":
 		return s.setPolicy(words[1:])
 	case "check":
-		return s.policy.Check(words[1] == "slots")
+		if words[1] == "slots" {
+			return s.policy.Check(FixedSlots)
+		}
+		return s.policy.Check(UniqueSelectors)
 	case "usage":
 		return s.setUsage(words[1:])
 	case "dns":

@@ -14,7 +14,11 @@ import (
 // CheckRotationPolicy rejects a rotation policy that cannot be carried out. If cnameMode is set,
 // the policy must also work with a fixed number of slots.
 func (s *PoolSpec) CheckRotationPolicy(cnameMode bool) *apply.Rejection {
-	err := s.Policy.Check(cnameMode)
+	mode := keys.UniqueSelectors
+	if cnameMode {
+		mode = keys.FixedSlots
+	}
+	err := s.Policy.Check(mode)
 	if err == nil {
 		return nil
 	}
