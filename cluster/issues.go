@@ -24,6 +24,11 @@ func (n *Node) Issues() (list []Issue) {
 			list = append(list, Issue{Code: code, Message: text})
 		}
 	}
+	addError := func(code string, err error) {
+		if err != nil {
+			add(code, err.Error())
+		}
+	}
 	messageIf := func(cond bool, format string, args ...any) string {
 		if !cond {
 			return ""
@@ -69,14 +74,14 @@ func (n *Node) Issues() (list []Issue) {
 	configuration, _ := n.configProblem.Load().(string)
 	add("configuration", configuration)
 	add("certificate", n.Certificates.problem())
-	add("kek", n.Keyring.SealingProblem())
-	add("kek_file", n.Keyring.KEKFileProblem())
-	add("kek_command", n.Keyring.KEKCommandProblem())
-	add("key_generator", n.Keyring.GeneratorProblem())
+	addError("kek", n.Keyring.CheckSealing())
+	addError("kek_file", n.Keyring.CheckKEKFile())
+	addError("kek_command", n.Keyring.CheckKEKCommand())
+	addError("key_generator", n.Keyring.CheckGenerator())
 	add("epoch", n.epochConflict.problem())
 	list = append(list, n.term.jobs.Issues()...)
 	add("audit", strings.Join(n.auditLogs.auditProblems(), "; "))
-	add("key_usage", strings.Join(n.KeyUsage.Problems(), "; "))
+	addError("key_usage", n.KeyUsage.SaveError())
 	add("reads", strings.Join(n.KeyAccessLog.Problems(), "; "))
 	return list
 }

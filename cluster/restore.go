@@ -128,9 +128,9 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
 	}
-	if reason := b.keyring.DecryptionProblem(st); reason != "" {
+	if err := b.keyring.CheckCanDecrypt(st); err != nil {
 		if !opts.AllowMissingKeys {
-			return nil, errors.New(reason)
+			return nil, err
 		}
 		st = st.WithoutSecrets()
 	} else if !opts.AllowUnsealed {
@@ -140,8 +140,8 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	}
 	if !opts.AllowMissingKeys {
 		for id, other := range b.members.pollStatus(ctx, b.members.listOthers()) {
-			if reason := keyring.MissingKEKProblem(st, other.KEKVersions, "node "+id); reason != "" {
-				return nil, errors.New(reason)
+			if err := keyring.CheckKEKVersions(st, other.KEKVersions, "node "+id); err != nil {
+				return nil, err
 			}
 		}
 	}

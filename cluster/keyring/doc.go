@@ -6,7 +6,7 @@
 // KEK. Each node reads the KEK from a file or a program, and it is never in the replicated data.
 // Several versions of it may be in use while an operator rotates it.
 //
-// Start with [Keyring]. [CheckKEK] and [Keyring.SealingProblem] check that a node can decrypt the
+// Start with [Keyring]. [CheckKEK] and [Keyring.CheckSealing] check that a node can decrypt the
 // cluster's data.
 //
 // Package keys defines the key life cycle, and its [keys.PairSource] supplies key pairs.

@@ -30,7 +30,7 @@ type sealer struct {
 	lastCheckAt time.Time
 	versions    []uint16 // the node's KEK versions at lastCheckAt
 	scanCursor  state.ID
-	problem     string
+	lastErr     error
 }
 
 // ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
@@ -139,9 +139,9 @@ func (s *sealer) bootstrapVersion(st state.State) uint16 {
 	return mostUsed
 }
 
-// cachedProblem describes why this node cannot open private keys, or returns "" if it can. It
-// repeats the check after kekCheckInterval, or when the KEK versions change.
-func (s *sealer) cachedProblem() string {
+// cachedCheck returns an error if this node cannot open private keys. It repeats the check after
+// kekCheckInterval, or when the KEK versions change.
+func (s *sealer) cachedCheck() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.config.Now()
@@ -149,50 +149,50 @@ func (s *sealer) cachedProblem() string {
 	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval || !slices.Equal(versions, s.versions) {
 		s.lastCheckAt = now
 		s.versions = versions
-		s.problem = s.findProblem()
+		s.lastErr = s.check()
 	}
-	return s.problem
+	return s.lastErr
 }
 
-func (s *sealer) findProblem() string {
-	if problem := MissingKEKProblem(s.config.State(), s.config.KEKs.Versions(), "this node"); problem != "" {
-		return problem + "; signers that ask this node get no key"
+func (s *sealer) check() error {
+	if err := CheckKEKVersions(s.config.State(), s.config.KEKs.Versions(), "this node"); err != nil {
+		return fmt.Errorf("%w; signers that ask this node get no key", err)
 	}
 	if _, err := s.sealVersion(); err != nil {
-		return err.Error() + "; this node creates no keys, and signers that ask it get none"
+		return fmt.Errorf("%w; this node creates no keys, and signers that ask it get none", err)
 	}
-	next, found, problem := openNextKey(s.config.State(), s.config.KEKs, s.scanCursor, maxDomainsPerKEKCheck)
+	next, found, err := openNextKey(s.config.State(), s.config.KEKs, s.scanCursor, maxDomainsPerKEKCheck)
 	s.scanCursor = next
 	switch {
-	case problem != "":
-		return problem + ": is this node's key-encryption key that of this cluster? Signers that ask this node get no key"
+	case err != nil:
+		return fmt.Errorf("%w: is this node's key-encryption key that of this cluster? Signers that ask this node get no key", err)
 	case !found && next != (state.ID{}):
-		return s.problem // this scan found no key to open, so keep the last result
+		return s.lastErr // this scan found no key to open, so keep the last result
 	}
-	return ""
+	return nil
 }
 
-// MissingKEKProblem describes a KEK version that keys in st are sealed with, but that is not among
-// the versions of the named node. It returns "" if no version is missing.
-func MissingKEKProblem(st state.State, versions []uint16, node string) string {
+// CheckKEKVersions returns an error if keys in st are sealed with a KEK version that is not among
+// the versions of the named node.
+func CheckKEKVersions(st state.State, versions []uint16, node string) error {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
 		if counts[v] > 0 && !slices.Contains(versions, v) {
-			return fmt.Sprintf("%d private keys are sealed under version %d of the key-encryption key, and %s holds %d: add that version to its keys.kek_file, or to the output of its keys.kek_command", counts[v], v, node, versions)
+			return fmt.Errorf("%d private keys are sealed under version %d of the key-encryption key, and %s holds %d: add that version to its keys.kek_file, or to the output of its keys.kek_command", counts[v], v, node, versions)
 		}
 	}
-	return ""
+	return nil
 }
 
 // openNextKey tries to open the first sealed key in the domains from ID from on, scanning at most
-// maxDomains. It returns the ID at which the next scan should start, whether it found a key, and a
-// description of any failure. After a failure, the next scan starts at the same domain.
-func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, problem string) {
+// maxDomains. It returns the ID at which the next scan should start, whether it found a key, and
+// any error from opening it. After a failure, the next scan starts at the same domain.
+func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, err error) {
 	scanned := 0
 	for d := range st.Domains(from) {
 		scanned++
 		if scanned > maxDomains {
-			return d.ID, false, ""
+			return d.ID, false, nil
 		}
 		for _, key := range d.Ring().Keys {
 			if len(key.Sealed) == 0 {
@@ -201,83 +201,81 @@ func openNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int)
 			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed)
 			clear(compact)
 			if err != nil {
-				return d.ID, true, fmt.Sprintf("the key of selector %q of %s cannot be opened: %v", key.Selector, d.Name, err)
+				return d.ID, true, fmt.Errorf("the key of selector %q of %s cannot be opened: %w", key.Selector, d.Name, err)
 			}
-			return d.ID.Next(), true, ""
+			return d.ID.Next(), true, nil
 		}
 	}
-	return state.ID{}, false, ""
+	return state.ID{}, false, nil
 }
 
-// DecryptionProblem describes why this node could not decrypt the private keys in st, such as the
-// state in a backup. It returns "" if there is no problem.
-func (kr *Keyring) DecryptionProblem(st state.State) string {
+// CheckCanDecrypt returns an error if this node could not decrypt the private keys in st, such as
+// the state in a backup.
+func (kr *Keyring) CheckCanDecrypt(st state.State) error {
 	k := kr.config.KEKs
-	if problem := MissingKEKProblem(st, k.Versions(), "this node"); problem != "" {
-		return problem
+	if err := CheckKEKVersions(st, k.Versions(), "this node"); err != nil {
+		return err
 	}
-	if _, problem := TryOpenKey(st, k); problem != "" {
-		return problem + ": the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd start --files"
+	if _, err := TryOpenKey(st, k); err != nil {
+		return fmt.Errorf("%w: the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd start --files", err)
 	}
-	if _, err := CheckKEK(st, k); err != nil {
-		return err.Error()
-	}
-	return ""
+	_, err := CheckKEK(st, k)
+	return err
 }
 
 // TryOpenKey tries to open one private key in st. It reports whether st has such a key, and
-// describes the failure, if any.
-func TryOpenKey(st state.State, k keys.KEKStore) (found bool, problem string) {
-	_, found, problem = openNextKey(st, k, state.ID{}, st.DomainCount())
-	return found, problem
+// returns an error if k does not open it.
+func TryOpenKey(st state.State, k keys.KEKStore) (found bool, err error) {
+	_, found, err = openNextKey(st, k, state.ID{}, st.DomainCount())
+	return found, err
 }
 
 // KEKVersion returns the version of the key-encryption key to seal with, or an error that wraps
 // [ErrWrongKEK] if this node must not seal.
 func (kr *Keyring) KEKVersion() (uint16, error) { return kr.sealer.sealVersion() }
 
-// SealingProblem describes why this node cannot seal or open private keys, or returns "" if it can.
-func (kr *Keyring) SealingProblem() string { return kr.sealer.cachedProblem() }
+// CheckSealing returns an error if this node cannot seal or open private keys.
+func (kr *Keyring) CheckSealing() error { return kr.sealer.cachedCheck() }
 
-// GeneratorProblem describes a failure of the key generator. It returns "" if there is none, or if
-// the source does not report failures.
-func (kr *Keyring) GeneratorProblem() string {
+// CheckGenerator returns an error if the key generator has failed. It returns nil if the source
+// does not report failures.
+func (kr *Keyring) CheckGenerator() error {
 	s, ok := kr.config.Source.(keys.FaultReporter)
 	if !ok {
-		return ""
+		return nil
 	}
 	if err := s.Fault(); err != nil {
-		return fmt.Sprintf("no keys are made: %v; %d are left, and without any, adding domains and rotations wait", err, kr.config.Source.NumReady())
+		return fmt.Errorf("no keys are made: %w; %d are left, and without any, adding domains and rotations wait", err, kr.config.Source.NumReady())
 	}
-	return ""
+	return nil
 }
 
-// KEKFileProblem describes why the KEK file cannot be read. It returns "" if the file is readable,
-// or if the keys do not come from a file.
-func (kr *Keyring) KEKFileProblem() string {
+// CheckKEKFile returns an error if the KEK file cannot be read. It returns nil if the keys do not
+// come from a file.
+func (kr *Keyring) CheckKEKFile() error {
 	if k, ok := kr.config.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(kr.config.KEKs.Versions()) == 0 {
-			return fmt.Sprintf("keys.kek_file cannot be read: %v; this node answers DNS, and gives no key to mail servers: copy the file of another node", err)
+			return fmt.Errorf("keys.kek_file cannot be read: %w; this node answers DNS, and gives no key to mail servers: copy the file of another node", err)
 		} else if err != nil {
-			return fmt.Sprintf("keys.kek_file can no longer be read: %v; this node continues with the old keys, and after a restart it gives no key to mail servers: copy the file of another node", err)
+			return fmt.Errorf("keys.kek_file can no longer be read: %w; this node continues with the old keys, and after a restart it gives no key to mail servers: copy the file of another node", err)
 		}
 	}
-	return ""
+	return nil
 }
 
-// KEKCommandProblem describes why the program that prints the key-encryption keys has failed. It
-// returns "" if the program works, or if the keys come from a file.
-func (kr *Keyring) KEKCommandProblem() string {
+// CheckKEKCommand returns an error if the program that prints the key-encryption keys has failed.
+// It returns nil if the keys come from a file.
+func (kr *Keyring) CheckKEKCommand() error {
 	k, ok := kr.config.KEKs.(interface{ CommandError() error })
 	if !ok {
-		return ""
+		return nil
 	}
 	switch err := k.CommandError(); {
 	case err == nil:
-		return ""
+		return nil
 	case len(kr.config.KEKs.Versions()) == 0:
-		return fmt.Sprintf("keys.kek_command: %v; this node answers DNS, but gives no key to mail servers until the command succeeds", err)
+		return fmt.Errorf("keys.kek_command: %w; this node answers DNS, but gives no key to mail servers until the command succeeds", err)
 	default:
-		return fmt.Sprintf("keys.kek_command: %v; this node keeps the keys that it has, but would lack them after a restart", err)
+		return fmt.Errorf("keys.kek_command: %w; this node keeps the keys that it has, but would lack them after a restart", err)
 	}
 }

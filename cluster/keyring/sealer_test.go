@@ -17,41 +17,41 @@ import (
 )
 
 // Each check opens a key of a different domain, so a key that cannot be opened is eventually found.
-func TestSealingProblemFindsUndecryptableKey(t *testing.T) {
+func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	n := newTestNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.addDomain("b.customer.test.")
-	check := func() string {
+	check := func() error {
 		n.sealer.lastCheckAt = time.Time{}
-		return n.SealingProblem()
+		return n.CheckSealing()
 	}
 	for range 5 {
 		// Cycle through all domains more than once.
-		if problem := check(); problem != "" {
-			t.Fatalf("SealingProblem() = %q, want none", problem)
+		if err := check(); err != nil {
+			t.Fatalf("CheckSealing() = %v, want nil", err)
 		}
 	}
 	c := n.config
 	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
 	foreign := &testNode{Keyring: New(c), t: t, st: state.Empty()}
 	foreign.addDomain("alone.customer.test.")
-	if problem := n.DecryptionProblem(foreign.st); !strings.Contains(problem, "cannot be opened") {
-		t.Errorf("DecryptionProblem(another cluster's state) = %q, want it to contain \"cannot be opened\"", problem)
+	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot be opened") {
+		t.Errorf("CheckCanDecrypt(another cluster's state) = %v, want an error with \"cannot be opened\"", err)
 	}
 	foreign.st = n.st
 	d := foreign.addDomain("c.customer.test.")
 	n.st = foreign.st
 	found := 0
 	for range 2 * n.st.DomainCount() {
-		if problem := check(); strings.Contains(problem, d.Name.String()) {
+		if err := check(); err != nil && strings.Contains(err.Error(), d.Name.String()) {
 			found++
 		}
 	}
 	if found == 0 {
-		t.Error("SealingProblem never named the domain sealed with a foreign KEK, want it reported")
+		t.Error("CheckSealing never named the domain sealed with a foreign KEK, want it reported")
 	}
-	if problem := n.DecryptionProblem(state.Empty()); problem != "" {
-		t.Errorf("DecryptionProblem(empty state) = %q, want none", problem)
+	if err := n.CheckCanDecrypt(state.Empty()); err != nil {
+		t.Errorf("CheckCanDecrypt(empty state) = %v, want nil", err)
 	}
 }
 
@@ -88,8 +88,8 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	n := newTestNode(t, keystest.NewSource())
 	n.addRootSecret()
 	wrongKEK := n.withKEKs(9)
-	if wrongKEK.SealingProblem() == "" || wrongKEK.DecryptionProblem(n.st) == "" {
-		t.Errorf("without domains, SealingProblem() = %q and DecryptionProblem() = %q, want problems", wrongKEK.SealingProblem(), wrongKEK.DecryptionProblem(n.st))
+	if wrongKEK.CheckSealing() == nil || wrongKEK.CheckCanDecrypt(n.st) == nil {
+		t.Errorf("without domains, CheckSealing() = %v and CheckCanDecrypt() = %v, want errors", wrongKEK.CheckSealing(), wrongKEK.CheckCanDecrypt(n.st))
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA2048}
@@ -137,8 +137,8 @@ func TestRootSecretRequiresKEKThatOpensCA(t *testing.T) {
 	if _, err := wrongKEK.NewRootSecret(rand.Reader); !errors.Is(err, ErrWrongKEK) {
 		t.Errorf("NewRootSecret() = %v, want %v", err, ErrWrongKEK)
 	}
-	if wrongKEK.SealingProblem() == "" {
-		t.Error(`SealingProblem() = "", want a problem`)
+	if wrongKEK.CheckSealing() == nil {
+		t.Error("CheckSealing() = nil, want an error")
 	}
 	n.addRootSecret()
 }

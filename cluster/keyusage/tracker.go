@@ -87,7 +87,7 @@ type Tracker struct {
 	signers       signerTable
 	numDeliveries int   // total for all domains
 	latestTime    int64 // the latest time recorded anywhere in the tracker
-	saveProblem   string
+	saveErr       error
 	clockAhead    bool // the last comparison with the leader's time found future times
 }
 
@@ -241,24 +241,20 @@ func (t *Tracker) setSaveError(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil {
-		t.saveProblem = ""
+		t.saveErr = nil
 		return
 	}
-	if t.saveProblem == "" {
+	if t.saveErr == nil {
 		t.config.Logger.Error("saving key usage failed", "error", err)
 	}
-	t.saveProblem = fmt.Sprintf("key usage is not written down: %v; after a restart keys stay retired longer", err)
+	t.saveErr = fmt.Errorf("key usage is not written down: %w; after a restart keys stay retired longer", err)
 }
 
-// Problems returns the messages for the "key_usage" health check, or nil if the last save
-// succeeded.
-func (t *Tracker) Problems() []string {
+// SaveError returns the error for the "key_usage" health check, or nil if the last save succeeded.
+func (t *Tracker) SaveError() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.saveProblem == "" {
-		return nil
-	}
-	return []string{t.saveProblem}
+	return t.saveErr
 }
 
 // collectQueryCounts moves the DNS workers' query counts into the tracker.

@@ -136,9 +136,9 @@ func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source str
 			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
-	found, problem := keyring.TryOpenKey(st, store)
-	if problem != "" {
-		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, problem)
+	found, err := keyring.TryOpenKey(st, store)
+	if err != nil {
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %w", source, err)
 	}
 	version, err := keyring.CheckKEK(st, store)
 	switch {
