@@ -21,7 +21,7 @@ const labCompactSize = newRSABits / 2 / 8
 // NewLabSource returns a source of fake RSA pairs for scale tests. The pairs are distinct, have the
 // size of real keys and take microseconds to generate, but cannot sign. The same seed yields the
 // same sequence. NewLabSource exists only with the lab build tag.
-func NewLabSource(seed uint64) (PairSource, bool) { return &labSource{seed: seed}, true }
+func NewLabSource(seed uint64) PairSource { return &labSource{seed: seed} }
 
 type labSource struct {
 	seed uint64

@@ -12,12 +12,9 @@ import (
 )
 
 func TestLabPairsLookRealButCannotSign(t *testing.T) {
-	source, ok := NewLabSource(7)
-	if !ok {
-		t.Fatal("NewLabSource reported false, want a source")
-	}
-	sameSeed, _ := NewLabSource(7)
-	otherSeed, _ := NewLabSource(8)
+	source := NewLabSource(7)
+	sameSeed := NewLabSource(7)
+	otherSeed := NewLabSource(8)
 	seen := map[string]bool{}
 	genuine := mustGenerate(t, RSA2048)
 	for range 1000 {
@@ -104,7 +101,7 @@ func TestLabSigningSourceYieldsValidPairs(t *testing.T) {
 }
 
 func BenchmarkLabPair(b *testing.B) {
-	source, _ := NewLabSource(1)
+	source := NewLabSource(1)
 	for b.Loop() {
 		if _, err := source.TakePair(context.Background(), RSA2048); err != nil {
 			b.Fatal(err)

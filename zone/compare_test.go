@@ -52,7 +52,7 @@ func TestCompareReportsDifferingAnswers(t *testing.T) {
 	var questions []Question
 	addQuestions := func(name string, types ...Type) {
 		for _, typ := range types {
-			questions = append(questions, Question{mustName(t, name), typ})
+			questions = append(questions, Question{mustParseName(t, name), typ})
 		}
 	}
 	addQuestions("same.old.test", TypeTXT)

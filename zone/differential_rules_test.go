@@ -207,7 +207,7 @@ func (d *replyDiff) splitChainAtZone() (inside []string, next Name, crossed bool
 			if err != nil || slices.Contains(inside, line) {
 				continue
 			}
-			if owner == cur || fields[3] == "dname" && cur.In(owner) {
+			if owner == cur {
 				inside = append(inside, line)
 			}
 			if owner == cur && fields[3] == "cname" {

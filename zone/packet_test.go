@@ -12,13 +12,13 @@ import (
 // TXT records of 20 to 30,000 bytes, on both sides of each reply size limit.
 func newPacketTestIndex(t testing.TB) *Index {
 	t.Helper()
-	apex := mustName(t, "p-dns.test")
+	apex := mustParseName(t, "p-dns.test")
 	text := func(owner string, length int) RRset {
-		return TextRRset(mustName(t, owner), 300, strings.Repeat("x", length))
+		return TextRRset(mustParseName(t, owner), 300, strings.Repeat("x", length))
 	}
 	platform, err := RenderPlatform(PlatformPlan{
-		Number: 1, Apex: apex, Contact: mustName(t, "hostmaster.p-dns.test"), Serial: 1,
-		NS: []Name{mustName(t, "ns1.p-dns.test")},
+		Number: 1, Apex: apex, Contact: mustParseName(t, "hostmaster.p-dns.test"), Serial: 1,
+		NS: []Name{mustParseName(t, "ns1.p-dns.test")},
 		Records: []RRset{
 			text("short.p-dns.test", 20), text("key.p-dns.test", 400), text("medium.p-dns.test", 800),
 			text("big.p-dns.test", 3000), text("huge.p-dns.test", 30_000),
@@ -32,15 +32,6 @@ func newPacketTestIndex(t testing.TB) *Index {
 	edit.SetPlatform(1, platform)
 	edit.Commit()
 	return idx
-}
-
-func mustName(t testing.TB, text string) Name {
-	t.Helper()
-	name, err := ParseName(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return name
 }
 
 // packTestQuery returns a query in wire format. The change functions may modify it before it is

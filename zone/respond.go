@@ -53,10 +53,7 @@ type replyOptions struct {
 type extendedError uint16
 
 const (
-	edeNone extendedError = 0 // the code for "Other Error", which is never sent
-	// edeNotReady is for a server that listens before it has loaded its data. authd never does
-	// that.
-	edeNotReady         extendedError = 14
+	edeNone             extendedError = 0 // the code for "Other Error", which is never sent
 	edeNotAuthoritative extendedError = 20
 	edeNotSupported     extendedError = 21
 )

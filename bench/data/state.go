@@ -59,7 +59,7 @@ func newGenerator(o options) (*generator, error) {
 	if g.keks, err = keys.OpenKEKFile(filepath.Join(o.clusterDir, "kek")); err != nil {
 		return nil, err
 	}
-	g.pairSource, _ = keys.NewLabSource(o.seed)
+	g.pairSource = keys.NewLabSource(o.seed)
 	token, err := os.ReadFile(filepath.Join(o.clusterDir, "admin.token"))
 	if err != nil {
 		return nil, err

@@ -65,7 +65,7 @@ func (t *Tracker) handleDeliveriesRequest(ctx context.Context, req deliveriesReq
 	}
 	var r deliveriesReply
 	signerIndex := make(map[uint32]int)
-	for shard := max(req.FirstShard, 0); shard < min(req.EndShard, numShards); shard++ {
+	for shard := max(req.FirstShard, 0); shard < min(req.EndShard, NumShards); shard++ {
 		t.appendShardDeliveries(shard, req.Since, signerIndex, &r)
 	}
 	return r, nil
@@ -181,8 +181,8 @@ func (t *Tracker) runSignerScan(scan *signerScan, st state.State, r *state.BulkR
 func (t *Tracker) findSignersOnOldKeys(ctx context.Context, st state.State, r *state.BulkRotation) RotationSigners {
 	now := t.config.Now()
 	s := signerSearch{st: st, r: r, now: now.Unix(), onOldKeys: make(map[Signer]bool), activities: make(map[Signer]SignerActivity), unreported: make(map[string]bool)}
-	for first, batchSize := 0, initialShardsPerBatch; first < numShards && ctx.Err() == nil; {
-		until := min(first+batchSize, numShards)
+	for first, batchSize := 0, initialShardsPerBatch; first < NumShards && ctx.Err() == nil; {
+		until := min(first+batchSize, NumShards)
 		rows := 0
 		req := deliveriesRequest{st.Index(), first, until, s.now - MaxSignerCacheTTL(st)}
 		for id, bySigner := range t.collectDeliveries(ctx, req, max(req.Since, r.OldestDomainCreatedAt), s.activities, s.unreported) {
@@ -240,9 +240,6 @@ func (t *Tracker) collectDeliveries(ctx context.Context, req deliveriesRequest, 
 	})
 	return all
 }
-
-// NumShards is the number of shards into which [Tracker.FetchedDomains] divides the domains.
-const NumShards = numShards
 
 // FetchedDomains returns the domains for which a signer has fetched a key from any node since the
 // given Unix time. It covers the shards from first up to but not including until. A domain's shard

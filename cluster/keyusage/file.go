@@ -155,7 +155,7 @@ func usageDecMode() cbor.DecMode {
 func (f *usageFile) decodeDeliveries() (table deliveryTable, signers signerTable, entries int, err error) {
 	table = newDeliveryTable()
 	signers, ok := newSignerTable(f.Signers, f.Activity)
-	if !ok || len(f.Deliveries) != numShards {
+	if !ok || len(f.Deliveries) != NumShards {
 		return table, signers, 0, errors.New("invalid signer table or missing delivery shards")
 	}
 	mode := usageDecMode()

@@ -28,9 +28,6 @@ const (
 	maxDeliveries = 1 << 22
 	// maxGaps limits the recorded periods in which deliveries may have been lost.
 	maxGaps = 32
-	// numShards is the number of shards in a deliveryTable, one per value of the first byte of a
-	// domain's ID. A scan of all deliveries holds the lock for only one shard at a time.
-	numShards = 256
 
 	secondsPerDay = 24 * 3600
 	// maxClockSkew is the largest difference between two nodes' clocks, in seconds, at which both
@@ -111,8 +108,13 @@ type delivery struct {
 	Signatures uint64
 }
 
+// NumShards is the number of shards into which a [Tracker] divides the domains, one per value of
+// the first byte of a domain's ID. A scan of all deliveries holds the lock for only one shard at a
+// time.
+const NumShards = 256
+
 // A deliveryTable holds deliveries by domain, sharded by the first byte of the domain's ID.
-type deliveryTable [numShards]map[state.ID][]delivery
+type deliveryTable [NumShards]map[state.ID][]delivery
 
 func (dt *deliveryTable) shardFor(id state.ID) map[state.ID][]delivery { return dt[id[0]] }
 

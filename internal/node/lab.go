@@ -101,8 +101,7 @@ func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
 	path := os.Getenv(labPrimesEnv)
 	if path == "" {
 		logger.Warn("this is a lab build: its keys cannot sign")
-		source, _ := keys.NewLabSource(seed)
-		return source, nil
+		return keys.NewLabSource(seed), nil
 	}
 	logger.Warn("this is a lab build: its keys are insecure")
 	text, err := os.ReadFile(path)
