@@ -30,7 +30,8 @@ func (r Ring) RestoreOver(current Ring, at int64) Ring {
 	for i := range next.Keys {
 		k := &next.Keys[i]
 		if currentKey, _ := current.KeyByID(k.ID); k.Stage == Standby && (!current.publishes(k) || currentKey.ConfirmedAt != k.ConfirmedAt) {
-			k.ConfirmedAt, k.PublishInterval = 0, max(k.PublishInterval, next.publishInterval(k.Selector))
+			k.ConfirmedAt = 0
+			k.PublishInterval = max(k.PublishInterval, next.publishInterval(k.Selector))
 		}
 	}
 	if current.Mode != 0 {

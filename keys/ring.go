@@ -466,7 +466,8 @@ func (r Ring) clone() Ring {
 	} else {
 		r.RemovedAt = cloneMap(r.RemovedAt)
 	}
-	r.RollbackTarget, r.LastDeliveries = cloneMap(r.RollbackTarget), cloneMap(r.LastDeliveries)
+	r.RollbackTarget = cloneMap(r.RollbackTarget)
+	r.LastDeliveries = cloneMap(r.LastDeliveries)
 	r.PendingSwitch = maps.Clone(r.PendingSwitch)
 	return r
 }

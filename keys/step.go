@@ -258,8 +258,9 @@ func (r Ring) switchKey(i int, at int64, p Policy) Ring {
 	if !r.hasKey(a, Active) {
 		next.setStandbyPublishIntervals(a)
 	}
-	if old := r.keyIndex(pending.KeyID); pending.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
+	if pending.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
 		// Prevent an automatic rollback; see [Ring.retiredByEmergency].
+		old := r.keyIndex(pending.KeyID)
 		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at}
 	}
 	if old := next.keyIndex(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {

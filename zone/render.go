@@ -61,7 +61,7 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	case len(p.Servers) == 0 || len(p.Servers) > maxDelegatedServers:
 		return fmt.Errorf("%d name servers, a delegated domain has 1 to %d", len(p.Servers), maxDelegatedServers)
 	case p.KeysFrom != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
-		return fmt.Errorf("keys, and a branch to take them of")
+		return fmt.Errorf("both KeysFrom and keys or an attachment are set")
 	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
 		return fmt.Errorf("a delegated domain has no targets but that of its policy")
 	}

@@ -28,14 +28,14 @@ const (
 type IDProof uint8
 
 const (
-	// proofNone means that the ID belongs to another name, or that this node lacks the KEK that
+	// ProofNone means that the ID belongs to another name, or that this node lacks the KEK that
 	// generated it.
-	proofNone IDProof = iota
-	// proofName means that the ID was generated for the name, but for another tenant. The domain
+	ProofNone IDProof = iota
+	// ProofName means that the ID was generated for the name, but for another tenant. The domain
 	// may have been transferred.
-	proofName
-	// proofTenant means that the ID was generated for both the name and the tenant.
-	proofTenant
+	ProofName
+	// ProofTenant means that the ID was generated for both the name and the tenant.
+	ProofTenant
 )
 
 // String returns the proof's name in the API.
@@ -82,9 +82,9 @@ func (kr *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best
 		switch {
 		case err != nil || subtle.ConstantTimeCompare(want[:idRandomSize+idMACSize], id[:idRandomSize+idMACSize]) == 0:
 		case want == id:
-			return proofTenant
+			return ProofTenant
 		default:
-			best = proofName
+			best = ProofName
 		}
 	}
 	return best

@@ -40,17 +40,17 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 	_, err = keys.AddKEKVersion(path)
 	must(t, err)
 	for _, when := range []string{"at once", "after a new key-encryption key"} {
-		checkProof(when, id, "send.customer.test.", "acme", proofTenant)
-		checkProof(when, id, "send.customer.test.", "evil", proofName)
-		checkProof(when, id, "send.stranger.test.", "acme", proofNone)
-		checkProof(when, id, "customer.test.", "acme", proofTenant) // the same domain in CNAME mode
+		checkProof(when, id, "send.customer.test.", "acme", ProofTenant)
+		checkProof(when, id, "send.customer.test.", "evil", ProofName)
+		checkProof(when, id, "send.stranger.test.", "acme", ProofNone)
+		checkProof(when, id, "customer.test.", "acme", ProofTenant) // the same domain in CNAME mode
 		loadKEKs(path)
 	}
 	random, err := n.NewID()
 	must(t, err)
-	checkProof("a random ID", random, "send.customer.test.", "acme", proofNone)
+	checkProof("a random ID", random, "send.customer.test.", "acme", ProofNone)
 	otherPath := filepath.Join(t.TempDir(), "kek")
 	must(t, keys.CreateKEKFile(otherPath, n.config.Random))
 	loadKEKs(otherPath)
-	checkProof("with another key-encryption key", id, "send.customer.test.", "acme", proofNone)
+	checkProof("with another key-encryption key", id, "send.customer.test.", "acme", ProofNone)
 }

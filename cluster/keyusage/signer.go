@@ -83,7 +83,9 @@ type SignerActivity struct {
 
 // merge updates a with the activity from another node or a later request.
 func (a *SignerActivity) merge(other SignerActivity) {
-	a.LastSeenAt, a.SyncedAt, a.FirstSeenAt = max(a.LastSeenAt, other.LastSeenAt), max(a.SyncedAt, other.SyncedAt), earlierNonzero(a.FirstSeenAt, other.FirstSeenAt)
+	a.LastSeenAt = max(a.LastSeenAt, other.LastSeenAt)
+	a.SyncedAt = max(a.SyncedAt, other.SyncedAt)
+	a.FirstSeenAt = earlierNonzero(a.FirstSeenAt, other.FirstSeenAt)
 }
 
 // earlierNonzero returns the earlier of two times, ignoring a time that is 0.
