@@ -1,24 +1,47 @@
 // Package keys generates and encrypts DKIM keys (RFC 6376, RFC 8463) and defines their life cycle.
-// A key passes through the stages standby, active, retired and revoked, as in the pre-publication
-// rollover of RFC 7583.
+//
+// It knows nothing of DNS servers, Raft or tenants. Only [Pair], [KEKStore], [Generator],
+// [SigningService] and [NewUniqueSelector] use randomness, files or processes, and the replicated
+// state machine calls none of them.
+//
+// # Life cycle
+//
+// A [Key] passes through four stages, as in the pre-publication rollover of RFC 7583:
+//
+//   - [Standby]: its public key is in DNS, but it does not sign yet.
+//   - [Active]: it signs mail.
+//   - [Retired]: it no longer signs, but stays in DNS for mail in transit.
+//   - [Revoked]: its record is empty, and its private key is discarded.
 //
 // A [Ring] holds all keys of a domain, and a [Policy] holds the timing parameters. [Ring.NextStep]
-// returns the step that is due next, and [Ring.ApplyStep] performs it. Neither reads a clock, so
+// returns the [Step] that is due next, and [Ring.ApplyStep] performs it. Neither reads a clock, so
 // both have the same result on every node. A Ring is immutable: each step returns a new one.
+// [Ring.Records] lists the records to publish, and [Ring.SigningKeys] the keys to sign with.
 //
-// A key may sign from its ready time on, when all nodes serve its record and all cached older
+// A standby may sign from its ready time on, when all nodes serve its record and all cached older
 // answers for its selector have expired. A Ring rejects an earlier activation. It does not query
 // the nodes: the caller must do that before it applies [StepConfirm]. Nor does it check the
 // customer's DNS: the caller stores the result of that check in [Ring.Observed].
 //
-// The package knows nothing of DNS servers, Raft or tenants. Only [Pair], [KEKStore], [Generator],
-// [SigningService] and [NewUniqueSelector] use randomness, files or processes, and the state
-// machine calls none of them. Printing a Pair shows only its public key.
+// Apart from scheduled steps, a ring changes through [Ring.RotateEmergency], [Ring.Import],
+// [Ring.BeginDeletion] and [Ring.RestoreOver]. [Ring.Exposures] lists the compromised keys that
+// still verify. [Ring.AppendEncoded] and [DecodeRing] convert a ring to and from bytes.
 //
-// Private keys are sealed (encrypted) with a key-encryption key, or KEK. An attacker who can read
-// the KEK file can decrypt every private key in a log, snapshot or backup. One who can only write
-// the file can make new private keys unreadable, but needs the old KEK to read or replace existing
-// ones.
+// # Key pairs and records
+//
+// [Generate] creates a [Pair], and [ParseRecord] reads a [PublicKey] from a DKIM key record.
+// [ParsePrivate] and [ParsePublic] read the formats of other tools. All three parsers reject weak
+// keys. Printing a Pair shows only its public key.
+//
+// [Generator] and [SigningService] move RSA work to child processes, so that it does not delay DNS
+// answers.
+//
+// # Sealing
+//
+// A ring holds private keys only in sealed (encrypted) form; see [Material]. A [KEKStore] seals and
+// opens them with a key-encryption key, or KEK. An attacker who can read the KEK file can decrypt
+// every private key in a log, snapshot or backup. One who can only write the file can make new
+// private keys unreadable, but needs the old KEK to read or replace existing ones.
 //
 // # Decisions
 //
@@ -34,18 +57,5 @@
 //   - A compromised key is not revoked before its successor signs, so mail always has a valid
 //     signature. See [Ring.RotateEmergency].
 //
-// # Overview
-//
-// Start with [Ring], [Key], [Step] and [Policy]. Apart from scheduled steps, a ring changes through
-// [Ring.RotateEmergency], [Ring.Import], [Ring.BeginDeletion] and [Ring.RestoreOver].
-// [Ring.Exposures] lists the compromised keys that still verify. [Ring.AppendEncoded] and
-// [DecodeRing] convert a ring to and from bytes.
-//
-// [Pair] and [PublicKey] represent single keys. [ParsePrivate] and [ParsePublic] read the formats
-// of other tools and reject weak keys. A [KEKStore] seals and opens private keys.
-//
-// [Generator] and [SigningService] move RSA work to child processes, so that it does not delay DNS
-// answers.
-//
-// Read package cluster/state next. It stores a Ring for every domain.
+// Read [authd/cluster/state] next. It stores a Ring for every domain.
 package keys

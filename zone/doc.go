@@ -1,16 +1,46 @@
-// Package zone answers DNS queries from memory.
-//
-// Other packages describe the records of a domain in a [Plan]. [Render] compiles a plan into
-// wire-format [Answers], an [Index] holds the answers of all domains, and a [Server] serves them.
-// Read those types first, and then package cluster/state, which decides on the plans.
+// Package zone is an authoritative DNS server that answers from memory. It is made for very many
+// small domains that send mail and share most of their records.
 //
 // The package knows nothing about key life cycles, Raft or HTTP: a DKIM key is only a name and a
-// text, and a tenant is only a number. It does not resolve recursively or write to disk, and it
-// leaves zone transfers to package zone/transfer.
+// text, and a tenant is only a number. It does not resolve recursively or write to disk.
+//
+// # From plans to answers
+//
+// The caller describes records in plans, and compiles each plan into an immutable value that holds
+// the records in wire format. There are three kinds:
+//
+//   - A [Plan] describes a customer's domain, which is either delegated to this server or points to
+//     it with CNAME records (see [Mode]). [Render] compiles it into [Answers].
+//   - A [PoolPlan] describes the SPF, MX and other records that many domains share. [RenderPool]
+//     compiles it into a [Pool].
+//   - A [PlatformPlan] describes one of the operator's own zones, which holds the name servers and
+//     the CNAME targets. [RenderPlatform] compiles it into a [Platform].
+//
+// An [Index] holds the results. A domain refers to its pool and platform zone by number, so either
+// can change without rendering the domain again. An [Editor] changes an index while it is being
+// queried.
+//
+// # Answering queries
+//
+// A [Responder] turns a query into a reply, without any I/O. [Listen] starts a [Server], which runs
+// responders on UDP and TCP sockets, adds DNS cookies and rate limits, and passes signed messages
+// to a [TSIGHandler]. A [KeyQueryCounter] counts the queries for DKIM keys that no longer sign.
 //
 // Answering a query takes no lock and allocates no memory, and the clock is read per batch rather
 // than per query. The miekg/dns library parses record data and builds outgoing queries, but it is
 // not used to answer queries.
+//
+// # Names and records
+//
+// A [Name] is a domain name in lower-case wire format, and an [RRset] holds the records of one name
+// and [Type]. [ParseName] accepts any valid name. [ParseHostInput], [ParseOwner], [ParseRRset] and
+// [CheckDMARCPolicy] are for text from users: they also reject common mistakes, and their errors
+// suggest a correction.
+//
+// # Querying other servers
+//
+// A [Client] sends queries over TCP, and a [PropagationCheck] uses it to find out whether another
+// server has caught up with the local index.
 //
 // # Design
 //
@@ -27,47 +57,9 @@
 //   - The command "authd check --outside" resolves names with the same code as the nodes (package
 //     internal/dnsprobe), but starts at the root servers, so that no cache hides a stale
 //     delegation.
-//   - A differential test sends the same queries to authd, Knot and NSD. Every known difference is
-//     listed in differential_rules_test.go with the RFC that allows it. Any other difference is a
-//     bug.
+//   - A differential test sends the same queries to authd, Knot and NSD. It lists every known
+//     difference with the RFC that allows it. Any other difference is a bug.
 //
-// # Files
-//
-// A query passes through server.go, respond.go, index.go, lookup.go and reply.go.
-//
-// Sockets:
-//   - server.go starts and stops the server; udp_*.go and tcp*.go read and write messages.
-//   - server_inherit.go hands the sockets over to a new process.
-//   - server_overflow_*.go reads the kernel's count of dropped datagrams.
-//
-// Messages:
-//   - query.go parses a query, respond.go assembles the reply, and reply.go writes its records.
-//   - cookie.go (RFC 9018) and source.go identify the client; server_limit.go applies the rate
-//     limits.
-//   - server_tsig.go passes signed messages to a [TSIGHandler].
-//
-// Lookup:
-//   - hash.go splits and hashes a name, index.go finds its domain, lookup.go finds the records, and
-//     additional.go adds host addresses. lookup_result.go holds the result and its limits.
-//   - prefetch*.go prefetches the memory for a batch of queries.
-//
-// Rendering:
-//   - plan.go defines the plans; render.go, pool.go and platform.go validate and compile them, with
-//     the help of build.go and checks.go.
-//   - answers.go defines the result and block.go its memory layout; validate.go checks answers that
-//     were read from disk.
-//   - editor.go and bulk_load.go add answers to the index.
-//
-// User-supplied records:
-//   - name.go, rrset.go and ttl.go define the parts of a record.
-//   - rdata*.go validates the data of each type. Start there to add a record type.
-//   - parse_names.go parses names, spf.go and dmarc.go validate mail policies, and
-//     rrset_conflicts.go finds records that cannot coexist.
-//
-// Statistics:
-//   - stats.go counts all queries; key_query_counter.go counts those for keys that no longer sign.
-//
-// Other servers:
-//   - client.go sends queries, propagation.go checks that a server has caught up, and dump.go lists
-//     the records that are served.
+// Read [authd/cluster/state] next, which decides on the plans. [authd/zone/transfer] serves zone
+// transfers to secondaries.
 package zone
