@@ -222,16 +222,38 @@ func (c *callClient) liveConn() *callConn {
 	}
 }
 
+// getConn returns the current connection, or dials one. It returns as soon as ctx is done, but a
+// handshake in progress continues for the benefit of later calls. Otherwise, calls with short
+// deadlines could never connect to a distant peer.
 func (c *callClient) getConn(ctx context.Context) (*callConn, error) {
 	if conn := c.liveConn(); conn != nil {
 		return conn, nil
 	}
 	select {
 	case c.dialSem <- struct{}{}:
-		defer func() { <-c.dialSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+	type result struct {
+		conn *callConn
+		err  error
+	}
+	done := make(chan result, 1)
+	go func() {
+		conn, err := c.ensureConn(ctx)
+		<-c.dialSem
+		done <- result{conn, err}
+	}()
+	select {
+	case r := <-done:
+		return r.conn, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// ensureConn dials a connection unless there is a live one. The caller must hold c.dialSem.
+func (c *callClient) ensureConn(ctx context.Context) (*callConn, error) {
 	if conn := c.liveConn(); conn != nil {
 		return conn, nil
 	}

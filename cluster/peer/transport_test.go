@@ -433,3 +433,48 @@ func TestCallTimesOutWaitingForDial(t *testing.T) {
 		}
 	})
 }
+
+// A stubNetwork is a [Network] with a fixed listener. Its dials succeed, but the other end never
+// reads, as with a stopped process.
+type stubNetwork struct{ listener net.Listener }
+
+func (n stubNetwork) Listen(context.Context, string) (net.Listener, error) { return n.listener, nil }
+
+func (stubNetwork) Dial(context.Context, string) (net.Conn, error) {
+	client, _ := net.Pipe()
+	return client, nil
+}
+
+func TestCallDeadlineCoversHandshake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, err := New(Config{
+			TLS: newTestCA(t).tlsConfig("node-1"), Network: stubNetwork{},
+		})
+		must(t, err)
+		defer tr.Close()
+		const timeout = 100 * time.Millisecond
+		start := time.Now()
+		err = tr.Call(timeoutContext(t, timeout), "node-2", "192.0.2.2:7301", 1, struct{}{}, nil)
+		if took := time.Since(start); !errors.Is(err, ErrNotSent) || took != timeout {
+			t.Errorf("Call() returned after %s with %v, want ErrNotSent after %s", took, err, timeout)
+		}
+	})
+}
+
+// A distant peer must be reachable even if every call is shorter than a handshake with it.
+func TestHandshakeOutlivesCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCallClient(func(context.Context) (net.Conn, error) {
+			time.Sleep(1500 * time.Millisecond)
+			client, _ := net.Pipe()
+			return client, nil
+		})
+		defer c.Close()
+		if _, err := c.getConn(timeoutContext(t, time.Second)); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("first getConn() = %v, want DeadlineExceeded", err)
+		}
+		if _, err := c.getConn(timeoutContext(t, time.Second)); err != nil {
+			t.Errorf("second getConn() = %v, want the connection that the first one dialed", err)
+		}
+	})
+}
