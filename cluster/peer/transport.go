@@ -229,6 +229,9 @@ func (t *Transport) Start() {
 		for {
 			c, err := t.listener.Accept()
 			if t.ctx.Err() != nil {
+				if err == nil {
+					c.Close()
+				}
 				return
 			}
 			if err != nil {

@@ -478,3 +478,37 @@ func TestHandshakeOutlivesCall(t *testing.T) {
 		}
 	})
 }
+
+// A lateListener accepts a connection at the moment when it is closed.
+type lateListener struct {
+	conn   net.Conn
+	closed chan struct{}
+}
+
+func (l lateListener) Accept() (net.Conn, error) {
+	<-l.closed
+	return l.conn, nil
+}
+
+func (l lateListener) Close() error {
+	close(l.closed)
+	return nil
+}
+
+func (lateListener) Addr() net.Addr { return tcpAddr("192.0.2.1:7301") }
+
+func TestConnAcceptedDuringCloseIsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		must(t, client.SetReadDeadline(time.Now().Add(time.Minute)))
+		network := stubNetwork{lateListener{server, make(chan struct{})}}
+		tr, err := New(Config{TLS: newTestCA(t).tlsConfig("node-1"), Network: network})
+		must(t, err)
+		must(t, tr.Listen("192.0.2.1:7301", "", false))
+		tr.Start()
+		must(t, tr.Close())
+		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+			t.Errorf("Read() after Close = %v, want EOF", err)
+		}
+	})
+}
