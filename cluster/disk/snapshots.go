@@ -158,9 +158,10 @@ func (s *Snapshots) QuarantinePath() string {
 	return path
 }
 
-// QuarantineAll moves every snapshot out of the store. Only the last one moved is kept on disk.
+// QuarantineAll moves every snapshot out of the store. Only the newest is kept on disk.
 func (s *Snapshots) QuarantineAll() error {
-	for {
+	// List returns a limited number of snapshots, newest first.
+	for first := true; ; first = false {
 		metas, err := s.files.List()
 		if err != nil {
 			return fmt.Errorf("listing snapshots: %w", err)
@@ -168,8 +169,13 @@ func (s *Snapshots) QuarantineAll() error {
 		if len(metas) == 0 {
 			return nil
 		}
-		for _, meta := range metas {
-			if err := s.quarantine(meta.ID); err != nil {
+		for i, meta := range metas {
+			if first && i == 0 {
+				err = s.quarantine(meta.ID)
+			} else {
+				err = os.RemoveAll(filepath.Join(s.dir, snapshotDir, meta.ID))
+			}
+			if err != nil {
 				return err
 			}
 		}
