@@ -210,18 +210,18 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		if reached == "" || reached != advertised || reached == m.Address {
 			continue
 		}
-		old := m.Address
+		old := m
 		m.Address = reached
 		// A removed node's name may have been given to a new node at another address. Accept the
 		// address only if the member responds there.
 		if m.ID != ms.self && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}
-		if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
-			ms.logger.Warn("updating a member's address", "peer", m.ID, "from", old, "to", reached, "error", err)
+		if err := ms.updateMember(ctx, old, m); err != nil {
+			ms.logger.Warn("updating a member's address", "peer", m.ID, "from", old.Address, "to", reached, "error", err)
 			continue
 		}
-		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old, "to", reached)
+		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old.Address, "to", reached)
 	}
 }
 

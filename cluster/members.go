@@ -50,6 +50,7 @@ type Members struct {
 	knownPeers       *knownPeers
 	heartbeats       heartbeatTracker
 	vouched          vouchedMembers
+	changeSem        chan struct{}   // allows one configuration change at a time
 	nodeCtx          context.Context // canceled when the node closes
 	now              func() time.Time
 	logger           *slog.Logger

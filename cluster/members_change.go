@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -114,27 +115,11 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	if !ms.node.isLeader() {
 		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.self)}
 	}
-	s := toRaftServer(req.Member)
-	if req.Op == opAddMember && !containsMember(ms.list(), req.Member.ID) {
-		ms.heartbeats.markAdded(req.Member.ID)
-	}
-	var f raft.Future
-	switch {
-	case req.Op == opAddMember && req.Member.Voter:
-		f = ms.node.raft().AddVoter(s.ID, s.Address, 0, enqueueTimeout)
-	case req.Op == opAddMember && ms.isVoter(req.Member.ID):
-		f = ms.node.raft().DemoteVoter(s.ID, 0, enqueueTimeout)
-	case req.Op == opAddMember:
-		f = ms.node.raft().AddNonvoter(s.ID, s.Address, 0, enqueueTimeout)
-	case req.Op == opRemoveMember:
-		f = ms.node.raft().RemoveServer(s.ID, 0, enqueueTimeout)
-	case req.Op == opTransferLeadership:
+	if req.Op == opTransferLeadership {
 		return ms.transferAsLeader(ctx, req.Member.ID)
-	default:
-		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.self)
 	}
-	if err := ms.node.waitFuture(ctx, f); err != nil {
-		return classifyRaftError(err)
+	if err := ms.changeConfiguration(ctx, req, nil); err != nil {
+		return err
 	}
 	if req.Op == opRemoveMember {
 		ms.peers.Disconnect(req.Member.ID)
@@ -151,13 +136,65 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	return nil
 }
 
+// errMemberChanged means that a member was changed or removed after the leader had decided to
+// update it.
+var errMemberChanged = errors.New("member was changed or removed in the meantime")
+
+// updateMember changes the address or suffrage of a member from old to updated, on the leader's own
+// initiative. It returns errMemberChanged if the member no longer equals old, so it never undoes an
+// operator's change.
+func (ms *Members) updateMember(ctx context.Context, old, updated Member) error {
+	if !ms.node.isLeader() {
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.self)}
+	}
+	return ms.changeConfiguration(ctx, membershipRequest{Op: opAddMember, Member: updated}, &old)
+}
+
+// changeConfiguration adds, updates or removes a member in Raft's configuration, and waits for the
+// commit. If expected is not nil, the configuration must still contain exactly that member.
+//
+// Raft's prevIndex argument cannot serve as the condition, because [raft.Raft.GetConfiguration]
+// always reports index 0. Changes are serialized with changeSem instead.
+func (ms *Members) changeConfiguration(ctx context.Context, req membershipRequest, expected *Member) error {
+	select {
+	case ms.changeSem <- struct{}{}:
+		defer func() { <-ms.changeSem }()
+	case <-time.After(enqueueTimeout):
+		return classifyRaftError(raft.ErrEnqueueTimeout)
+	}
+	if expected != nil && !slices.Contains(ms.list(), *expected) {
+		return errMemberChanged
+	}
+	s := toRaftServer(req.Member)
+	if req.Op == opAddMember && !containsMember(ms.list(), req.Member.ID) {
+		ms.heartbeats.markAdded(req.Member.ID)
+	}
+	var f raft.Future
+	switch {
+	case req.Op == opAddMember && req.Member.Voter:
+		f = ms.node.raft().AddVoter(s.ID, s.Address, 0, enqueueTimeout)
+	case req.Op == opAddMember && ms.isVoter(req.Member.ID):
+		f = ms.node.raft().DemoteVoter(s.ID, 0, enqueueTimeout)
+	case req.Op == opAddMember:
+		f = ms.node.raft().AddNonvoter(s.ID, s.Address, 0, enqueueTimeout)
+	case req.Op == opRemoveMember:
+		f = ms.node.raft().RemoveServer(s.ID, 0, enqueueTimeout)
+	default:
+		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.self)
+	}
+	if err := ms.node.waitFuture(ctx, f); err != nil {
+		return classifyRaftError(err)
+	}
+	return nil
+}
+
 // rebalanceAfterRemoval makes the number of voters odd immediately. runVoterPromotion would do so
 // too, but another node might fail before then.
 func (ms *Members) rebalanceAfterRemoval(ctx context.Context) {
 	if !ms.node.isLeader() {
 		return // this node removed itself, so the next leader rebalances
 	}
-	if err := ms.ensureOddVoters(ctx); err != nil {
+	if err := ms.ensureOddVoters(ctx); err != nil && !errors.Is(err, errMemberChanged) {
 		ms.logger.Warn("rebalancing voters after a removal", "error", err)
 	}
 }

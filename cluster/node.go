@@ -188,6 +188,7 @@ func (n *Node) initMembers(zoneIndex *zone.Index) {
 	n.Members = &Members{
 		self: n.config.ID, bootstrapMembers: n.config.Bootstrap, bootConfig: n.boot.latestConfig, node: n, replica: n, peers: n.peers,
 		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.config.Now, logger: n.logger,
+		changeSem: make(chan struct{}, 1),
 	}
 	n.guessMovedAddresses()
 	n.Serving = &ServingNodes{

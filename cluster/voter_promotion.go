@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -74,7 +75,7 @@ func (n *Node) runVoterPromotion() {
 		}
 		ready := n.stableMembers(caughtUp, caughtUpSince)
 		unresponsive := n.stableMembers(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
-		if err := n.Members.balanceVoters(n.ctx, ready, unresponsive); err != nil {
+		if err := n.Members.balanceVoters(n.ctx, ready, unresponsive); err != nil && !errors.Is(err, errMemberChanged) {
 			n.logger.Warn("rebalancing voters", "error", err)
 		}
 	}
@@ -194,11 +195,13 @@ func (ms *Members) pickVoterToDemote(ctx context.Context, voters []Member) (pick
 	return pick
 }
 
+// setSuffrage promotes or demotes m, unless m has changed since the caller listed it.
 func (ms *Members) setSuffrage(ctx context.Context, m Member, voter bool) error {
 	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
-	m.Voter = voter
-	if err := ms.changeAsLeader(ctx, membershipRequest{Op: opAddMember, Member: m}); err != nil {
+	updated := m
+	updated.Voter = voter
+	if err := ms.updateMember(ctx, m, updated); err != nil {
 		return err
 	}
 	ms.logger.Info("changed a node's suffrage to keep the number of voters odd", "peer", m.ID, "votes", voter)

@@ -119,3 +119,17 @@ func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 		t.Errorf("voters = %q, want node-1 node-3 node-4", got)
 	}
 }
+
+// An operator may remove a node between the leader's decision to demote it and the change.
+func TestDemotionDoesNotAddRemovedNode(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	members := c.leader().Members
+	removed := Member{ID: "node-2", Address: freeAddresses(t, 1)[0], Voter: true}
+	if err := members.setSuffrage(timeoutContext(t, testTimeout), removed, false); err == nil {
+		t.Error("setSuffrage(removed node) = nil, want an error")
+	}
+	if got := members.list(); containsMember(got, removed.ID) {
+		t.Errorf("members = %v, want only node-1", got)
+	}
+}
