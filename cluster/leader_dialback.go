@@ -115,8 +115,11 @@ func (n *Node) runDialBackChecks() {
 
 func (n *Node) checkReachable() {
 	isLeader := n.isLeader()
-	if !isLeader && !n.reachability.isAbstaining() {
-		return
+	if !isLeader {
+		n.reachability.resetFailedRounds()
+		if !n.reachability.isAbstaining() {
+			return
+		}
 	}
 	r := n.Members.requestDialBacks(n.ctx)
 	if n.reachability.recordRound(isLeader, r) {
@@ -149,6 +152,12 @@ func (r *leaderReachability) recordRound(isLeader bool, result dialBackResult) (
 		}
 	}
 	return false
+}
+
+func (r *leaderReachability) resetFailedRounds() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.failedRounds = 0
 }
 
 func (r *leaderReachability) isAbstaining() bool {

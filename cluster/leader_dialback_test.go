@@ -233,3 +233,16 @@ func TestRenumberAddr(t *testing.T) {
 		}
 	}
 }
+
+func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.start("node-1") // it cannot be elected alone
+	n := c.nodes["node-1"]
+	for range maxDialBackRounds {
+		n.reachability.recordRound(true, dialBackResult{voters: 3, reachedBy: 1})
+	}
+	n.checkReachable()
+	if got := issuesWithCode(n, "leader_unreachable"); got != "" {
+		t.Errorf("issue on a node that does not lead = %q, want none", got)
+	}
+}
