@@ -142,6 +142,7 @@ func (c *leaderClock) run(onChange func()) {
 			backoff = minClockBackoff
 			c.mu.Lock()
 			c.trusted, c.compared = false, false
+			c.lastProblem = "" // only the leader's jobs would update it
 			c.mu.Unlock()
 		}
 		select {
