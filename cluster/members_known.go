@@ -59,9 +59,10 @@ func (ms *Members) mayConnect(id string) bool {
 // vote although it has lost entries that it had acknowledged.
 type knownPeers struct {
 	path string
-	// mu guards ids.
-	mu  sync.Mutex
-	ids map[string]bool
+	// mu guards the fields below.
+	mu    sync.Mutex
+	ids   map[string]bool
+	dirty bool // the last write failed, so the file may differ from ids
 }
 
 func openKnownPeers(path string) (*knownPeers, error) {
@@ -95,11 +96,12 @@ func (k *knownPeers) listExcept(id string) (ids []string) {
 	return ids
 }
 
-// setKnown adds or removes a node. It writes the file only if the set changes.
+// setKnown adds or removes a node. It writes the file only if the set changes or the last write
+// failed.
 func (k *knownPeers) setKnown(id string, known bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.ids[id] == known {
+	if k.ids[id] == known && !k.dirty {
 		return nil
 	}
 	k.ids[id] = known
@@ -109,10 +111,12 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 			b.WriteString(id + "\n")
 		}
 	}
-	return disk.ReplaceFile(k.path, func(w io.Writer) error {
+	err := disk.ReplaceFile(k.path, func(w io.Writer) error {
 		_, err := io.WriteString(w, b.String())
 		return err
 	})
+	k.dirty = err != nil
+	return err
 }
 
 // checkNeverJoined returns an error if another member remembers this node as a participant, in
