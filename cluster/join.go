@@ -90,7 +90,7 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 		return t, fmt.Errorf("a join token has %d characters, but this one has %d: copy the whole line that authd node add printed", want, len(text))
 	}
 	data, err := joinTokenEncoding.DecodeString(strings.ToUpper(text))
-	if err != nil || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
+	if err != nil || len(data) != size || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
 		return t, errors.New("there is a typing error in the join token: copy the line that authd node add printed")
 	}
 	copy(t.Secret[:], data)

@@ -482,3 +482,14 @@ func TestCARollover(t *testing.T) {
 		}
 	}
 }
+
+// The base32 decoder skips newlines, so text of the right length may decode to too few bytes.
+func TestParseJoinTokenRejectsNewlines(t *testing.T) {
+	text := JoinToken{}.Text()
+	for _, count := range []int{1, 8, 48} {
+		bad := text[:1] + strings.Repeat("\n", count) + text[1+count:]
+		if _, err := ParseJoinToken(bad); err == nil {
+			t.Errorf("ParseJoinToken(%q) succeeded, want an error", bad)
+		}
+	}
+}
