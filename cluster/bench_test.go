@@ -33,11 +33,9 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 			c.tuning = defaultTuning()
 			c.tuning.commitTimeout = bc.commitTimeout
 			c.tuning.leaderWaitTimeout = 20 * time.Second
+			c.tuning.noCommitNotices = !bc.notify
 			c.startAll()
 			leader := c.leader()
-			if !bc.notify {
-				leader.fsm.onCommit = func(uint64) {}
-			}
 			addTenant(b, leader, "first")
 			var latencies []time.Duration
 			for i := 0; b.Loop(); i++ {

@@ -163,6 +163,9 @@ type nodeTuning struct {
 	network peer.Network
 	// now is the clock for verifying certificates. If it is nil, time.Now is used.
 	now func() time.Time
+
+	// noCommitNotices leaves it to Raft to tell followers about commits. Only a benchmark sets it.
+	noCommitNotices bool
 }
 
 // defaultTuning returns the production settings. The Raft timeouts are twice the defaults of

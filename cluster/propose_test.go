@@ -77,8 +77,19 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 	for i := range state.MaxBatchCommands*2 + 10 {
 		commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
 	}
+	// The last command repeats the first, so the results show the order of the entries.
+	commands = append(commands, commands[0])
+	before := c.leader().State().Index()
 	results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
 	must(t, err)
+	if got := index - before; got < 3 {
+		t.Errorf("Propose used %d log entries, want at least 3", got)
+	}
+	for i, r := range results {
+		if want := i == len(commands)-1; (r.Rejection != nil) != want {
+			t.Errorf("command %d: rejection = %v, want rejected = %t", i, r.Rejection, want)
+		}
+	}
 	if len(results) != len(commands) || c.leader().State().Index() < index {
 		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results", len(results), index, c.leader().State().Index(), len(commands))
 	}

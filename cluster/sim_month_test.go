@@ -145,6 +145,12 @@ func (sim *simCluster) runFaults(duration time.Duration, schedule []simFault) {
 		}
 		time.Sleep(min(time.Until(hour), sim.timeToNextEvent(now, schedule[next:], active)))
 	}
+	// healAndVerify ends all other faults, but it would wait forever for a flapping one.
+	for _, af := range active {
+		if af.kind == "flap" {
+			sim.endFault(af)
+		}
+	}
 }
 
 // writeAndCheckServed adds a tenant through n. If WaitPropagated then succeeds, it checks that

@@ -80,7 +80,9 @@ func (n *Node) startRaft() error {
 	n.transport.lastIndex = func() uint64 { return n.raft().LastIndex() }
 	n.transport.appliedIndex = func() uint64 { return n.fsm.current().Index() }
 	n.transport.detector = newFailureDetector(n)
-	n.fsm.onCommit = n.transport.advanceCommitIndex
+	if !n.tuning.noCommitNotices {
+		n.fsm.onCommit = n.transport.advanceCommitIndex
+	}
 	n.fence.setOnTrip(func() { n.transport.Close() })
 	n.wg.Go(n.transport.run)
 	n.wg.Go(func() {
