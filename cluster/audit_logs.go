@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -25,11 +26,9 @@ const (
 
 // auditLogs maintains this node's audit log and key access log.
 type auditLogs struct {
-	audit *auditlog.EventWriter
-	// auditProblem describes why the last write of the audit log failed. It is nil if the write
-	// succeeded.
-	auditProblem atomic.Pointer[string]
-	keyAccess    *auditlog.KeyAccessLog
+	audit     *auditlog.EventWriter
+	auditErr  atomic.Pointer[error] // why the last write of the audit log failed, or nil
+	keyAccess *auditlog.KeyAccessLog
 
 	self, dir    string
 	retention    auditlog.Retention
@@ -48,15 +47,13 @@ func (a *auditLogs) runAuditWriter() {
 	for {
 		changed := a.nextChange()
 		// While disk space is low, the events wait in the state.
-		var err error
-		if reason := a.space.problem(); reason != "" {
-			err = errors.New(reason)
-		} else {
+		err := a.space.checkReserve()
+		if err == nil {
 			err = a.audit.WriteNew(a.replica.State())
 		}
 		if err == nil {
-			a.auditProblem.Store(nil)
-		} else if text := "audit files: " + err.Error(); a.auditProblem.Swap(&text) == nil {
+			a.auditErr.Store(nil)
+		} else if a.auditErr.Swap(&err) == nil {
 			a.logger.Error("writing the audit files, trying again", "error", err)
 		}
 		throttle := time.NewTimer(auditWriteInterval)
@@ -79,10 +76,10 @@ func (a *auditLogs) runAuditWriter() {
 	}
 }
 
-// auditProblems describes why the audit log cannot be written, or returns nil if it can.
-func (a *auditLogs) auditProblems() []string {
-	if p := a.auditProblem.Load(); p != nil {
-		return []string{*p}
+// writeErr returns the reason why the audit log cannot be written, or nil if it can.
+func (a *auditLogs) writeErr() error {
+	if err := a.auditErr.Load(); err != nil {
+		return fmt.Errorf("audit files: %w", *err)
 	}
 	return nil
 }

@@ -103,32 +103,32 @@ func (c *Certificates) Expiry() time.Time {
 // issue. That is three weeks after its renewal was due.
 const certificateWarningPeriod = CertificateLifetime / 10
 
-// problem describes the problem with this node's certificate, or returns "" if there is none.
-func (c *Certificates) problem() string {
+// checkValidity returns an error if this node's certificate cannot be loaded, or if it or the CA
+// has expired or will soon.
+func (c *Certificates) checkValidity() error {
 	expiry := c.Expiry()
 	if expiry.IsZero() {
-		return ""
+		return nil
 	}
-	if loadErr := c.identity.loadProblem.Load(); loadErr != nil {
-		return *loadErr + ": without these files, the other nodes refuse this node after its next start; the node reads them again every minute"
+	if loadErr := c.identity.loadErr.Load(); loadErr != nil {
+		return fmt.Errorf("%w: without these files, the other nodes refuse this node after its next start; the node reads them again every minute", *loadErr)
 	}
 	switch remaining := expiry.Sub(c.now()); {
 	case remaining <= 0:
-		return fmt.Sprintf("this node's certificate expired on %s: its peers refuse it; give it a new one with a join token", expiry.UTC().Format(time.DateOnly))
+		return fmt.Errorf("this node's certificate expired on %s: its peers refuse it; give it a new one with a join token", expiry.UTC().Format(time.DateOnly))
 	case remaining < certificateWarningPeriod:
-		return fmt.Sprintf("this node's certificate ends in %d days and could not be renewed", int(remaining.Hours()/24))
+		return fmt.Errorf("this node's certificate ends in %d days and could not be renewed", int(remaining.Hours()/24))
 	}
-	return c.caExpiryProblem()
+	return c.checkCAExpiry()
 }
 
-// caExpiryProblem returns a warning if the cluster's CA expires within [CertificateLifetime], and
-// "" otherwise.
-func (c *Certificates) caExpiryProblem() string {
+// checkCAExpiry returns an error if the cluster's CA expires within [CertificateLifetime].
+func (c *Certificates) checkCAExpiry() error {
 	ca, err := x509.ParseCertificate(c.replica.State().Nodes().CA().Certificate)
 	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
-		return "" // the CA lasts long enough, or certificates are issued externally
+		return nil //nolint:nilerr // the CA lasts long enough, or certificates are issued externally
 	}
-	return fmt.Sprintf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd node authority", ca.NotAfter.UTC().Format(time.DateOnly))
+	return fmt.Errorf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd node authority", ca.NotAfter.UTC().Format(time.DateOnly))
 }
 
 // renewalTime returns when leaf is due for renewal.

@@ -44,7 +44,7 @@ type leaderClock struct {
 	numJumps          int  // a jump invalidates a check that is in progress
 	lastReading       time.Time
 	unreachableVoters string // set only if they could have completed a majority
-	lastProblem       string // last result of canSchedule, or ""
+	lastErr           error  // the problem that canSchedule last found
 }
 
 func newLeaderClock(n *Node) *leaderClock {
@@ -101,24 +101,24 @@ func (c *leaderClock) canSchedule(clusterTime int64) bool {
 	defer c.mu.Unlock()
 	now := c.readClock().Unix()
 	offset := time.Duration(min(max(now-clusterTime, math.MinInt32), math.MaxInt32)) * time.Second
-	problem := ""
+	var err error
 	switch {
 	case clusterTime == 0:
 	case offset < -maxClockJump:
-		problem = fmt.Sprintf("clock is %s behind the cluster's time: correct it; until then no key is rotated", -offset)
+		err = fmt.Errorf("clock is %s behind the cluster's time: correct it; until then no key is rotated", -offset)
 	case !c.trusted && !c.compared:
 		c.requestCheck()
 		return false
 	case !c.trusted && c.unreachableVoters != "":
-		problem = fmt.Sprintf("clock is %s ahead of the cluster's time, which may be right: this node does not reach %s, whose clocks would show it. Correct the clock if it is wrong; otherwise check these machines, and the firewalls on the way; until then no key is rotated", offset, c.unreachableVoters)
+		err = fmt.Errorf("clock is %s ahead of the cluster's time, which may be right: this node does not reach %s, whose clocks would show it. Correct the clock if it is wrong; otherwise check these machines, and the firewalls on the way; until then no key is rotated", offset, c.unreachableVoters)
 	case !c.trusted:
-		problem = fmt.Sprintf("clock is %s ahead of the cluster's time, and most nodes differ from it by more than %s: correct it; until then no key is rotated", offset, maxClockSkew)
+		err = fmt.Errorf("clock is %s ahead of the cluster's time, and most nodes differ from it by more than %s: correct it; until then no key is rotated", offset, maxClockSkew)
 	}
-	if problem != "" && c.lastProblem == "" {
-		c.node.logger.Error("key rotation is paused", "reason", problem)
+	if err != nil && c.lastErr == nil {
+		c.node.logger.Error("key rotation is paused", "reason", err)
 	}
-	c.lastProblem = problem
-	return problem == ""
+	c.lastErr = err
+	return err == nil
 }
 
 // run periodically compares the leader's clock with those of the other voters. It calls onChange
@@ -142,7 +142,7 @@ func (c *leaderClock) run(onChange func()) {
 			backoff = minClockBackoff
 			c.mu.Lock()
 			c.trusted, c.compared = false, false
-			c.lastProblem = "" // only the leader's jobs would update it
+			c.lastErr = nil // only the leader's jobs would update it
 			c.mu.Unlock()
 		}
 		select {
@@ -223,9 +223,9 @@ func (c *leaderClock) majorityAgrees() bool {
 	return numAgreeing > voters/2
 }
 
-// problem describes the clock problem, or returns "" if there is none.
-func (c *leaderClock) problem() string {
+// err returns the reason why the clock pauses key rotation, or nil if it does not.
+func (c *leaderClock) err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lastProblem
+	return c.lastErr
 }

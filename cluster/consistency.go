@@ -34,15 +34,15 @@ type consistencyChecker struct {
 	checkpoints chan state.State
 
 	// mu guards the fields below.
-	mu              sync.Mutex
-	checksums       []indexedChecksum // this node's recent checksums, oldest first
-	reports         []ConsistencyReport
-	changed         chan struct{} // closed when the next report is added
-	lastCheckAt     time.Time     // when the last checkpoint was applied
-	splitProblem    string        // why writes are stopped, or ""
-	divergedProblem string        // describes the nodes that have diverged, or ""
-	memoryProblem   string        // describes corruption of this node's memory, or ""
-	counts          ConsistencyCounts
+	mu          sync.Mutex
+	checksums   []indexedChecksum // this node's recent checksums, oldest first
+	reports     []ConsistencyReport
+	changed     chan struct{} // closed when the next report is added
+	lastCheckAt time.Time     // when the last checkpoint was applied
+	splitErr    error         // why writes are stopped, or nil
+	divergedErr error         // names the nodes that have diverged, or nil
+	memoryErr   error         // describes corruption of this node's memory, or nil
+	counts      ConsistencyCounts
 }
 
 // An indexedChecksum is the checksum of this node's state at a log index.
@@ -135,7 +135,7 @@ func (c *consistencyChecker) runProposer() {
 		c.mu.Lock()
 		elapsed := time.Since(c.lastCheckAt)
 		interval := c.node.tuning.consistencyInterval
-		if c.splitProblem != "" {
+		if c.splitErr != nil {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
 		c.mu.Unlock()
@@ -334,15 +334,15 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	defer c.mu.Unlock()
 	switch r.Verdict {
 	case VerdictAgreed:
-		c.splitProblem, c.divergedProblem = "", ""
+		c.splitErr, c.divergedErr = nil, nil
 	case VerdictDiverged:
 		c.counts.Diverged++
-		c.splitProblem = ""
-		c.divergedProblem = fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
+		c.splitErr = nil
+		c.divergedErr = fmt.Errorf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(diverged, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "sums", r.String())
 	case VerdictSplit:
 		c.counts.Split++
-		c.splitProblem = fmt.Sprintf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
+		c.splitErr = fmt.Errorf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
 	}
 	c.reports = append(c.reports, r)
@@ -351,16 +351,15 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 	c.changed = make(chan struct{})
 }
 
-// writesStoppedReason returns why this node would accept no writes as the leader, or "" if it
-// would.
-func (n *Node) writesStoppedReason() string {
+// checkWritable returns an error if this node would accept no writes as the leader.
+func (n *Node) checkWritable() error {
 	n.checker.mu.Lock()
-	splitProblem := n.checker.splitProblem
+	err := n.checker.splitErr
 	n.checker.mu.Unlock()
-	if splitProblem != "" {
-		return splitProblem
+	if err != nil {
+		return err
 	}
-	return n.diskMonitor.writesStoppedReason()
+	return n.diskMonitor.checkWritable()
 }
 
 // isConsistencyCheck reports whether the batch contains only checkpoints. Such a batch is accepted

@@ -176,7 +176,7 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	c.start(down) // the leader repeats the check on its own
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
 	c.stop(bad.config.ID)
-	eventually(t, "writes to resume", func() bool { return leader.writesStoppedReason() == "" })
+	eventually(t, "writes to resume", func() bool { return leader.checkWritable() == nil })
 	c.waitAppliedOn(addTenant(t, c.leader(), "after"), leader.config.ID, down)
 	if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
 		t.Error("a node in the majority was fenced")
@@ -191,8 +191,8 @@ func TestWritesStopUntilMajorityAgrees(t *testing.T) {
 		wantStopped bool
 	}{{VerdictInconclusive, false}, {VerdictSplit, true}, {VerdictInconclusive, true}, {VerdictDiverged, false}, {VerdictSplit, true}, {VerdictAgreed, false}} {
 		n.checker.handleReport(ConsistencyReport{Verdict: s.verdict})
-		if (n.writesStoppedReason() != "") != s.wantStopped {
-			t.Errorf("after verdict %s: writesStoppedReason() = %q, want stopped = %t", s.verdict, n.writesStoppedReason(), s.wantStopped)
+		if (n.checkWritable() != nil) != s.wantStopped {
+			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t", s.verdict, n.checkWritable(), s.wantStopped)
 		}
 	}
 }

@@ -30,11 +30,11 @@ type diskMonitor struct {
 	node *Node
 
 	// mu guards the fields below.
-	mu            sync.Mutex
-	current       DiskSpace
-	statErr       error
-	localProblem  string // describes the low space on this node, or ""
-	quorumProblem string // set if too few voters have space, which stops writes
+	mu        sync.Mutex
+	current   DiskSpace
+	statErr   error
+	localErr  error // set if space is low on this node
+	quorumErr error // set if too few voters have space, which stops writes
 }
 
 // DiskSpace describes the file system that holds the data directory. Sizes are in bytes.
@@ -96,9 +96,9 @@ func (d *diskMonitor) measure() {
 	}
 	wasLow := d.current.Low
 	d.current = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
-	d.localProblem = ""
+	d.localErr = nil
 	if d.current.Low {
-		d.localProblem = fmt.Sprintf("%s has %s free, and %s are kept in reserve: free space there; DNS and reading keys keep working",
+		d.localErr = fmt.Errorf("%s has %s free, and %s are kept in reserve: free space there; DNS and reading keys keep working",
 			d.node.config.DataDir, formatBytes(free), formatBytes(reserve))
 	}
 	switch {
@@ -139,12 +139,12 @@ func (d *diskMonitor) checkVoterDisks() {
 			withSpace++ // not known to be low; Raft deals with its absence
 		}
 	}
-	problem := ""
+	var quorumErr error
 	if withSpace <= voters/2 {
-		problem = fmt.Sprintf("of %d voters only %d have room on their disks: free space on the others; DNS and reading keys keep working", voters, withSpace)
+		quorumErr = fmt.Errorf("of %d voters only %d have room on their disks: free space on the others; DNS and reading keys keep working", voters, withSpace)
 	}
 	d.mu.Lock()
-	d.quorumProblem = problem
+	d.quorumErr = quorumErr
 	d.mu.Unlock()
 	if !d.isLow() || target == "" {
 		return
@@ -158,24 +158,23 @@ func (d *diskMonitor) checkVoterDisks() {
 	n.logger.Info("leadership transferred to a node with disk space", "to", target)
 }
 
-func (d *diskMonitor) isLow() bool { return d.problem() != "" }
+func (d *diskMonitor) isLow() bool { return d.checkReserve() != nil }
 
-// problem returns a message if this node's disk is low on space, and "" otherwise.
-func (d *diskMonitor) problem() string {
+// checkReserve returns an error if this node's disk is low on space.
+func (d *diskMonitor) checkReserve() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.localProblem
+	return d.localErr
 }
 
-// writesStoppedReason returns why a lack of disk space stops writes on the leader, or "" if it does
-// not.
-func (d *diskMonitor) writesStoppedReason() string {
+// checkWritable returns an error if a lack of disk space stops writes on the leader.
+func (d *diskMonitor) checkWritable() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.localProblem != "" {
-		return d.localProblem
+	if d.localErr != nil {
+		return d.localErr
 	}
-	return d.quorumProblem
+	return d.quorumErr
 }
 
 // problems returns the messages for the issue with the code "disk".
@@ -183,11 +182,11 @@ func (d *diskMonitor) problems() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var list []string
-	if d.localProblem != "" {
-		list = append(list, d.localProblem)
+	if d.localErr != nil {
+		list = append(list, d.localErr.Error())
 	}
-	if d.quorumProblem != "" && d.node.isLeader() {
-		list = append(list, d.quorumProblem)
+	if d.quorumErr != nil && d.node.isLeader() {
+		list = append(list, d.quorumErr.Error())
 	}
 	if d.statErr != nil {
 		list = append(list, fmt.Sprintf("the free space of %s is not known: %v", d.node.config.DataDir, d.statErr))
@@ -195,18 +194,17 @@ func (d *diskMonitor) problems() []string {
 	return list
 }
 
-// spaceProblemFor returns why a file of size bytes should not be written now, or "" if there is
-// enough space.
-func (d *diskMonitor) spaceProblemFor(size int64) string {
+// checkSpace returns an error if there is not enough space for a file of size bytes.
+func (d *diskMonitor) checkSpace(size int64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.localProblem != "" {
-		return d.localProblem
+	if d.localErr != nil {
+		return d.localErr
 	}
 	if need := uint64(max(size, 0)) + d.current.Reserve; d.statErr == nil && d.current.Total > 0 && d.current.Free < need {
-		return fmt.Sprintf("%s has %s free, and a snapshot with the reserve takes %s", d.node.config.DataDir, formatBytes(d.current.Free), formatBytes(need))
+		return fmt.Errorf("%s has %s free, and a snapshot with the reserve takes %s", d.node.config.DataDir, formatBytes(d.current.Free), formatBytes(need))
 	}
-	return ""
+	return nil
 }
 
 // availableBytes returns the free space beyond the reserve. It returns 0 if there is none or it is

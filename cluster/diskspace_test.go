@@ -128,9 +128,9 @@ func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 			d.setFree(n.config.DataDir, 1<<20)
 		}
 	}
-	eventually(t, "the leader to notice", func() bool { return leader.writesStoppedReason() != "" })
-	if reason := leader.writesStoppedReason(); !strings.Contains(reason, "of 3 voters only 1 have room") {
-		t.Errorf("writesStoppedReason() = %q, want 1 of 3 voters with space", reason)
+	eventually(t, "the leader to notice", func() bool { return leader.checkWritable() != nil })
+	if reason := errorText(leader.checkWritable()); !strings.Contains(reason, "of 3 voters only 1 have room") {
+		t.Errorf("checkWritable() = %q, want 1 of 3 voters with space", reason)
 	}
 	if !leader.isLeader() {
 		t.Error("the only node with space lost leadership")

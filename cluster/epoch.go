@@ -86,25 +86,25 @@ func compareEpochs(peerID string, local, remote peer.Hello, isMember func(id str
 // A peerConflict records the most recent disagreement with a peer about the epoch or about this
 // node's membership.
 type peerConflict struct {
-	mu     sync.Mutex // guards the fields below
-	reason string
-	at     time.Time
+	mu    sync.Mutex // guards the fields below
+	cause error
+	at    time.Time
 }
 
 func (c *peerConflict) record(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reason, c.at = err.Error(), time.Now()
+	c.cause, c.at = err, time.Now()
 }
 
-// problem describes the conflict, or returns "" if none was recorded within peerConflictTTL.
-func (c *peerConflict) problem() string {
+// err returns the conflict, or nil if none was recorded within peerConflictTTL.
+func (c *peerConflict) err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.reason == "" || time.Since(c.at) > peerConflictTTL {
-		return ""
+	if time.Since(c.at) > peerConflictTTL {
+		return nil
 	}
-	return c.reason
+	return c.cause
 }
 
 // newHello returns the hello that this node sends to a peer at the start of a connection.

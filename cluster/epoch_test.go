@@ -130,7 +130,7 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 	delete(c.nodes, "node-3")
 	t.Cleanup(func() { recoveredNode.Close(timeoutContext(t, 10*time.Second)) })
 	eventually(t, "both sides to report the epoch conflict", func() bool {
-		return recoveredNode.epochConflict.problem() != "" && majority[0].epochConflict.problem()+majority[1].epochConflict.problem() != ""
+		return recoveredNode.epochConflict.err() != nil && (majority[0].epochConflict.err() != nil || majority[1].epochConflict.err() != nil)
 	})
 	c.waitAllApplied(addTenant(t, c.leader(), "goes-on"))
 	for _, n := range majority {
@@ -142,16 +142,16 @@ func TestRunningMajorityIsNotSuperseded(t *testing.T) {
 
 func TestPeerConflictExpires(t *testing.T) {
 	var r peerConflict
-	if problem := r.problem(); problem != "" {
-		t.Errorf("problem() of the zero value = %q, want none", problem)
+	if err := r.err(); err != nil {
+		t.Errorf("err() of the zero value = %v, want nil", err)
 	}
 	r.record(errors.New("two clusters"))
-	if r.problem() != "two clusters" {
-		t.Errorf("problem() after record = %q, want the recorded error", r.problem())
+	if errorText(r.err()) != "two clusters" {
+		t.Errorf("err() after record = %v, want the recorded error", r.err())
 	}
 	r.at = r.at.Add(-peerConflictTTL - time.Second)
-	if problem := r.problem(); problem != "" {
-		t.Errorf("problem() after peerConflictTTL = %q, want none", problem)
+	if err := r.err(); err != nil {
+		t.Errorf("err() after peerConflictTTL = %v, want nil", err)
 	}
 }
 

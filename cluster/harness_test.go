@@ -84,6 +84,14 @@ func must(t testing.TB, err error) {
 	}
 }
 
+// errorText returns the message of err, or "" if err is nil.
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
 // testTimeout limits waits that are expected to succeed. It is long enough for a heavily loaded
 // machine.
 const testTimeout = 2 * time.Minute
@@ -207,7 +215,7 @@ func (c *testCluster) openDisk(id string) *disk.Store {
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
 		Dir: c.dataDir(id), ID: id, Logger: logger, RaftLogger: newRaftLogger(logger), OnFailure: newFence(logger).trip,
-		OnAppend: func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
+		OnAppend: func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
 	})
 	must(c.t, err)
 	return s

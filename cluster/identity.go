@@ -25,8 +25,7 @@ import (
 type Identity struct {
 	config  IdentityConfig
 	current atomic.Pointer[credentials]
-	// loadProblem describes why the last reload failed. It is nil if the reload succeeded.
-	loadProblem atomic.Pointer[string]
+	loadErr atomic.Pointer[error] // why the last reload failed, or nil
 }
 
 // IdentityConfig configures an [Identity]. All fields are required.
@@ -77,9 +76,7 @@ func NewFallbackIdentity(config IdentityConfig) (*Identity, error) {
 	}
 	i := &Identity{config: config}
 	i.current.Store(&credentials{roots: x509.NewCertPool(), pair: &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: selfSigned}})
-	if _, err := i.reload(); err != nil {
-		return i, nil //nolint:nilerr // loadProblem records the error, and the files are reloaded later
-	}
+	_, _ = i.reload() // loadErr records a failure, and the files are reloaded later
 	return i, nil
 }
 
@@ -106,11 +103,10 @@ func (i *Identity) TLSConfig() *tls.Config {
 // error and keeps the current credentials.
 func (i *Identity) reload() (changed bool, err error) {
 	if changed, err = i.loadFiles(); err != nil {
-		text := err.Error()
-		i.loadProblem.Store(&text)
+		i.loadErr.Store(new(err))
 		return false, err
 	}
-	i.loadProblem.Store(nil)
+	i.loadErr.Store(nil)
 	return changed, nil
 }
 

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 )
@@ -40,18 +41,20 @@ func (n *Node) Issues() (list []Issue) {
 	cause := n.fence.err()
 	add("fence", messageIf(cause != nil, "this node has fenced itself off: %v. It still answers DNS, but its records grow old", cause))
 	members := n.Members.list()
-	memberProblem := messageIf(len(members) > 0 && !containsMember(members, n.config.ID), "this node is not a member of the cluster")
-	if memberProblem == "" && n.Leader() == "" {
+	var memberErr error
+	if len(members) > 0 && !containsMember(members, n.config.ID) {
+		memberErr = errors.New("this node is not a member of the cluster")
+	} else if n.Leader() == "" {
 		// A node that hears from a leader is a member, whatever other peers claim.
-		memberProblem = n.removalClaim.problem()
+		memberErr = n.removalClaim.err()
 	}
-	add("member", memberProblem)
-	add("node_off", n.Serving.markedDownProblem())
-	if n.Leader() == "" && cause == nil && memberProblem == "" {
+	addError("member", memberErr)
+	addError("node_off", n.Serving.checkNotMarkedDown())
+	if n.Leader() == "" && cause == nil && memberErr == nil {
 		add("leader", "there is no leader, so nothing can be changed. The nodes that run answer DNS")
 	}
 	add("elections", messageIf(n.mustAbstain(), "this node does not vote until it has caught up, because its disk lacks log entries that the cluster has"))
-	add("leader_unreachable", n.reachability.problem(cmp.Or(n.config.Advertise, n.config.Bind)))
+	addError("leader_unreachable", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
 	list = append(list, n.Members.unresponsiveNodeIssues()...)
 	list = append(list, n.markedDownIssues()...)
 	list = append(list, n.Members.slowJoinIssues()...)
@@ -64,23 +67,23 @@ func (n *Node) Issues() (list []Issue) {
 	}
 	add("disk", strings.Join(n.diskMonitor.problems(), "; "))
 	n.checker.mu.Lock()
-	consistency := cmp.Or(n.checker.splitProblem, n.checker.divergedProblem)
-	memory := n.checker.memoryProblem
+	consistency := cmp.Or(n.checker.splitErr, n.checker.divergedErr)
+	memory := n.checker.memoryErr
 	n.checker.mu.Unlock()
-	add("state_check", consistency)
-	add("memory", memory)
-	add("clock", n.clock.problem())
-	add("link", n.peers.ListenProblem())
+	addError("state_check", consistency)
+	addError("memory", memory)
+	addError("clock", n.clock.err())
+	addError("link", n.peers.ListenErr())
 	configuration, _ := n.configProblem.Load().(string)
 	add("configuration", configuration)
-	add("certificate", n.Certificates.problem())
+	addError("certificate", n.Certificates.checkValidity())
 	addError("kek", n.Keyring.CheckSealing())
 	addError("kek_file", n.Keyring.CheckKEKFile())
 	addError("kek_command", n.Keyring.CheckKEKCommand())
 	addError("key_generator", n.Keyring.CheckGenerator())
-	add("epoch", n.epochConflict.problem())
+	addError("epoch", n.epochConflict.err())
 	list = append(list, n.term.jobs.Issues()...)
-	add("audit", strings.Join(n.auditLogs.auditProblems(), "; "))
+	addError("audit", n.auditLogs.writeErr())
 	addError("key_usage", n.KeyUsage.SaveError())
 	add("reads", strings.Join(n.KeyAccessLog.Problems(), "; "))
 	return list

@@ -438,8 +438,8 @@ func TestExpiringCertificateIsReported(t *testing.T) {
 		if tc.want != "" {
 			now = identity.Certificate().Leaf.NotAfter.Add(tc.after)
 		}
-		if got := n.Certificates.problem(); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
-			t.Errorf("problem() %s after expiry = %q, want %q", tc.after, got, tc.want)
+		if got := errorText(n.Certificates.checkValidity()); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
+			t.Errorf("checkValidity() %s after expiry = %q, want %q", tc.after, got, tc.want)
 		}
 		if issue := issuesWithCode(n, "certificate"); (issue == "") != (tc.want == "") {
 			t.Errorf("certificate issue %s after expiry = %q, want %q", tc.after, issue, tc.want)
@@ -477,8 +477,8 @@ func TestCARollover(t *testing.T) {
 		wantProblem bool
 	}{{CertificateLifetime + time.Hour, false}, {CertificateLifetime - time.Hour, true}, {-time.Hour, true}} {
 		later.now = func() time.Time { return next.cert.NotAfter.Add(-tc.remaining) }
-		if p := later.caExpiryProblem(); (p != "") != tc.wantProblem {
-			t.Errorf("caExpiryProblem() %s before expiry = %q, want a problem: %t", tc.remaining, p, tc.wantProblem)
+		if err := later.checkCAExpiry(); (err != nil) != tc.wantProblem {
+			t.Errorf("checkCAExpiry() %s before expiry = %v, want an error: %t", tc.remaining, err, tc.wantProblem)
 		}
 	}
 }

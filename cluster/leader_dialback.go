@@ -174,15 +174,14 @@ func (r *leaderReachability) startAbstaining() {
 	r.leaderlessRounds = 0
 }
 
-// problem returns a message if too few voters can connect to this leader at address, and ""
-// otherwise.
-func (r *leaderReachability) problem(address string) string {
+// check returns an error if too few voters can connect to this leader at address.
+func (r *leaderReachability) check(address string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.failedRounds < maxDialBackRounds {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
+	return fmt.Errorf("this node leads, but a majority of the voters can't connect to it, so their changes fail, and no other voter can be "+
 		"reached by a majority: let all nodes connect to %s (firewall, link.advertise)", address)
 }
 

@@ -111,8 +111,8 @@ func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 			t.Errorf("round %d: recordRound() = %t, want %t", round, transfer, !transfer)
 		}
 	}
-	if p := r.problem("192.0.2.1:7301"); !strings.Contains(p, "192.0.2.1:7301") {
-		t.Errorf("problem() = %q, want it to name the address", p)
+	if p := errorText(r.check("192.0.2.1:7301")); !strings.Contains(p, "192.0.2.1:7301") {
+		t.Errorf("check() = %q, want it to name the address", p)
 	}
 	r.startAbstaining()
 	r.recordRound(false, dialBackResult{voters: 5, reachedBy: 2, hasLeader: true})
@@ -126,8 +126,8 @@ func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	}
 	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 2})
 	r.recordRound(true, dialBackResult{voters: 5, reachedBy: 3})
-	if p := r.problem(""); p != "" {
-		t.Errorf("problem() after a majority connected = %q, want none", p)
+	if err := r.check(""); err != nil {
+		t.Errorf("check() after a majority connected = %v, want nil", err)
 	}
 }
 

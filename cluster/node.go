@@ -269,7 +269,7 @@ func (n *Node) openStores(forRecovery bool) (err error) {
 	if n.disk, err = disk.Open(disk.Config{
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
 		OnFailure: n.fence.trip, ExitGoroutine: n.fence.park,
-		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, SpaceProblem: n.diskMonitor.spaceProblemFor,
+		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, CheckSpace: n.diskMonitor.checkSpace,
 		Faults: disk.Faults{Log: n.faults.log.inject, Applied: n.faults.applied.inject, Snapshots: n.faults.snapshots.inject},
 	}); err != nil {
 		return err

@@ -172,8 +172,8 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 		}
 		required = max(required, r.AppliedIndex)
 	}
-	if reason := n.removalClaim.problem(); reason != "" && n.Leader() == "" {
-		n.logger.Error("not a member of the cluster any more: must not serve", "why", reason)
+	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
+		n.logger.Error("not a member of the cluster any more: must not serve", "why", err)
 		return UnreachableIndex
 	}
 	if n.isJoining() && !n.knowsCatchUpIndex.Load() {

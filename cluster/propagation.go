@@ -42,10 +42,10 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 	var waiting []string
 	for _, m := range s.List() {
 		wg.Go(func() {
-			if reason := s.waitForNode(ctx, m.ID, index, questions); reason != "" {
+			if err := s.waitForNode(ctx, m.ID, index, questions); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
-				waiting = append(waiting, m.ID+" ("+reason+")")
+				waiting = append(waiting, m.ID+" ("+err.Error()+")")
 			}
 		})
 	}
@@ -61,16 +61,16 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 	return nil
 }
 
-// waitForNode waits until one node serves the change at index or is no longer a serving node, and
-// returns "". If it gives up, it returns the reason why the node failed the check.
-func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64, questions []zone.Question) (reason string) {
+// waitForNode waits until one node serves the change at index or is no longer a serving node. If it
+// gives up, it returns the reason why the node failed the check.
+func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64, questions []zone.Question) (reason error) {
 	var check *zone.PropagationCheck
 	backoff := maxConfirmBackoff
 	for {
 		serving := s.List()
 		i := slices.IndexFunc(serving, func(m Member) bool { return m.ID == id })
 		if i < 0 {
-			return ""
+			return nil
 		}
 		if check == nil {
 			check, reason = s.newPropagationCheck(ctx, serving[i], index, questions)
@@ -81,11 +81,11 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 		if check != nil {
 			err := runPropagationCheck(ctx, check)
 			if err == nil {
-				return ""
+				return nil
 			}
 			// A wrong answer is more informative than a timeout.
-			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == "" || ctx.Err() == nil {
-				reason = err.Error()
+			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == nil || ctx.Err() == nil {
+				reason = err
 			}
 		}
 		select {
@@ -102,18 +102,18 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 }
 
 // newPropagationCheck asks m to confirm index, and returns a check of its DNS listener. The check
-// has no questions if the listener is closed. If m does not confirm, it returns nil and the reason.
-func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
+// has no questions if the listener is closed.
+func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
 	server, err := s.ConfirmApplied(ctx, m, index)
 	if err != nil {
-		return nil, err.Error()
+		return nil, err
 	}
 	if server == "" {
 		questions = nil // its listeners open only after it has caught up with its peers
 	}
-	return s.client.NewPropagationCheck(server, questions), ""
+	return s.client.NewPropagationCheck(server, questions), nil
 }
 
 // ConfirmApplied asks m, which may be this node, to confirm that it has applied index and would
@@ -142,7 +142,7 @@ func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) erro
 	return check.Poll(ctx)
 }
 
-// rpcConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.
+// callConfirm sends one confirmation request to m, or handles it locally if m is this node.
 func (s *ServingNodes) callConfirm(ctx context.Context, m Member, index uint64) (r confirmResponse, err error) {
 	if m.ID == s.self {
 		return s.handleConfirm(ctx, confirmRequest{index})

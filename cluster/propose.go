@@ -301,8 +301,8 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	if err := b.node.checkStorageVersion(batch.entries); err != nil {
 		return failedOutcome(ErrStorageVersion, err)
 	}
-	if reason := b.node.writesStoppedReason(); reason != "" && !batch.isConsistencyCheck() {
-		return failedOutcome(ErrWritesStopped, errors.New(reason))
+	if err := b.node.checkWritable(); err != nil && !batch.isConsistencyCheck() {
+		return failedOutcome(ErrWritesStopped, err)
 	}
 	abandon := func(cause error) batchOutcome {
 		if p.claimed.CompareAndSwap(false, true) {

@@ -58,28 +58,28 @@ func (n *Node) pollForRemoval() {
 	}
 }
 
-// RemovalReason returns why this node must stop answering DNS queries because it was removed from
-// the cluster, or "" if it is not known to be removed. The caller should call it about once a
-// second, because the grace period is measured across calls.
-func (n *Node) RemovalReason() string {
+// CheckMembership returns an error if this node is known to have been removed from the cluster, and
+// must therefore stop answering DNS queries. The caller should call it about once a second, because
+// the grace period is measured across calls.
+func (n *Node) CheckMembership() error {
 	if n.Leader() == "" {
 		n.pollForRemoval()
 	}
-	reason := n.removalClaim.problem()
-	if reason == "" && n.isRemovedInLog() {
-		reason = errRemovedInLog.Error()
+	err := n.removalClaim.err()
+	if err == nil && n.isRemovedInLog() {
+		err = errRemovedInLog
 	}
 	n.removal.mu.Lock()
 	defer n.removal.mu.Unlock()
 	switch {
-	case reason == "" || n.Leader() != "":
+	case err == nil || n.Leader() != "":
 		n.removal.since = time.Time{}
 	case n.removal.since.IsZero():
 		n.removal.since = time.Now()
 	case time.Since(n.removal.since) >= n.tuning.removalGracePeriod:
-		return reason
+		return err
 	}
-	return ""
+	return nil
 }
 
 var errRemovedInLog = errors.New("this node's own log says that it was removed from the cluster: add it again, or stop it for good")

@@ -2,18 +2,19 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
 )
 
-// pollRemovalReason calls [Node.RemovalReason] once a second, as a node's process does, until it
-// returns a reason or timeout passes.
-func (v *simCluster) pollRemovalReason(n *Node, timeout time.Duration) (reason string) {
-	for deadline := time.Now().Add(timeout); reason == "" && time.Now().Before(deadline); time.Sleep(time.Second) {
-		reason = n.RemovalReason()
+// pollMembership calls [Node.CheckMembership] once a second, as a node's process does, until it
+// returns an error or timeout passes.
+func (v *simCluster) pollMembership(n *Node, timeout time.Duration) (err error) {
+	for deadline := time.Now().Add(timeout); err == nil && time.Now().Before(deadline); time.Sleep(time.Second) {
+		err = n.CheckMembership()
 	}
-	return reason
+	return err
 }
 
 func TestRunningNodeLearnsOfRemoval(t *testing.T) {
@@ -24,13 +25,13 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		leader := v.waitLeader()
 		id := v.idsExcept(leader.config.ID)[0]
 		removed := v.nodes[id]
-		if reason := v.pollRemovalReason(removed, 5*time.Minute); reason != "" {
-			t.Fatalf("RemovalReason() of a member = %q, want none", reason)
+		if err := v.pollMembership(removed, 5*time.Minute); err != nil {
+			t.Fatalf("CheckMembership() of a member = %v, want nil", err)
 		}
 		v.removeNode(leader, id)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
-		if reason := v.pollRemovalReason(removed, 5*time.Minute); !strings.Contains(reason, "not a member of the cluster") && reason != errRemovedInLog.Error() {
-			t.Errorf("RemovalReason() of a removed node = %q, want its removal", reason)
+		if err := v.pollMembership(removed, 5*time.Minute); !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
+			t.Errorf("CheckMembership() of a removed node = %v, want its removal", err)
 		}
 		if issuesWithCode(removed, "member") == "" {
 			t.Error("removed node has no member issue, want one")
@@ -40,15 +41,15 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
 		v.setParticipant(id, true)
 		v.wait("the node to hear from the leader", 5*time.Minute, func() bool { return removed.Leader() != "" })
-		if reason := removed.RemovalReason(); reason != "" {
-			t.Errorf("RemovalReason() after being added again = %q, want none", reason)
+		if err := removed.CheckMembership(); err != nil {
+			t.Errorf("CheckMembership() after being added again = %v, want nil", err)
 		}
 
 		old := v.waitLeader()
 		v.removeNode(old, old.config.ID)
 		v.waitLeader()
-		if reason := v.pollRemovalReason(old, 5*time.Minute); reason == "" {
-			t.Error("leader that removed itself has no RemovalReason, want one")
+		if err := v.pollMembership(old, 5*time.Minute); err == nil {
+			t.Error("CheckMembership() of a leader that removed itself = nil, want an error")
 		}
 		v.stop(old.config.ID)
 	})
@@ -78,13 +79,13 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 		if leader.isKnownNonMember(target.config.ID) {
 			t.Error("isKnownNonMember() = true for an uncommitted removal, want false")
 		}
-		if reason := v.pollRemovalReason(target, 10*time.Minute); reason != "" {
-			t.Errorf("RemovalReason() during the partition = %q, want none", reason)
+		if err := v.pollMembership(target, 10*time.Minute); err != nil {
+			t.Errorf("CheckMembership() during the partition = %v, want nil", err)
 		}
 		v.heal()
 		v.waitLeader()
-		if reason := v.pollRemovalReason(target, time.Minute); reason != "" {
-			t.Errorf("RemovalReason() after the partition = %q, want none", reason)
+		if err := v.pollMembership(target, time.Minute); err != nil {
+			t.Errorf("CheckMembership() after the partition = %v, want nil", err)
 		}
 	})
 }
@@ -95,8 +96,8 @@ func TestRemovalClaimIgnoredWithLeader(t *testing.T) {
 		n := v.nodes[v.idsExcept(v.waitLeader().config.ID)[0]]
 		for range 120 {
 			n.removalClaim.record(errRemovedInLog)
-			if reason := n.RemovalReason(); reason != "" {
-				t.Fatalf("RemovalReason() while a leader is known = %q, want none", reason)
+			if err := n.CheckMembership(); err != nil {
+				t.Fatalf("CheckMembership() while a leader is known = %v, want nil", err)
 			}
 			time.Sleep(time.Second)
 		}

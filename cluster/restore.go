@@ -145,8 +145,8 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 			}
 		}
 	}
-	if reason := b.diskMonitor.spaceProblemFor(0); reason != "" {
-		return nil, errors.New(reason)
+	if err := b.diskMonitor.checkSpace(0); err != nil {
+		return nil, err
 	}
 	file, err := os.CreateTemp(b.dir, "restore-*")
 	if err != nil {
@@ -172,8 +172,8 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 // node's disk, which would fence that node.
 func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 	need := 2 * size // once in the log, and once in the snapshot that follows
-	if reason := b.diskMonitor.spaceProblemFor(need); reason != "" {
-		return errors.New(reason)
+	if err := b.diskMonitor.checkSpace(need); err != nil {
+		return err
 	}
 	used, err := b.log.UsedBytes()
 	if err != nil {
@@ -300,8 +300,8 @@ func (b *Backups) waitForStep(ctx context.Context, f raft.ApplyFuture) (s restor
 	switch {
 	case !ok:
 		return s, fmt.Errorf("entry %d came back as %T", f.Index(), f.Response())
-	case s.rejection != "":
-		return s, stepRejectedError(s.rejection)
+	case s.rejection != nil:
+		return s, stepRejectedError(s.rejection.Error())
 	}
 	return s, nil
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"runtime/debug"
@@ -207,40 +208,40 @@ func (r *chunkReader) Read(b []byte) (int, error) {
 // A restoreStepResult is the FSM's response to a log entry of a restore.
 type restoreStepResult struct {
 	index     uint64
-	rejection string          // why the entry had no effect, or "" if it was accepted
+	rejection error           // why the entry had no effect, or nil if it was accepted
 	pending   *pendingRestore // the restore in progress after this entry, or nil
 }
 
-// applyRestoreStep applies one entry of a restore. It returns a nonempty rejection if the entry is
+// applyRestoreStep applies one entry of a restore. It returns a non-nil rejection if the entry is
 // invalid, which is then the case on all nodes.
-func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection string, err error) {
+func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err error) {
 	switch s.kind {
 	case stepBegin:
 		a.abortRestore()
 		a.pending = beginRestore(l, s, a.currentState(), a.buildZoneIndex)
-		return "", nil
+		return nil, nil
 	case stepAbort:
 		a.abortRestore()
-		return "", nil
+		return nil, nil
 	}
 	p := a.pending
 	if p == nil || p.id != s.id {
-		return "it was given up before, by an election or another restore", nil
+		return errors.New("it was given up before, by an election or another restore"), nil
 	}
 	if s.kind == stepChunk {
 		if s.offset != p.received || int64(len(s.chunk)) > p.size-p.received {
 			a.abortRestore()
-			return fmt.Sprintf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.size, p.received), nil
+			return fmt.Errorf("a piece of %d bytes for %d of %d, and %d are there", len(s.chunk), s.offset, p.size, p.received), nil
 		}
 		p.addChunk(s.chunk)
-		return "", nil
+		return nil, nil
 	}
 	a.abortRestore()
 	if p.received == p.size {
 		<-p.loaded
 	}
 	if p.received != p.size || p.receivedSum != p.sum {
-		return fmt.Sprintf("what came, %d of %d bytes, is not what was sent", p.received, p.size), nil
+		return fmt.Errorf("what came, %d of %d bytes, is not what was sent", p.received, p.size), nil
 	}
 	return a.finishRestore(l, p, s.commands)
 }
@@ -248,7 +249,7 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection strin
 // finishRestore replaces the state with the loaded snapshot and applies commands to it. SOA serials
 // continue from their current values, so none decreases. An error means that this node must be
 // fenced: all nodes received the same snapshot, and the leader was able to read it.
-func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state.Entry) (rejection string, err error) {
+func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state.Entry) (rejection, err error) {
 	old := a.currentState()
 	at := old.Time()
 	for _, e := range commands {
@@ -256,9 +257,9 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	}
 	switch {
 	case at > p.deadline:
-		return fmt.Sprintf("the cluster's time has passed what a restore may take, %s: try again", restoreTimeout), nil
+		return fmt.Errorf("the cluster's time has passed what a restore may take, %s: try again", restoreTimeout), nil
 	case p.err != nil:
-		return "", fmt.Errorf("restoring the snapshot that began at %d: %w", p.id, p.err)
+		return nil, fmt.Errorf("restoring the snapshot that began at %d: %w", p.id, p.err)
 	}
 	st, zoneIndex := p.result.Finish(old)
 	st = st.WithIndex(l.Index)
@@ -268,5 +269,5 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	a.zoneIndex = zoneIndex
 	a.auditBeforeRestore = *old.AuditLog()
 	a.batch.Apply(l.Index, commands)
-	return "", nil
+	return nil, nil
 }

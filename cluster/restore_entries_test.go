@@ -60,8 +60,8 @@ func (mr *manualRestore) sendBegin() {
 	mr.t.Helper()
 	s := mr.proposeStep(encodeBeginStep(int64(len(mr.snapshot)), farDeadline, sha256.Sum256(mr.snapshot)))
 	mr.id = s.index
-	if s.rejection != "" {
-		mr.t.Fatalf("first entry of the restore was rejected: %s", s.rejection)
+	if s.rejection != nil {
+		mr.t.Fatalf("first entry of the restore was rejected: %v", s.rejection)
 	}
 }
 
@@ -77,7 +77,7 @@ func (mr *manualRestore) proposeStep(data []byte) restoreStepResult {
 func (mr *manualRestore) sendChunksUpTo(offset int) restoreStepResult {
 	mr.t.Helper()
 	var s restoreStepResult
-	for mr.sent < offset && s.rejection == "" {
+	for mr.sent < offset && s.rejection == nil {
 		chunk := mr.snapshot[mr.sent:min(offset, mr.sent+mr.tuning.restoreChunkSize)]
 		s = mr.proposeStep(append(encodeChunkHeader(mr.id, int64(mr.sent), len(chunk)), chunk...))
 		mr.sent += len(chunk)
@@ -100,8 +100,8 @@ func (mr *manualRestore) eventBatch() []byte {
 func (mr *manualRestore) finish() {
 	mr.t.Helper()
 	mr.sendChunksUpTo(len(mr.snapshot))
-	if s := mr.sendEnd(); s.rejection != "" {
-		mr.t.Fatalf("last entry of the restore was rejected: %s", s.rejection)
+	if s := mr.sendEnd(); s.rejection != nil {
+		mr.t.Fatalf("last entry of the restore was rejected: %v", s.rejection)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestNewTermAbortsRestore(t *testing.T) {
 		mr.sendChunksUpTo(len(mr.snapshot))
 		mr.waitAllApplied(addTenant(t, mr.leader(), "kept"))
 		mr.forceNewTerm()
-		if s := mr.sendEnd(); s.rejection == "" {
+		if s := mr.sendEnd(); s.rejection == nil {
 			t.Error("last entry of the previous leader's restore was accepted, want a rejection")
 		}
 		mr.wantConverged(addTenant(t, mr.leader(), "later"), "acme", "kept", "later")
@@ -200,10 +200,10 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		mr.sendBegin()
 		mr.sendChunksUpTo(len(mr.snapshot) / 2)
 		index := mustRestore(t, mr.leader(), mr.snapshot)
-		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == "" {
+		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == nil {
 			t.Error("chunk of the older restore was accepted, want a rejection")
 		}
-		if s := mr.sendEnd(); s.rejection == "" {
+		if s := mr.sendEnd(); s.rejection == nil {
 			t.Error("last entry of the older restore was accepted, want a rejection")
 		}
 		mr.waitAllApplied(index)
@@ -316,7 +316,7 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 				}
 			}
 			st := a.endBatch()
-			rejection := last.(restoreStepResult).rejection
+			rejection := errorText(last.(restoreStepResult).rejection)
 			switch {
 			case tc.want == "error":
 			case tc.want == "" && (rejection != "" || !a.didRestore || st.DomainCount() == 0):

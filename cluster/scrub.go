@@ -44,14 +44,14 @@ func (c *consistencyChecker) runScrubber() {
 		stored := st.Checksum()
 		c.mu.Lock()
 		c.counts.Scrubs++
-		before := c.memoryProblem
-		c.memoryProblem = ""
+		before := c.memoryErr
+		c.memoryErr = nil
 		if computed != stored {
-			c.memoryProblem = fmt.Sprintf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
+			c.memoryErr = fmt.Errorf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(stored), uint64(computed), st.Index())
 		}
-		after := c.memoryProblem
+		after := c.memoryErr
 		c.mu.Unlock()
-		if after != "" && before == "" {
+		if after != nil && before == nil {
 			n.logger.Error("memory corruption detected", "problem", after)
 		}
 	}

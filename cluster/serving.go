@@ -51,13 +51,13 @@ func (s *ServingNodes) List() []Member {
 	return serving
 }
 
-// markedDownProblem returns a warning if an operator has marked this node down, and "" otherwise.
+// checkNotMarkedDown returns an error if an operator has marked this node down.
 // Changes do not wait for such a node, so it must receive no traffic.
-func (s *ServingNodes) markedDownProblem() string {
+func (s *ServingNodes) checkNotMarkedDown() error {
 	o, down := s.state().Nodes().MarkedDown(s.self)
 	if !down {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("an operator declared this node off at %s, with the reason %q: no change waits for it; send it nothing before authd node on %s",
+	return fmt.Errorf("an operator declared this node off at %s, with the reason %q: no change waits for it; send it nothing before authd node on %s",
 		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.self)
 }

@@ -78,11 +78,11 @@ func TestPartitionedOldEpochRevokesNoKeys(t *testing.T) {
 		sim.wait("both clusters to report the epoch conflict", time.Hour, func() bool {
 			reporting := 0
 			for _, n := range sim.nodes {
-				if n.epochConflict.problem() != "" {
+				if n.epochConflict.err() != nil {
 					reporting++
 				}
 			}
-			return reporting >= 2 && recovered.epochConflict.problem() != ""
+			return reporting >= 2 && recovered.epochConflict.err() != nil
 		})
 		// A node that loses its leader is not fenced, because it has seen a quorum since it
 		// started.

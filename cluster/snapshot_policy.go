@@ -146,7 +146,7 @@ func (n *Node) runSnapshotter() {
 			return
 		}
 		due := n.logTail.isSnapshotDue(time.Now(), n.memberRank()) || n.disk.Snapshots.IsCorrupt()
-		if due && !n.fsm.restorePending.Load() && n.diskMonitor.spaceProblemFor(n.disk.Snapshots.LastSize()) == "" {
+		if due && !n.fsm.restorePending.Load() && n.diskMonitor.checkSpace(n.disk.Snapshots.LastSize()) == nil {
 			n.takeSnapshot()
 		}
 	}

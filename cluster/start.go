@@ -75,7 +75,7 @@ func (n *Node) startRaft() error {
 	n.transport.brokenConns = n.peers.ConnErrors
 	n.transport.isDiskStalled = n.isDiskStalled
 	n.transport.replicatesTo, n.transport.pollInterval, n.transport.nodeDone = n.replicatesTo, n.tuning.leaderLeaseTimeout, n.ctx.Done()
-	n.transport.spaceProblemFor = n.diskMonitor.spaceProblemFor
+	n.transport.checkSpace = n.diskMonitor.checkSpace
 	n.transport.logEnd = n.disk.Log.StaleTail
 	n.transport.lastIndex = func() uint64 { return n.raft().LastIndex() }
 	n.transport.appliedIndex = func() uint64 { return n.fsm.current().Index() }

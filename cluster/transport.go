@@ -39,8 +39,8 @@ type transport struct {
 	isDiskStalled func() bool
 	// mustAbstain reports whether this node must take no part in elections.
 	mustAbstain func() bool
-	// spaceProblemFor returns why a snapshot of size bytes cannot be stored, or "" if it can.
-	spaceProblemFor func(size int64) string
+	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
+	checkSpace func(size int64) error
 	// isLeader reports whether this node is the leader. leaderID returns the leader's ID, or "" if
 	// none is known.
 	isLeader func() bool
@@ -96,22 +96,22 @@ var (
 func newTransport(t *raft.NetworkTransport, f *fence) *transport {
 	return &transport{
 		NetworkTransport: t, fence: f,
-		isDiskStalled:   func() bool { return false },
-		mustAbstain:     func() bool { return false },
-		isLeader:        func() bool { return false },
-		leaderID:        func() string { return "" },
-		brokenConns:     func() uint64 { return 0 },
-		spaceProblemFor: func(int64) string { return "" },
-		lastIndex:       func() uint64 { return 0 },
-		appliedIndex:    func() uint64 { return 0 },
-		logEnd:          func() (uint64, bool) { return 0, false },
-		replicatesTo:    func(raft.ServerID, raft.ServerAddress) bool { return false },
-		pollInterval:    time.Second,
-		catchUp:         peerCatchUp{unreachable: make(map[raft.ServerID]chan struct{})},
-		consumer:        make(chan raft.RPC),
-		authenticated:   make(chan raft.RPC),
-		stop:            make(chan struct{}),
-		followers:       make(map[raft.ServerID]*followerProgress),
+		isDiskStalled: func() bool { return false },
+		mustAbstain:   func() bool { return false },
+		isLeader:      func() bool { return false },
+		leaderID:      func() string { return "" },
+		brokenConns:   func() uint64 { return 0 },
+		checkSpace:    func(int64) error { return nil },
+		lastIndex:     func() uint64 { return 0 },
+		appliedIndex:  func() uint64 { return 0 },
+		logEnd:        func() (uint64, bool) { return 0, false },
+		replicatesTo:  func(raft.ServerID, raft.ServerAddress) bool { return false },
+		pollInterval:  time.Second,
+		catchUp:       peerCatchUp{unreachable: make(map[raft.ServerID]chan struct{})},
+		consumer:      make(chan raft.RPC),
+		authenticated: make(chan raft.RPC),
+		stop:          make(chan struct{}),
+		followers:     make(map[raft.ServerID]*followerProgress),
 	}
 }
 
@@ -343,8 +343,8 @@ func (t *transport) checkRPC(rpc raft.RPC) error {
 		if c.Size <= 0 || c.Size > maxSnapshotSize {
 			return fmt.Errorf("rejecting snapshot of %d bytes: want 1 to %d", c.Size, int64(maxSnapshotSize))
 		}
-		if reason := t.spaceProblemFor(c.Size); reason != "" {
-			return errors.New("rejecting snapshot: " + reason)
+		if err := t.checkSpace(c.Size); err != nil {
+			return fmt.Errorf("rejecting snapshot: %w", err)
 		}
 		// The current leader never sends a snapshot that is older than this node's state. A former
 		// leader might, and would roll the state back.

@@ -75,7 +75,7 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 // A node that lost entries that it may have acknowledged neither votes nor campaigns, whichever RPC
 // is involved.
 func TestAbstainingNodeSkipsElections(t *testing.T) {
-	tr := &transport{mustAbstain: func() bool { return true }, spaceProblemFor: func(int64) string { return "" }}
+	tr := &transport{mustAbstain: func() bool { return true }, checkSpace: func(int64) error { return nil }}
 	for _, req := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		if err := tr.checkRPC(raft.RPC{Command: req}); !errors.Is(err, errAbstaining) {
 			t.Errorf("checkRPC(%T) = %v, want errAbstaining", req, err)
@@ -110,11 +110,11 @@ func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
 
 func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 	tr := newTransport(nil, nil)
-	tr.spaceProblemFor = func(size int64) string {
+	tr.checkSpace = func(size int64) error {
 		if size > 1<<30 {
-			return "disk: 1 GiB free"
+			return errors.New("disk: 1 GiB free")
 		}
-		return ""
+		return nil
 	}
 	for size, want := range map[int64]string{
 		-1: "rejecting", 0: "rejecting", maxSnapshotSize + 1: "rejecting", 2 << 30: "1 GiB free", 1 << 30: "",

@@ -15,7 +15,7 @@ func testConfig(t *testing.T) Config {
 	return Config{
 		Dir: t.TempDir(), ID: "node-1", NoSync: true, Logger: slog.New(slog.DiscardHandler), RaftLogger: hclog.NewNullLogger(),
 		OnFailure: func(err error) { t.Errorf("unexpected disk failure: %v", err) },
-		OnAppend:  func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
+		OnAppend:  func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
 	}
 }
 

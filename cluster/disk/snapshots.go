@@ -408,8 +408,8 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err := injectFault(s.cfg.Faults.Snapshots); err != nil {
 		return nil, err
 	}
-	if reason := s.cfg.SpaceProblem(0); reason != "" {
-		return nil, fmt.Errorf("checking disk space for snapshot: %s", reason)
+	if err := s.cfg.CheckSpace(0); err != nil {
+		return nil, fmt.Errorf("checking disk space for snapshot: %w", err)
 	}
 	sink, err := s.files.Create(version, index, term, c, configIndex, t)
 	if err != nil {

@@ -33,9 +33,8 @@ type Config struct {
 
 	// OnAppend is called after entries have been appended to the log.
 	OnAppend func(entries int, bytes int64)
-	// SpaceProblem returns the reason why a file of the given size should not be written now, or ""
-	// if there is enough disk space.
-	SpaceProblem func(size int64) string
+	// CheckSpace returns an error if there is not enough disk space for a file of the given size.
+	CheckSpace func(size int64) error
 	// SnapshotUrgency returns how urgent the snapshot in progress is. At 0 it is written slowly
 	// enough that commits are hardly affected. At 2 or more it is written without pauses.
 	SnapshotUrgency func() int

@@ -86,7 +86,7 @@ type Transport struct {
 	handshakeTimeout time.Duration // defaultHandshakeTimeout, except in tests
 	listener         net.Listener  // nil until bound; retryListen sets it with mu held
 	bindAddr         string
-	listenErr        atomic.Pointer[string] // why listener is nil
+	listenErr        atomic.Pointer[error] // why listener is nil
 	advertise        net.Addr
 	ctx              context.Context
 	cancel           context.CancelFunc
@@ -177,19 +177,18 @@ func (t *Transport) setListenError(err error) {
 		t.listenErr.Store(nil)
 		return
 	}
-	text := err.Error()
-	if t.listenErr.Swap(&text) == nil {
+	if t.listenErr.Swap(&err) == nil {
 		t.cfg.Logger.Error("other nodes cannot connect to this node, trying again", "error", err)
 	}
 }
 
-// ListenProblem returns the reason why other nodes cannot connect to this node, or "" if it is
+// ListenErr returns the reason why other nodes cannot connect to this node, or nil if it is
 // listening.
-func (t *Transport) ListenProblem() string {
-	if text := t.listenErr.Load(); text != nil {
-		return *text
+func (t *Transport) ListenErr() error {
+	if err := t.listenErr.Load(); err != nil {
+		return *err
 	}
-	return ""
+	return nil
 }
 
 // retryListen tries to bind the listener until it succeeds. It returns false if the transport is

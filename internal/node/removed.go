@@ -46,11 +46,11 @@ func (p *process) watchRemoval(ctx context.Context) {
 			}
 			continue
 		}
-		reason := p.node.RemovalReason()
-		if reason == "" || p.handover.released.Load() {
+		err := p.node.CheckMembership()
+		if err == nil || p.handover.released.Load() {
 			continue
 		}
-		p.markRemoved(reason)
+		p.markRemoved(err.Error())
 		p.node.Serving.SetListening(false)
 		drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
 		if err := p.dns.Load().Close(drainCtx); err != nil {
