@@ -108,7 +108,7 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 			batches, b = append(batches, b), commandBatch{}
 		}
 		b.entries = append(b.entries, entries[i])
-		b.size = b.size + size
+		b.size += size
 	}
 	if len(b.entries) > 0 {
 		batches = append(batches, b)
@@ -277,7 +277,6 @@ type proposalBatcher struct {
 	node      *Node
 	queue     chan *proposal
 	entryDone chan struct{}                 // receives a value when an entry is no longer in flight
-	inFlight  atomic.Int32                  // number of entries in flight; only run changes it
 	stalled   atomic.Pointer[chan struct{}] // closed when this leader steps down because its disk stalled
 }
 
@@ -337,8 +336,9 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 // one.
 func (b *proposalBatcher) run() {
 	var g proposalGroup
+	inFlight := 0 // entries that Raft has not finished
 	for {
-		for inFlight := b.inFlight.Load(); len(g.proposals) == 0 || inFlight > 0 && (!g.isFull() || inFlight == maxEntriesInFlight); {
+		for len(g.proposals) == 0 || inFlight > 0 && (!g.isFull() || inFlight == maxEntriesInFlight) {
 			queue := b.queue
 			if g.isFull() {
 				queue = nil
@@ -347,7 +347,7 @@ func (b *proposalBatcher) run() {
 			case p := <-queue:
 				g.add(p)
 			case <-b.entryDone:
-				inFlight = b.inFlight.Add(-1)
+				inFlight--
 			case <-b.node.ctx.Done():
 				return
 			}
@@ -361,7 +361,7 @@ func (b *proposalBatcher) run() {
 			}
 		}
 		if proposals := g.drain(); len(proposals) > 0 {
-			b.inFlight.Add(1)
+			inFlight++
 			b.proposeGroup(proposals)
 		}
 	}
@@ -382,8 +382,8 @@ func (g *proposalGroup) add(p *proposal) {
 		return
 	}
 	g.proposals = append(g.proposals, p)
-	g.numCommands = g.numCommands + len(p.entries)
-	g.size = g.size + p.size
+	g.numCommands += len(p.entries)
+	g.size += p.size
 }
 
 // drain claims and returns the proposals whose submitters are still waiting, and starts the next
@@ -406,7 +406,9 @@ func (b *proposalBatcher) proposeGroup(group []*proposal) {
 		for _, p := range group {
 			result := o
 			if o.err == nil {
-				result.results, o.results = o.results[:len(p.entries):len(p.entries)], o.results[len(p.entries):]
+				n := len(p.entries)
+				result.results = o.results[:n:n]
+				o.results = o.results[n:]
 			}
 			p.done <- result
 		}

@@ -103,10 +103,13 @@ func decodeRestoreStep(data []byte) (s restoreStep, err error) {
 	s.kind, data = data[0], data[1:]
 	switch s.kind {
 	case stepBegin:
-		s.size, s.deadline = int64(readUint64()), int64(readUint64())
+		s.size = int64(readUint64())
+		s.deadline = int64(readUint64())
 		bad = bad || len(data) != copy(s.sum[:], data) || len(data) < len(s.sum) || s.size < 0 || s.deadline < 0
 	case stepChunk:
-		s.id, s.offset, s.chunk = readUint64(), int64(readUint64()), data
+		s.id = readUint64()
+		s.offset = int64(readUint64())
+		s.chunk = data
 	case stepEnd:
 		s.id = readUint64()
 		if !bad {

@@ -332,7 +332,8 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	survivors := v.idsExcept(id)
 	switch {
 	case err == nil:
-		v.operator.last, survivors = restoreAttempt{index: index, tenants: snapshot.tenants}, v.ids()
+		v.operator.last = restoreAttempt{index: index, tenants: snapshot.tenants}
+		survivors = v.ids()
 	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
 		t.Errorf("Restore on a partitioned leader = %v, want ErrOutcomeUnknown or ErrNotCommitted", err)
 	case !hasTenant(old, "since"):

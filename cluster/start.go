@@ -74,7 +74,9 @@ func (n *Node) startRaft() error {
 	n.transport.leaderID = n.Leader
 	n.transport.brokenConns = n.peers.ConnErrors
 	n.transport.isDiskStalled = n.isDiskStalled
-	n.transport.replicatesTo, n.transport.pollInterval, n.transport.nodeDone = n.replicatesTo, n.tuning.leaderLeaseTimeout, n.ctx.Done()
+	n.transport.replicatesTo = n.replicatesTo
+	n.transport.pollInterval = n.tuning.leaderLeaseTimeout
+	n.transport.nodeDone = n.ctx.Done()
 	n.transport.checkSpace = n.diskMonitor.checkSpace
 	n.transport.logEnd = n.disk.Log.StaleTail
 	n.transport.lastIndex = func() uint64 { return n.raft().LastIndex() }
