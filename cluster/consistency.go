@@ -42,7 +42,7 @@ type consistencyChecker struct {
 	splitErr    error         // why writes are stopped, or nil
 	divergedErr error         // names the nodes that have diverged, or nil
 	memoryErr   error         // describes corruption of this node's memory, or nil
-	counts      ConsistencyCounts
+	counts      consistencyCounts
 }
 
 // An indexedChecksum is the checksum of this node's state at a log index.
@@ -81,9 +81,9 @@ const (
 	VerdictInconclusive ConsistencyVerdict = "unclear"
 )
 
-// ConsistencyCounts counts the consistency checks that found a difference, and the completed
-// scrubs.
-type ConsistencyCounts struct {
+// consistencyCounts counts the consistency checks that found a difference, and the completed
+// scrubs. Only tests read it.
+type consistencyCounts struct {
 	Diverged, Split uint64
 	// Scrubs is the number of times that the node recomputed the checksum of its whole state.
 	Scrubs uint64

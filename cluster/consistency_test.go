@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -83,7 +85,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	if issues := issueMessages(bad); !strings.Contains(issues, "state check at index") || !strings.Contains(issues, "majority") {
 		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
 	}
-	if wasLeader && bad.raft().State().String() == "Leader" {
+	if wasLeader && bad.raft().State() == raft.Leader {
 		t.Error("diverged node is still the Raft leader, want a transfer before it is fenced")
 	}
 	if bad.State().DomainCount() != 1 {
@@ -244,7 +246,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	n := c.leader()
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
-	eventually(t, "two scrubs", func() bool { return n.ConsistencyCounts().Scrubs > 1 })
+	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
 	if issue := issuesWithCode(n, "memory"); issue != "" {
 		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
@@ -261,12 +263,12 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
 	}
 	if n.fence.err() != nil {
-		t.Errorf("node with counts %+v was fenced: %v, want only an issue", n.ConsistencyCounts(), n.fence.err())
+		t.Errorf("node with counts %+v was fenced: %v, want only an issue", n.consistencyCounts(), n.fence.err())
 	}
 }
 
-// ConsistencyCounts returns the node's counts of consistency checks and scrubs.
-func (n *Node) ConsistencyCounts() ConsistencyCounts {
+// consistencyCounts returns the node's counts of consistency checks and scrubs.
+func (n *Node) consistencyCounts() consistencyCounts {
 	c := n.checker
 	c.mu.Lock()
 	defer c.mu.Unlock()

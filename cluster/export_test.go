@@ -35,11 +35,9 @@ type LeaderConfig struct {
 
 // A WebhookDelivery holds the fields of a leader.Delivery that tests inspect.
 type WebhookDelivery struct {
-	Leader   string // ID of the sending node
-	ID       string
-	Domain   string
-	Seq      uint64
-	From, To uint64
+	ID     string
+	Domain string
+	Seq    uint64
 }
 
 // TestingLeader is the part of *leader.Leader that tests use.

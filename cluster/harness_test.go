@@ -456,27 +456,13 @@ func seedPlatform(t testing.TB, n *Node) {
 // addDomain adds a delegated domain for the tenant "acme" and returns its ID.
 func addDomain(t testing.TB, n *Node, name string) state.ID {
 	t.Helper()
-	return addDomainForTenant(t, n, "acme", name)
-}
-
-func addDomainForTenant(t testing.TB, n *Node, tenant, name string) state.ID {
-	t.Helper()
-	return addDomainInMode(t, n, tenant, name, zone.ModeDelegated)
-}
-
-func addDomainInMode(t testing.TB, n *Node, tenant, name string, mode zone.Mode) state.ID {
-	t.Helper()
 	ctx := timeoutContext(t, testTimeout)
 	id, err := n.Keyring.NewID()
 	must(t, err)
-	naming := keys.UniqueSelectors
-	if mode == zone.ModeCNAME {
-		naming = keys.FixedSlots
-	}
-	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, naming, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	must(t, err)
 	mustCommit(t, n, state.AddDomain{
-		ID: id, Name: parseName(t, name), Mode: mode, Tenant: tenant, Pool: "default",
+		ID: id, Name: parseName(t, name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default",
 		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
 	})
 	return id

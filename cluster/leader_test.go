@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 		var deliver func(context.Context, leader.Delivery) leader.DeliveryResult
 		if c.Deliver != nil {
 			deliver = func(_ context.Context, d leader.Delivery) leader.DeliveryResult {
-				delivery := cluster.WebhookDelivery{ID: d.ID, From: d.From, To: d.To}
+				delivery := cluster.WebhookDelivery{ID: d.ID}
 				if d.Event != nil {
 					delivery.Seq = d.Event.Seq
 					delivery.Domain = d.Event.Domain

@@ -35,15 +35,6 @@ func (s *slowKeySource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.P
 // addManyDomains adds delegated domains with Ed25519 keys, which are cheap to generate.
 func addManyDomains(t testing.TB, n *Node, count int) {
 	t.Helper()
-	addManyDomainsForTenant(t, n, "acme", count)
-}
-
-func addManyDomainsForTenant(t testing.TB, n *Node, tenant string, count int) {
-	t.Helper()
-	label := "customer"
-	if tenant != "acme" {
-		label = tenant
-	}
 	var batch []state.Command
 	for i := range count {
 		id, err := n.Keyring.NewID()
@@ -51,8 +42,8 @@ func addManyDomainsForTenant(t testing.TB, n *Node, tenant string, count int) {
 		active, standby, err := n.Keyring.GenerateInitialKeys(n.ctx, fairqueue.Flow{Bucket: "test"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.Ed25519})
 		must(t, err)
 		batch = append(batch, state.AddDomain{
-			ID: id, Name: parseName(t, fmt.Sprintf("send.%s-%d.test.", label, i)), Mode: zone.ModeDelegated, Tenant: tenant, Pool: "default",
-			RegisteredDomain: parseName(t, fmt.Sprintf("%s-%d.test.", label, i)), Active: active, Standby: standby,
+			ID: id, Name: parseName(t, fmt.Sprintf("send.customer-%d.test.", i)), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default",
+			RegisteredDomain: parseName(t, fmt.Sprintf("customer-%d.test.", i)), Active: active, Standby: standby,
 		})
 	}
 	for chunk := range slices.Chunk(batch, 100) {

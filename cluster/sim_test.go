@@ -480,7 +480,7 @@ func (sim *simCluster) healAndVerify() {
 	for id, n := range sim.nodes {
 		wantZoneIndexConsistent(sim.t, n)
 		sim.wantBoundedRetirement(id, n)
-		if c := n.ConsistencyCounts(); c.Diverged+c.Split > 0 {
+		if c := n.consistencyCounts(); c.Diverged+c.Split > 0 {
 			sim.t.Errorf("%s: %s has consistency counts %+v, want no diverged or split check", sim.elapsed(), id, c)
 		}
 		sim.wantKeysServed(id, n)

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"authd/cluster/state/accounts"
 )
 
@@ -41,7 +43,7 @@ func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
 	resume := stallDisk(t, &n.faults.log)
 	go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	jobs.wait(t, "the jobs to stop after the disk stalled", jobs.ended)
-	if n.raft().State().String() != "Leader" {
+	if n.raft().State() != raft.Leader {
 		t.Error("Raft stepped down by itself, so the test proves nothing")
 	}
 	resume()
