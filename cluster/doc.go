@@ -1,24 +1,64 @@
-// Package cluster replicates the state of package cluster/state with Raft and stores it on this
-// node's disk. Every node has the whole state and serves reads from its own copy.
+// Package cluster replicates authd's data with Raft and stores it on this node's disk. Every node
+// has the whole state, serves reads from its own copy, and accepts writes.
 //
-// Any node accepts a write and forwards it to the leader. The leader also runs scheduled jobs, such
-// as key rotations, so it is the only node on which a timer causes a change to a domain.
-//
-// At startup, a node rebuilds the state from its own disk before it starts Raft. It can therefore
-// answer DNS queries without a quorum.
-//
-// This package does not decide which domains, keys or records may exist; cluster/state does. It
+// The package does not decide which domains, keys or records may exist; package [state] does. It
 // speaks neither HTTP nor DNS, except that it queries other nodes' DNS servers through package
-// zone. Only this package, cluster/peer and cluster/disk use hashicorp/raft.
+// [zone].
 //
-// Read [Node] and [Node.Propose] first, and then the type fsm.
+// # Running a node
+//
+// [Open] takes a [Config] and rebuilds the state from the node's own disk, without contacting any
+// other node. The caller can therefore answer DNS queries from [Node.ZoneIndex] without a quorum.
+// [Node.Start] then connects to the other nodes and starts Raft, and [Node.Close] shuts the node
+// down.
+//
+// The first nodes of a cluster are listed in [Config.Bootstrap]. To add one later, a member creates
+// a [JoinToken] with [Node.Invite], and the new node exchanges it for a certificate with [Join].
+//
+// # Reading and writing
+//
+// [Node.State] returns an immutable version of the data, which may lag behind the leader's.
+// [Node.WaitApplied] waits until it includes a given log index, and [Node.Changed] signals the next
+// version.
+//
+// [Node.Propose] forwards commands to the leader and returns their results once they are committed.
+// A command that the state machine rejects is a result, not an error. After an error, the caller
+// must distinguish a write that certainly did not happen ([ErrNotCommitted], [ErrNoLeader]) from
+// one that may have ([ErrOutcomeUnknown]).
+//
+// A committed change is not yet visible everywhere. [ServingNodes.WaitPropagated] waits until every
+// node answers DNS queries with it.
+//
+// Scheduled work, such as key rotation, runs only on the leader and uses the same methods. The
+// caller supplies it as [LeaderJobs].
+//
+// # Operating a cluster
+//
+//   - [Members] lists, adds and removes nodes. The leader keeps the number of voters odd.
+//   - [Certificates] issues and renews the certificates with which nodes authenticate each other.
+//   - [Backups] saves and restores the state.
+//   - [Node.StorageVersion] reports the progress of a rolling upgrade.
+//   - [Node.Issues] lists the problems that need an operator. A node whose disk or data has failed
+//     is fenced: it leaves Raft, but still answers DNS queries.
+//
+// # Subpackages
+//
+// Package [state] is the state machine, and the one to read next. The others need no running
+// cluster:
+//
+//   - [disk] stores the log, the snapshots and the applied index.
+//   - [peer] connects the nodes with mutual TLS.
+//   - [keyring] generates, encrypts and decrypts private keys and secrets.
+//   - [keyusage] tracks which signers use which keys.
+//   - [auditlog] writes the files that record changes and key accesses.
+//   - [authd/cluster/fairqueue] divides scarce resources among customers.
 //
 // # The index contract
 //
 // After a restart without a quorum, hashicorp/raft restores only its last snapshot, because it does
 // not know which entries of its log were committed. The node does know, because every entry that it
 // applied was committed. It therefore stores its applied index on disk. The following rules make
-// that safe, and index_contract_test.go tests them:
+// that safe:
 //
 //  1. At startup, before Raft runs, the node builds the state from its newest valid
 //     snapshot and from its own log up to the applied index.
@@ -41,86 +81,37 @@
 // After an election, the leader appends one empty command. Raft's own no-op entries never reach the
 // FSM, so a node could otherwise wait for their index forever.
 //
-// # The components of a node
-//
-// A [Node] opens, starts and closes its components, and proposes commands. Each larger task has its
-// own type, whose fields list its dependencies: [Members], [ServingNodes], [Backups] and
-// [Certificates].
-//
-// Code that needs neither Raft nor the other components is in subpackages: cluster/keyusage,
-// cluster/keyring, cluster/auditlog, cluster/disk and cluster/peer. The types that remain here need
-// the leader, the members and the log. As separate packages they would have to export too many
-// names.
-//
 // # Design decisions
 //
 //   - Secondaries receive incremental zone transfers without a journal. A state is immutable and
 //     shares memory with its successor, so a node keeps the states of the last thousand changes and
-//     compares two of them (ixfr_history.go).
+//     compares two of them.
 //   - If the nodes' clocks disagree, planned key changes wait. DNS caches do not follow cluster
 //     time, so keys would sign too early if the leader's clock were fast. Cluster time therefore
-//     advances only while a majority of the clocks agree (clock.go). Emergency rotations still
-//     work.
+//     advances only while a majority of the clocks agree ([Node.ClockTrusted]). Emergency
+//     rotations still work.
 //   - Nodes identify each other by certificate. An address is only a hint: each node announces its
 //     own whenever it connects, and the leader updates the Raft configuration. The leader also asks
 //     the other voters to dial it back, because Raft does not notice when no node can connect to
-//     the leader (leader_dialback.go).
+//     the leader.
 //   - Restoring a backup is a series of log entries. It is therefore ordered with all other
-//     changes, and happens on all nodes or on none (restore_entries.go).
+//     changes, and happens on all nodes or on none.
 //   - Nodes compare their states every hour, because a bug could make them diverge without Raft
-//     noticing. A node that differs from the majority replaces its data (consistency.go). Each node
+//     noticing. A node that differs from the majority replaces its data. Each node
 //     also verifies its own state continuously, because faulty memory can change data without a
-//     write (scrub.go).
-//   - authd works around several weaknesses of hashicorp/raft. The type transport lists each
-//     workaround with its reason. For example, followers learn that an entry is committed after 0.9
-//     ms instead of 93 ms (medians).
+//     write.
+//   - authd works around several weaknesses of hashicorp/raft. The unexported type transport
+//     lists each workaround with its reason. For example, followers learn that an entry is
+//     committed after 0.9 ms instead of 93 ms (medians).
 //   - Writes are batched while an entry is in flight, because each entry costs a disk sync and two
-//     messages on every node (propose.go).
+//     messages on every node.
 //   - A removed node stops answering DNS queries, because its answers would never be updated again
-//     (removed.go).
+//     ([Node.CheckMembership]).
 //   - An operator can rebuild the cluster from one surviving node. Such a recovery starts a new
-//     epoch, and the cluster then rejects nodes of the old epoch (epoch.go).
+//     epoch, and the cluster then rejects nodes of the old epoch.
 //   - Writes stop before the disks are full, because a full disk would stop a node in the middle of
-//     a write (diskspace.go).
+//     a write ([ErrWritesStopped]).
 //   - The cluster issues its own certificates, so a node can join without involving an operator's
 //     computer. In exchange, anyone who has the data and the key-encryption key (KEK) can issue
 //     certificates. Such a person could read all private keys anyway.
-//
-// # Source files
-//
-// A write passes through propose.go, hashicorp/raft and fsm.go.
-//
-//   - Node life cycle: config.go has the configuration and the timers, node.go opens a node,
-//     start.go starts and closes it, boot.go builds the state from disk, and applier.go applies log
-//     entries to it.
-//   - Disk: snapshot_policy.go decides when to take a snapshot, diskspace.go monitors free space,
-//     and fence.go isolates a node that can no longer write. Package cluster/disk owns the files.
-//   - [Backups]: seal.go saves and authenticates backups, restore.go restores them, and
-//     restore_entries.go defines the log entries of a restore.
-//   - Raft RPCs: transport.go, catchup.go, and for fast failover failure_detector.go and
-//     stepdown.go.
-//   - Other RPCs between nodes, over cluster/peer: call.go and peers.go.
-//   - [Certificates]: certificates.go issues and renews them, certificate.go has the X.509 code,
-//     and identity.go loads this node's files.
-//   - [Members]: members.go lists and polls them, members_change.go adds and removes them,
-//     voter_promotion.go keeps the number of voters odd, members_known.go decides which nodes may
-//     connect, and heartbeats.go tracks those that the leader cannot reach.
-//   - This node's own membership: join.go, removed.go, epoch.go, and for recovery from a single
-//     node recover.go and recover_probe.go.
-//   - Rolling upgrades: storage_version.go raises the storage version, and keeps commands that an
-//     older node cannot read out of the log.
-//   - The leader: term.go runs the jobs of internal/leader while this node leads, and clock.go
-//     advances cluster time.
-//   - [ServingNodes]: serving.go lists the nodes that must serve each change, and propagation.go
-//     checks that they do.
-//   - Audit logs: audit_logs.go drives package cluster/auditlog, which records changes and key
-//     accesses.
-//   - Consistency: consistency.go and scrub.go compare checksums, and diverged.go discards a state
-//     that has diverged.
-//   - Monitoring: issues.go lists a node's issues, stats.go has its metrics, and hclog.go and
-//     log_limit.go adapt and limit logging.
-//
-// Package cluster/keyring generates, encrypts and decrypts private keys and secrets, and
-// cluster/keyusage tracks which signers use which keys. See cluster/state for the replicated data,
-// and internal/apiserver for the main caller.
 package cluster
