@@ -26,7 +26,7 @@ func applyChanges(t *testing.T, st state.State, changes int) state.State {
 			At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", st.Index(), i), Name: "T"},
 		}})
 		if results[0].Rejection != nil {
-			t.Fatal(results[0].Rejection)
+			t.Fatalf("command was rejected: %v, want it applied", results[0].Rejection)
 		}
 	}
 	return st
