@@ -77,8 +77,8 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 	for i := range state.MaxBatchCommands*2 + 10 {
 		commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
 	}
-	// The last command repeats the first, so the results show the order of the entries.
-	commands = append(commands, commands[0])
+	// The last command conflicts with the first, so the results show the order of the entries.
+	commands = append(commands, accounts.AddTenant{ID: "t0000", Name: "y"})
 	before := c.leader().State().Index()
 	results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
 	must(t, err)
