@@ -75,7 +75,7 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	for want, bad := range map[string][]byte{
 		"has no seal":   snapshot,
 		"seal of the b": append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
-		"trailing data":  append(bytes.Clone(sealed), '\n'),
+		"trailing data": append(bytes.Clone(sealed), '\n'),
 	} {
 		if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Restore(invalid backup) = %v, want an error containing %q", err, want)
